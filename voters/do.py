@@ -56,7 +56,9 @@ def put(key: str, value: str | bytes, *, lease: int = 0) -> ConfigPut | KeyPut |
 
 
 def delete(key: str) -> ConfigDelete:
-    """Remove ``key``. If the key is absent, the transaction is rejected: not_found."""
+    """Remove ``key``. If the key is absent, the transaction is rejected with the reason
+    not_found.
+    """
     return ConfigDelete(key)
 
 
@@ -96,7 +98,7 @@ def join(
     tokens: tuple[int, ...] | None = None,
     lease: int = 0,
 ) -> MemberJoin:
-    """Add a member."""
+    """Add a member. If the id is taken, the transaction is rejected with the reason "exists"."""
     return MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens, lease)
 
 
@@ -111,13 +113,17 @@ def update(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberUpdate:
-    """Change the fields of a member that are not given as None."""
+    """Change the fields of a member that are not given as None. If the member is absent, the
+    transaction is rejected with the reason not_found.
+    """
     given = None if attributes is None else dict(attributes)
     return MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
 
 
 def leave(member: str) -> MemberLeave:
-    """Remove a member."""
+    """Remove a member. If the member is absent, the transaction is rejected with the reason
+    not_found.
+    """
     return MemberLeave(member)
 
 
@@ -137,7 +143,9 @@ def grant(ttl_ms: int) -> LeaseGrant:
 
 
 def revoke(lease: int) -> LeaseRevoke:
-    """End a lease. The members on that lease are removed."""
+    """End a lease, and remove the members, keys and claims (on locks and elections) on that lease.
+    If the lease is absent, the transaction is rejected with the reason lease_not_found.
+    """
     return LeaseRevoke(lease)
 
 

@@ -18,9 +18,9 @@ from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MA
 
 
 def machine_of(status: Status) -> str:
-    """The machine that a voter runs; "" if unknown. An older voter gives no name. If such a voter
-    knows only feature level 1, it runs a user's own machine: the built-in machine has had several
-    levels for as long as voters have reported levels.
+    """The name of the state machine that a voter runs; "" if unknown. An older voter gives no name.
+    If such a voter knows only feature level 1, it runs a user's own machine: the built-in machine
+    has had several levels for as long as voters have reported levels.
     """
     return status.machine or (OWN_MACHINE if status.level_known == 1 else "")
 

@@ -88,7 +88,9 @@ class TxnRow(msgspec.Struct, frozen=True):
 
 
 def rows_of(asked: TxnFile, done: TxnDone) -> Iterator[TxnRow]:
-    """The results of ``asked``, as they are given in JSON."""
+    """Yield the outcome ``done`` of the transaction ``asked`` as rows for JSON: first whether the
+    comparisons held, then the result of each operation of the branch that ran.
+    """
     branch, operations = ("then", asked.then) if done.held else ("else", asked.otherwise)
     yield TxnRow("compare", None, done.slot, done.held)
     for at, ((name, _), result) in enumerate(zip(operations, done.results, strict=True)):
@@ -142,7 +144,10 @@ def txn_schema() -> dict[str, object]:
 
 
 def read_txn(text: str, what: str = "FILE") -> TxnFile:
-    """Parse ``text``, which messages call ``what``. Raises :class:`FileError`."""
+    """Parse a transaction written in JSON or TOML. Raises :class:`FileError` if ``text`` is
+    malformed, exceeds a limit or asks for nothing. ``what`` is the name for the text in error
+    messages.
+    """
     is_json = re.match(r"(?:\s|#.*)*+[{/]", text)  # TOML never begins like this
     try:
         if is_json:
@@ -170,7 +175,9 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
 
 
 def _check_lengths(found: dict[str, object]) -> None:
-    """Refuse lists that are too long for the voters, before the slow conversion of the parts."""
+    """Raise :class:`FileError` if a list is too long for the voters, before the slow conversion of
+    the parts.
+    """
     for name, part in found.items():
         most = TXN_COMPARES_MAX if name == "compare" else TXN_OPERATIONS_MAX
         if isinstance(part, list) and len(part) > most:
@@ -187,7 +194,7 @@ def _each_once(pairs: list[tuple[str, object]]) -> None:
 
 def _comparison(part: dict[str, Any], at: str) -> Compare:
     """Parse a comparison, ``{"config": KEY, ...}``. The first argument's key is the function's
-    name.
+    name. Raises :class:`FileError`, which names the position ``at``, if the comparison is invalid.
     """
     names = [name for name in _COMPARISONS if name in part]
     if not names:
@@ -207,7 +214,10 @@ def _comparison(part: dict[str, Any], at: str) -> Compare:
 
 
 def _operation(part: dict[str, Any], at: str) -> tuple[str, Operation]:
-    """Parse an operation, ``{"put": {...}}``: the name of the function, and the arguments."""
+    """Parse an operation, ``{"put": {...}}``: the name of a function of ``do``, and the arguments.
+    Returns that name and the operation. Raises :class:`FileError`, which names the position ``at``,
+    if the operation is invalid.
+    """
     if len(part) != 1:
         raise FileError(f'{at} must have one operation, such as {{"get": {{"key": "a"}}}}')
     ((name, arguments),) = part.items()
@@ -237,7 +247,9 @@ def _called(module: ModuleType, name: str, arguments: msgspec.Struct, at: str) -
 
 
 def _converted(value: object, kind: type[T], at: str) -> T:
-    """Convert ``value``, found at position ``at``, to ``kind``. Raises :class:`FileError`."""
+    """Convert ``value``, found at position ``at``, to ``kind``. Raises :class:`FileError`, which
+    names the position, if the value does not fit that type.
+    """
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:

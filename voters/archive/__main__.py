@@ -121,7 +121,9 @@ async def _run(
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the archive of one voter until standard input ends. Returns the exit code."""
+    """Run the archive of one voter until standard input ends. Returns the exit code: 0, or 1 if the
+    start was refused, whose reason is logged.
+    """
     parser = argparse.ArgumentParser(
         prog="python -m trex_paxos.voters.archive", description=__doc__
     )

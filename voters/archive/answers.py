@@ -94,11 +94,15 @@ class Archive:
         return Identity(self.files.cluster_id)
 
     async def tip(self) -> tuple[int, bytes]:
-        """The newest committed slot in the journal now, and the log's running hash at that slot."""
+        """The newest committed slot in the journal now, and the log's running hash at that slot.
+        Raises ``DamagedError`` if the journal cannot be read.
+        """
         return (await self._at_the_end()).tip
 
     async def _at_the_end(self) -> Cursor:
-        """A cursor that has read everything the voter has written so far."""
+        """A cursor that has read everything the voter has written so far. Raises ``DamagedError``
+        if the journal cannot be read.
+        """
         async with self._tip_lock:
             self.files.refresh()
             for _ in range(2):
@@ -129,8 +133,11 @@ class Archive:
     async def answer(
         self, message: CatchupMessage, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
-        """Answer a request. Takes the connection's ``cursor``, and also returns the cursor to
-        keep."""
+        """Return the answer to a catch-up request, and the cursor (a read position in the journal)
+        to pass with the connection's next request. With ``cursor`` None, the position is looked up.
+        If this archive cannot provide the data now, the answer is ``AskOther``. Raises
+        ``FrameError`` if ``message`` is not a request.
+        """
         for _ in range(2):
             try:
                 match message:
@@ -160,8 +167,10 @@ class Archive:
     async def _past(
         self, request: CatchupRequest, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
-        """Answer a request for old slots that fill a listener's history. Such requests are answered
-        one at a time, with pauses in between."""
+        """Answer a request for old slots that fill a listener's history. Returns as :meth:`answer`
+        does. Such requests are answered one at a time, with pauses in between. If too many wait,
+        the answer is ``AskOther``.
+        """
         if self._past_waiting >= PAST_WAITING_MAX:
             return AskOther(0, "many others fill their history from this archive now"), cursor
         self._past_waiting += 1
@@ -210,8 +219,10 @@ class Archive:
         return AskOther(0, f"neither journal nor snapshot here reaches slot {first}"), None
 
     async def _offer(self, first: int, *, oldest: bool = False) -> SnapshotOffer | None:
-        """The newest intact snapshot at or above slot ``first``, or the ``oldest`` one. Raises
-        ``TimeoutError``."""
+        """An offer of the newest intact snapshot at or above slot ``first`` or, with ``oldest``, of
+        the oldest such snapshot; None if there is none. Raises ``TimeoutError`` if verifying a
+        snapshot takes more than OFFER_S seconds. The verification then goes on for a later request.
+        """
         slots = [slot for slot, _ in self.files.snapshots]
         for slot in set(self._offers) - set(slots):
             del self._offers[slot]
@@ -275,7 +286,10 @@ async def _read_until(cursor: Cursor, done: Callable[[], bool]) -> None:
 
 async def _take(cursor: Cursor, first: int, bytes_max: int) -> Chunk | None:
     """Read the chunk of the log that starts at slot ``first``; None if the cursor cannot provide
-    that chunk."""
+    that chunk. The chunk exceeds ``bytes_max`` only if the first value does. If the journal is
+    damaged or deleted, returns the slots read before the error, or raises the error if there are
+    none.
+    """
 
     def enough() -> bool:
         cursor.skip_below(first)

@@ -35,8 +35,10 @@ class Chunks:
         self._reading: dict[Hashable, asyncio.Event] = {}
 
     async def get(self, key: Hashable, read: Callable[[], Awaitable[Chunk | None]]) -> Chunk | None:
-        """Return the cached chunk for ``key``, or else call ``read``, whose exceptions
-        propagate."""
+        """Return the cached chunk for ``key``, or else the result of ``read``, whose exceptions
+        propagate. Waits first for any other read of the same key. A result is cached for KEPT_S
+        seconds, if the result has enough slots and the cache has room.
+        """
         while key in self._reading:
             await self._reading[key].wait()
         if key in self._kept:

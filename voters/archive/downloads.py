@@ -25,8 +25,10 @@ class Downloads:
         self._open: dict[Path, tuple[int, asyncio.TimerHandle]] = {}
 
     def read(self, path: Path, offset: int, size_bytes: int) -> bytes:
-        """Read a part of a file. Raises ``OSError``, or ``FileNotFoundError`` for a deleted
-        file.
+        """Return up to ``size_bytes`` bytes of a file, from ``offset``. The file stays open for
+        OPEN_S seconds, unless too many are open, so that a download can go on after the file is
+        deleted. Raises ``FileNotFoundError`` for a deleted file if ``offset`` is 0 or the file is
+        no longer open, and ``OSError`` if the read fails.
         """
         try:
             fd = os.open(path, os.O_RDONLY)

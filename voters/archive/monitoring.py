@@ -44,8 +44,9 @@ class Monitoring:
         self._tls: Tls | None = None
 
     def take(self, line: bytes) -> None:
-        """Store the figures for metrics and health that the voter sent as ``line``. Any thread may
-        call this."""
+        """Store the figures for metrics and health that the voter sent as ``line``. A line that
+        cannot be decoded is ignored. Any thread may call this.
+        """
         with suppress(ValueError):  # from a still running voter of an older version
             vitals = decode_vitals(line)
             assert isinstance(vitals, VoterVitals)
@@ -62,7 +63,9 @@ class Monitoring:
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
-        """Serve until the block ends. Raises :class:`ConfigError`."""
+        """Serve the voter's metrics and health over HTTP until the block ends. Raises
+        :class:`ConfigError` if the configured tokens or certificate cannot be used.
+        """
         site, cluster = self._site, self._cluster
         async with AsyncExitStack() as stack:
             if site.health >= 0:

@@ -48,7 +48,9 @@ class Bandwidth:
         return self._repeat_s - now_s
 
     def wait_s(self, size_bytes: int, now_s: float, *, urgent: bool) -> float:
-        """Reserve a send time for ``size_bytes`` bytes. Returns the seconds until then."""
+        """Reserve a send time for ``size_bytes`` bytes. Returns the seconds until then, at most
+        WAIT_S_MAX. An ``urgent`` answer waits only for other urgent answers.
+        """
         for lane in (False, True) if urgent else (False,):
             wait_s = min(max(0.0, self._free_s[lane] - now_s), WAIT_S_MAX)
             self._free_s[lane] = now_s + wait_s + size_bytes / BYTES_PER_S_MAX
@@ -64,7 +66,9 @@ class Pace:
         """The start position of the latest large answer of each type."""
 
     def wait_s(self, answer: CatchupMessage, size_bytes: int, now_s: float) -> float:
-        """Seconds to wait before sending ``answer``."""
+        """Reserve a send time for ``answer``, and return the seconds until then. Only large answers
+        with slots or a part of a snapshot wait; for the others the result is 0.
+        """
         if size_bytes < LARGE_BYTES or not isinstance(answer, CatchupEntries | SnapshotChunk):
             return 0.0
         if isinstance(answer, CatchupEntries):

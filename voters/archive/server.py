@@ -148,8 +148,9 @@ class ArchiveServer:
                 session.writer.transport.abort()
 
     def count(self, name: str) -> None:
-        """Count a dropped connection or datagram, and log the counters at most once in LOG_S
-        seconds."""
+        """Count a dropped connection or datagram under the reason ``name``, and log the counters at
+        most once in LOG_S seconds.
+        """
         self.counters[name] += 1
         now = asyncio.get_running_loop().time()
         if now - self._logged_at >= LOG_S:
@@ -167,8 +168,8 @@ class ArchiveServer:
     # --- CatchupService ---------------------------------------------------------------------
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a session, evicting another if necessary. Returns False if the session was
-        refused.
+        """Register a session, evicting another if necessary. Sends a refusal and returns False if
+        the certificate is revoked or may not read the stream, or if there is no room.
         """
         keep_alive(session.writer.transport)
         grant = session.holder.grant
@@ -183,8 +184,8 @@ class ArchiveServer:
         return await self._place(session)
 
     async def _place(self, session: CatchupPeer) -> bool:
-        """Count a session against CONNECTIONS_MAX. If there is no room, send a refusal and return
-        False.
+        """Count a session against CONNECTIONS_MAX, evicting another if necessary, and return True.
+        If no room can be made, send a refusal and return False.
         """
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
             self.count("too_many")
@@ -273,10 +274,11 @@ class ArchiveServer:
 
     def _choose_victim(self, serial: str) -> tuple[CatchupPeer | None, str]:
         """Choose the connection to evict for a new connection with certificate ``serial``, and the
-        counter name. In this order: the oldest connection without a request, the connection idle
-        for longest, the oldest connection of the certificate with the most connections if that
-        certificate has more than ``serial`` will have. Listeners share a certificate, so a voter
-        that is behind can connect however many listeners there are.
+        name under which to count the eviction; (None, "") if no connection may be evicted. In this
+        order: the oldest connection without a request, the connection idle for longest, the oldest
+        connection of the certificate with the most connections if that certificate has more than
+        ``serial`` will have. Listeners share a certificate, so a voter that is behind can connect
+        however many listeners there are.
         """
         for held in self._open:
             if not held.has_asked:
@@ -302,7 +304,9 @@ class ArchiveServer:
             await writer.drain()
 
     async def _pause(self, writer: asyncio.StreamWriter, wait_s: float) -> None:
-        """Delay an answer. Raises ``ConnectionResetError`` if the connection ends meanwhile."""
+        """Delay an answer by ``wait_s`` seconds, or until the server closes. Then raises
+        ``ConnectionResetError`` if the connection has ended meanwhile.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self._closing.wait()

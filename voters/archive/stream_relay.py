@@ -107,7 +107,9 @@ class StreamRelay:
                 feed.leave()
 
     async def run(self) -> None:
-        """Forward datagrams until cancelled."""
+        """Forward the stream's datagrams from all voters to this archive's followers, until
+        cancelled. Returns at once if the archive has no channel to its own voter.
+        """
         if self._pair is None:
             return
         self._pair.setblocking(False)
@@ -139,7 +141,9 @@ class StreamRelay:
         self.fanout.carry(datagrams, own=True)
 
     async def _follow(self, voter: int, places: Places) -> None:
-        """Forward the datagrams of ``voter`` while this archive has followers."""
+        """Forward the datagrams of ``voter``, whose archive has the addresses ``places``, while
+        this archive has followers. Reconnects after a failure, and runs until cancelled.
+        """
         pause_s, logged = AGAIN_S_MIN, ""
         while True:
             await self._followed.wait()
@@ -191,7 +195,7 @@ class StreamRelay:
     # --- up ---------------------------------------------------------------------------------
 
     def _changed(self) -> None:
-        """Called when a follower has joined or left."""
+        """Start or stop following the other archives, after a follower has joined or left."""
         if self.fanout.followers:
             self._followed.set()
         elif self._followed.is_set():
@@ -210,7 +214,8 @@ class StreamRelay:
 
     def _take_up(self, datagrams: Sequence[bytes], archive: bool) -> None:
         """Pass a follower's datagrams to the voter and, unless the follower is an ``archive``, to
-        the other archives."""
+        the other archives. Datagrams above the rate limit are dropped.
+        """
         taken = datagrams[: self._up.take(len(datagrams), self._loop.time())]
         if len(taken) < len(datagrams):
             self._count("up.too_many")

@@ -30,8 +30,10 @@ def place_of(seat: Seat) -> Place:
 
 
 def seat_of(entry: VoterEntry, incarnation: int = 0, key: bytes = b"") -> Seat:
-    """Build a seat (a voter's id, disk, key and address) from a voter's entry in the cluster
-    file."""
+    """Build a seat (a voter's id, disk, key and address) from a voter's entry in the cluster file.
+    ``incarnation`` identifies the disk, and ``key`` is the voter's public key; the defaults mean
+    unknown.
+    """
     ports = (entry.peer_port, entry.client_port, entry.archive_port)
     return Seat(entry.id, incarnation, key, entry.host, *ports)
 
@@ -84,7 +86,10 @@ class AddressBook:
         self.use(eras)
 
     def use(self, eras: Eras | None) -> None:
-        """Update the book after the log has changed the voters or their addresses."""
+        """Update the book after the log has changed the voters or their addresses. ``eras`` has the
+        current voters and those of a pending change. With None, the voters of the cluster file
+        count.
+        """
         self._eras = () if eras is None else tuple(filter(None, (eras.now, eras.coming)))
         self._disks = frozenset[tuple[int, int]]().union(*(era.disks for era in self._eras))
         self._announced = {
@@ -119,7 +124,8 @@ class AddressBook:
 
     def hear(self, seat: Seat) -> bool:
         """Record the seat (id, disk, key and address) that a voter announced over TLS. Returns True
-        if the voter's address is new or has changed.
+        if the voter's address is new or has changed. An invalid seat, or the seat of a disk that is
+        not among the voters, is ignored and gives False.
         """
         disk = (seat.id, seat.incarnation)
         if not self.has(*disk) or why_no_seat(seat):
@@ -135,7 +141,9 @@ class AddressBook:
         return tuple([last for _, last in self._announced.values()])
 
     def pass_on(self, seats: Iterable[Seat]) -> None:
-        """Record the voters' addresses that another voter forwarded."""
+        """Record the voters' addresses that another voter forwarded. Invalid seats, and those of
+        disks that are not among the voters, are ignored.
+        """
         for seat in seats:
             if self.has(seat.id, seat.incarnation) and not why_no_seat(seat):
                 self._forwarded[seat.id, seat.incarnation] = seat

@@ -39,8 +39,9 @@ Places = tuple[tuple[str, int], ...]
 
 
 def waiting(sock: socket.socket, datagrams_max: int) -> Iterator[bytes]:
-    """Yield up to ``datagrams_max`` stream datagrams that are queued on ``sock``. Raises
-    ``OSError``."""
+    """Yield up to ``datagrams_max`` stream datagrams that are queued on ``sock``. Ends when the
+    non-blocking socket has no more. Raises ``OSError`` if receiving fails.
+    """
     with suppress(BlockingIOError):
         for _ in range(datagrams_max):
             yield sock.recv(_RECEIVE_BYTES)
@@ -94,8 +95,10 @@ class ArchiveSettings(msgspec.Struct, frozen=True):
 
 
 def decode_settings(line: bytes) -> ArchiveSettings:
-    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError`. Also accepts a
-    bare list of serials, which a still running voter of an older version sends."""
+    """The inverse of :meth:`ArchiveSettings.encode`. Raises :class:`ConfigError` if ``line`` cannot
+    be decoded. Also accepts a bare list of serials, which a still running voter of an older version
+    sends.
+    """
     try:
         settings = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])
     except (ValueError, RecursionError) as error:

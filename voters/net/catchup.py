@@ -77,8 +77,9 @@ class VoterCatchup:
         """Serials of revoked certificates."""
 
     def ask(self, voter: int, first: int) -> None:
-        """Request entries from slot ``first`` of ``voter``, after the current request has
-        finished."""
+        """Ask the archive of ``voter`` for the log from slot ``first`` on, after the current
+        request has finished. Returns at once, and replaces any request that has not started yet.
+        """
         self._wanted = (voter, first)
         self._asked.set()
 
@@ -146,8 +147,9 @@ class VoterCatchup:
             self._learn(CatchupFailed(voter))
 
     async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
-        """As :meth:`_require_machine`. An older archive gives no ``name``: then ``judge`` infers
-        the name from ``data``.
+        """Raise ``ConfigError`` unless this voter may copy data of the state machine ``name``. An
+        older archive gives no ``name``: then ``judge`` infers the name from ``data``, unless this
+        voter already knows that it runs the cluster's machine.
         """
         if not name and not self._seats.machine.is_settled:
             name = await call_in_pool(judge, data)
@@ -159,8 +161,9 @@ class VoterCatchup:
             raise ConfigError("its data belongs to another state machine")
 
     def _warn(self, voter: int, first: int, why: str, *, may_be_starting: bool) -> None:
-        """Log a failure. The same failure is logged at most once in WARN_AGAIN_S seconds. The first
-        failure is logged as INFO if the peer's archive may still be starting.
+        """Log that catching up from ``voter``, from slot ``first`` on, has failed. The same failure
+        is logged at most once in WARN_AGAIN_S seconds. The first failure is logged as INFO if the
+        peer's archive may still be starting.
         """
         now_s = asyncio.get_running_loop().time()
         logged_why, logged_s = self._warned.get(voter, ("", 0.0))
@@ -188,7 +191,10 @@ class VoterCatchup:
         return why_not_voter(holder.grant, voter)
 
     async def _fetch(self, link: CatchupLink, offer: SnapshotOffer) -> Snapshot:
-        """Download the offered snapshot, resuming an earlier download of the same snapshot."""
+        """Download the offered snapshot, resuming an earlier download of the same snapshot. Returns
+        the snapshot once the file is verified and durable. Raises ``SnapshotError`` if the archive
+        no longer has the snapshot, or sends other data than offered.
+        """
         download = self._download
         if download is None or download.offer != offer:
             if download is not None:

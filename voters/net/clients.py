@@ -182,8 +182,9 @@ class Inbox(Generic[R]):
         return len(self._queues.get(client.holder.serial, ()))
 
     def add(self, client: ClientConnection, request: R, size_bytes: int) -> bool:
-        """Queue a request whose :func:`bytes_of` is ``size_bytes``. Returns False if too many are
-        queued. Pauses reading from a client that fills the inbox."""
+        """Queue a request whose :func:`bytes_of` is ``size_bytes``. Returns False, without queueing
+        the request, if too many are queued. Pauses reading from a client that fills the inbox.
+        """
         serial = client.holder.serial
         queue = self._queues.get(serial) or deque()
         waiting = len(queue)
@@ -256,7 +257,9 @@ class ClientConnection(FrameConnection):
         """The loop time at which reading was last resumed."""
 
     def on_frames(self, frames: list[Frame]) -> None:
-        """Decode one request from each frame, and queue them."""
+        """Decode one request from each frame, and queue them. Raises ``FrameError``, which closes
+        the connection, if a frame is not a valid request. None of the requests is queued then.
+        """
         requests = []
         try:
             for frame in frames:
@@ -278,7 +281,9 @@ class ClientConnection(FrameConnection):
         self.server.on_gone(self)
 
     def reply(self, message: ClientReply) -> None:
-        """Queue a reply, to be sent at the server's next flush at the latest."""
+        """Queue a reply, to be sent at the server's next flush at the latest. Does nothing if the
+        connection is closed.
+        """
         if not self.open:
             return
         if not self.is_dirty:
@@ -409,8 +414,11 @@ class ClientServer(FrameServer):
         count: Count,
         on_input: Callable[[], None],
     ) -> ClientServer:
-        """Bind and listen. ``names`` returns the names that a command would change. Raises
-        ``StartError`` naming the port and the port's key in the cluster file.
+        """Return a server that listens on the client port of the voter ``entry``. ``names`` returns
+        the names that a command would change, for checking a client's rights. ``count`` increments
+        a named counter, and ``on_input`` is called when there are requests to handle. If the port
+        cannot be bound, raises ``StartError`` naming the port and the port's key in the cluster
+        file.
         """
         self = cls(identity, entry, credentials, names, count, on_input)
         key = f"voters: client_port of voter {entry.id}"
@@ -453,7 +461,9 @@ class ClientServer(FrameServer):
 
     def overflow(self, connection: FrameConnection, reason: str) -> None:
         """Keep a connection beyond the limits as a guest, which may ask only for a status unless it
-        is an admin's."""
+        is an admin's. ``reason`` names the limit's counter. A connection with a revoked certificate
+        is closed instead. Above GUESTS_MAX guests, the oldest is closed, but admins last.
+        """
         if connection.holder.serial in self.revoked:
             connection.close(reason)
             return
@@ -510,8 +520,8 @@ class ClientServer(FrameServer):
         return self._largest
 
     def why_denied(self, holder: Holder) -> str:  # noqa: ARG002 - the answer to a request says why
-        """Allow every certificate to connect. A client with a revoked certificate gets the reason
-        in the reply to a request.
+        """Return "": every certificate may connect. A client with a revoked certificate gets the
+        reason in the reply to a request.
         """
         return ""
 
@@ -530,7 +540,10 @@ class ClientServer(FrameServer):
         self.overload.sum_up()
 
     def take_in(self, client: ClientConnection, requests: list[ClientRequest]) -> None:
-        """Queue the requests of one read. Requests that can never be proposed are refused here."""
+        """Queue the requests of one read from the client's socket. A request is refused here if the
+        client's certificate does not allow the request, if the request is too large or misdirected,
+        or if the inbox is full. A client with a revoked certificate is disconnected.
+        """
         if client.holder.serial in self.revoked:
             client.turn_away(requests[0].id)
             return
@@ -583,7 +596,9 @@ class ClientServer(FrameServer):
         }
 
     def enqueue(self, client: ClientConnection, request: ClientRequest) -> None:
-        """Queue a request that the hook ``divert`` has kept back."""
+        """Queue a request that the hook ``divert`` has kept back. If the inbox is full, refuse the
+        request as busy.
+        """
         if not self._inbox_for(request).add(client, request, bytes_of(request)):
             self._refuse_as_busy(client, request)
 

@@ -70,7 +70,10 @@ class NotYetStartError(StartError, AddressError):
 
 
 def bind_error(error: OSError, host: str, port: int, key: str) -> StartError:
-    """Build the operator's error message for a port of the cluster file that cannot be bound."""
+    """Build the operator's error message for a port of the cluster file that cannot be bound.
+    ``key`` is the port's key in that file. The result is a ``NotYetStartError`` if the host name or
+    address is missing, which may be temporary.
+    """
     where = f"{key} = {port}: {with_port(host, port)}"
     if isinstance(error, AddressError):
         return NotYetStartError(f"{key} = {port}: {error}")
@@ -90,8 +93,10 @@ def bind_error(error: OSError, host: str, port: int, key: str) -> StartError:
 
 
 def listening_socket(host: str, port: int, key: str) -> socket.socket:
-    """Open a listening TCP socket. Raises :class:`StartError` naming ``key`` if the port is in use,
-    and :class:`NotYetStartError` if the host name or address is missing."""
+    """Open a listening TCP socket. Raises :class:`StartError` naming ``key``, the port's key in the
+    cluster file, if the port is in use, and :class:`NotYetStartError` if the host name or address
+    is missing.
+    """
     try:
         return server_socket(address_of(host), port, CONNECTIONS_WAITING_MAX)
     except OSError as error:
@@ -123,8 +128,10 @@ def accept_tls(
     count: Count,
     refused: Callable[[ssl.SSLError], None] | None = None,
 ) -> TlsAcceptor:
-    """Start accepting on ``sock`` with a voter's handshake limits. Failures are counted with the
-    prefix ``name``."""
+    """Start accepting on ``sock`` with a voter's handshake limits. ``factory`` makes each
+    connection's protocol. Failures are counted with the prefix ``name``, and ``refused`` gets the
+    error of each rejected handshake.
+    """
     limits = HandshakeLimits(GREETINGS_PER_S, GREETINGS_BURST, GREETINGS_MAX)
     return TlsAcceptor(sock, factory, context, limits, lambda why: count(f"{name}.{why}"), refused)
 
@@ -281,7 +288,9 @@ class FrameServer:
         raise NotImplementedError
 
     async def listen(self, host: str, port: int, key: str) -> None:
-        """Start accepting. Raises :class:`StartError` naming ``key`` if the port is in use."""
+        """Start accepting. Raises :class:`StartError` naming ``key``, the port's key in the cluster
+        file, if the port is in use.
+        """
         self._acceptor = self.acceptor(listening_socket(host, port, key))
 
     def acceptor(self, sock: socket.socket) -> TlsAcceptor:
@@ -303,8 +312,9 @@ class FrameServer:
                 connection.close("revoked")
 
     def admit(self, connection: FrameConnection) -> None:
-        """Register a connection. At a limit, evict another connection, or else call
-        :meth:`overflow`.
+        """Register a connection. At a limit, first evict a connection that is idle or has sent no
+        permitted frame. If there is none, or the new certificate is revoked, call :meth:`overflow`
+        instead of registering.
         """
         serial = connection.holder.serial
         among, reason = self.limit_reached(serial)
@@ -319,7 +329,7 @@ class FrameServer:
 
     def limit_reached(self, serial: str) -> tuple[Collection[FrameConnection], str]:
         """The connections that leave no capacity for another connection with this certificate, and
-        the name of the limit's counter; "" if there is capacity.
+        the name of the limit's counter; no connections and "" if there is capacity.
         """
         same = self.by_serial.get(serial, ())
         if len(same) >= self.holder_connections_max:
@@ -351,8 +361,8 @@ class FrameServer:
 
     def _choose_victim(self, among: Collection[FrameConnection]) -> FrameConnection | None:
         """Choose a connection to evict: the oldest without a permitted frame, or else the
-        connection idle for longest, if that is at least IDLE_S_MIN. The evicted client may
-        reconnect.
+        connection idle for longest, if that is at least IDLE_S_MIN; otherwise None. The evicted
+        client may reconnect.
         """
         for held in among:
             if not held.known:
@@ -361,7 +371,10 @@ class FrameServer:
         return idle if self.loop.time() - idle.since >= IDLE_S_MIN else None
 
     def bound_unfinished(self) -> None:
-        """Close connections until incomplete frames take at most UNFINISHED_BYTES_MAX bytes."""
+        """Close connections until incomplete frames take at most UNFINISHED_BYTES_MAX bytes. Each
+        time, the victim is the connection with the most such bytes, of the certificate with the
+        most.
+        """
         while self.unfinished_bytes > UNFINISHED_BYTES_MAX:
             held: Counter[str] = Counter()
             connections = self.all_connections()

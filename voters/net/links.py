@@ -166,7 +166,9 @@ class PeerLink(asyncio.Protocol):
         self._flush()
 
     def greet(self) -> None:
-        """Send the greeting again, ahead of the queue."""
+        """Send the greeting again, ahead of the queue. The greeting is a link's first frame, which
+        introduces this voter. Does nothing while the link is not connected.
+        """
         transport = self._transport
         if transport is not None and self._holder is not None and not transport.is_closing():
             transport.write(self._greeting(self._holder))
@@ -358,7 +360,9 @@ class Links:
         self._server = _LinkServer(identity.cluster_id, credentials, count, self._poke, on_frame)
 
     async def listen(self, host: str, port: int, key: str) -> None:
-        """Start accepting links. Raises ``StartError`` naming ``key`` if the port is in use."""
+        """Start accepting links. Raises ``StartError`` naming ``key``, the port's key in the
+        cluster file, if the port is in use.
+        """
         await self._server.listen(host, port, key)
 
     def use_seats(self) -> None:

@@ -70,14 +70,18 @@ class MachineCheck:
         return self.error is None and (self.is_settled or self._is_formed)
 
     def use(self, voters: Collection[int], *, is_formed: bool) -> None:
-        """Set the current voters. Call this before the first slot is written to the journal."""
+        """Set the current voters. ``is_formed`` says that they come from the log, so the cluster's
+        first slot is committed. Call this before the first slot is written to the journal.
+        """
         self._voters, self._is_formed = voters, is_formed
         if is_formed and not self._has_old_data:
             self._settle()
 
     def take_data(self, name: str, whose: str) -> bool:
         """True if the voter may use data of the machine ``name``. An empty name stands for data of
-        an older version that does not show the machine. ``whose`` describes the data in the error.
+        an older version that does not show the machine. If the voter does not know the cluster's
+        machine yet, matching data settles that question, and data of another machine sets ``error``
+        and stops the voter. ``whose`` describes the data in that error.
         """
         if self.error is not None:
             return False
@@ -94,7 +98,10 @@ class MachineCheck:
         return self.error is None
 
     def hear(self, peer: int, incarnation: int, told: SealTold) -> None:
-        """Handle the greeting of a peer, which names the peer's machine."""
+        """Handle the greeting of a peer, which names the peer's machine. A peer with another
+        machine is ignored from now on. If the cluster evidently runs that other machine, this voter
+        is stopped.
+        """
         name = told.machine or self._name_of_older(told.level_known)
         if name in ("", self.name):
             self._others.pop((peer, incarnation), None)
@@ -117,7 +124,8 @@ class MachineCheck:
 
     def _name_of_older(self, level_known: int) -> str:
         """The machine of an older voter, as far as that matters here; "" if the older voter may run
-        this voter's machine.
+        this voter's machine. ``level_known`` is the highest feature level that the older voter
+        knows; 0 if not reported.
         """
         if level_known == 1:
             return OWN_MACHINE

@@ -76,7 +76,9 @@ def udp_socket(address: str = ANY_INTERFACE) -> socket.socket:
 
 
 def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
-    """A socket that multicasts with the stream's TTL, on the interface that has ``address``."""
+    """A socket that multicasts with the stream's TTL, on the interface that has ``address``. The
+    default is the stream's configured interface.
+    """
     sock = udp_socket(stream.group)
     try:
         send_on(sock, stream, address or stream.interface)
@@ -89,8 +91,10 @@ def multicast_sender(stream: StreamConfig, address: str = "") -> socket.socket:
 def multicast_receiver(
     stream: StreamConfig, port: int, buffer_bytes: int, address: str = ""
 ) -> socket.socket:
-    """A socket that receives only the multicast group's datagrams. Other processes may bind the
-    same port."""
+    """A socket that receives only the multicast group's datagrams. ``address`` selects the
+    interface, by default the stream's. ``buffer_bytes`` is the receive buffer to ask for. Other
+    processes may bind the same port.
+    """
     sock = udp_socket(stream.group)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -109,8 +113,9 @@ and the address of their interface."""
 
 
 async def _open_group(cluster: ClusterConfig) -> Group:
-    """Open the multicast group's sockets. Raises :class:`StartError`, or :class:`NotYetStartError`
-    if this machine lacks the interface or, in mode "auto", lacks multicast.
+    """Open the multicast group's sockets. Returns the sending socket, the socket that receives from
+    listeners, and their interface's address. Raises :class:`NotYetStartError` if this machine lacks
+    the interface or, in mode "auto", lacks multicast, and :class:`StartError` for other failures.
     """
     stream = cluster.stream
     with ExitStack() as opened:
@@ -134,8 +139,9 @@ async def _open_group(cluster: ClusterConfig) -> Group:
 
 
 async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, str]:
-    """Open the multicast group's sockets, or return None and the reason if the voter may start
-    without them. Raises :class:`StartError` if the voter needs them.
+    """Return the multicast group's opened sockets and "". If they cannot be opened, return None and
+    the reason if the voter may start without them, and otherwise raise :class:`StartError`. In mode
+    "unicast", return None and "".
     """
     if cluster.stream.mode == "unicast":
         return None, ""
@@ -222,7 +228,8 @@ class StreamSockets:
     def publish(self, body: bytes) -> None:
         """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
         group, and to the archive if the archive has followers. A :class:`Detail` reaches only
-        monitoring listeners, such as the dashboard.
+        monitoring listeners, such as the dashboard. A datagram that cannot be sent is counted and
+        dropped.
         """
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
         (data,) = self._sealer.datagrams(body)

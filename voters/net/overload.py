@@ -31,12 +31,14 @@ class OverloadRecord:
         self._logged_s = -float("inf")
 
     def note(self, kind: str, source: str) -> None:
-        """Count one refusal or delay. The arguments are as in :class:`Overload`."""
+        """Count one refusal or delay. ``kind`` is "reads", "writes", "requests" or "connections",
+        and ``source`` is the name in the client's certificate.
+        """
         self._periods[-1][1][kind, source] += 1
 
     def sum_up(self) -> None:
-        """Update ``latest``, and log the summary at most once in OVERLOAD_S. Call this about once a
-        second.
+        """Update ``latest``, the summary of the last OVERLOAD_S seconds (None: no overload), and
+        log the summary at most once in OVERLOAD_S. Call this about once a second.
         """
         now_s, periods = self._clock(), self._periods
         if now_s >= periods[-1][0] + OVERLOAD_S / PERIODS:

@@ -90,7 +90,9 @@ def _peer_key(me: VoterEntry) -> str:
 
 
 async def _peer_socket(me: VoterEntry) -> socket.socket:
-    """Bind the voter's UDP peer port. Raises :class:`StartError`."""
+    """Return a UDP socket bound to the voter's peer port. Raises :class:`StartError` if the host
+    cannot be resolved or the port cannot be bound.
+    """
     with ExitStack() as opened:
         try:
             address = await resolved(me.bind_host)
@@ -225,7 +227,9 @@ class Transport:
         self._stream.start()
 
     def use_pair(self, pair: ArchiveChannel) -> None:
-        """See :meth:`StreamSockets.use_pair`."""
+        """From now on, also exchange the stream's datagrams with the archive process, over
+        ``pair``. The channel is closed with the transport.
+        """
         self._stream.use_pair(pair)
 
     def _ended(self, voter: int) -> None:
@@ -303,7 +307,9 @@ class Transport:
 
     def send(self, to: int, message: PeerMessage) -> None:
         """Send ``message`` to voter ``to``. A message sent to several peers in a row is encoded
-        once."""
+        once. Never waits, and may lose the message: a message that cannot be sent is counted and
+        dropped.
+        """
         if message is not self._last_message or self._last_receiver not in (0, to):
             self._encode(message, 0 if type(message) in TO_ALL else to)
         link = self._links.get(to)
@@ -420,7 +426,9 @@ class Transport:
     def drain_repairs(
         self, datagrams_max: int, reports_max: int
     ) -> tuple[list[RepairRequest], list[ListenerReport]]:
-        """See :meth:`StreamSockets.drain`."""
+        """Return the listeners' repair requests to this voter, and up to ``reports_max`` of their
+        reports, from at most ``datagrams_max`` datagrams. Further reports are dropped.
+        """
         self.repairs_ready = False
         return self._stream.drain(datagrams_max, reports_max)
 

@@ -111,7 +111,8 @@ def first_life(
     """Rebuild the old cluster's state: a replica with the snapshot and the values of ``merged``
     (the merged backups or salvaged files) applied. A service or a user's ``Machine`` must be given
     only if there are commands to apply. ``warn`` gets each reason why the state may differ from the
-    old cluster's. Raises :class:`MachineNeeded`, ``TooOld``, and whatever the state machine raises.
+    old cluster's. Raises :class:`MachineNeeded` if the machine is missing or is not the data's,
+    ``TooOld`` if the data needs a newer version, and whatever the state machine raises.
     """
     snapshot, values = merged.newest.snapshot, merged.values
     name = merged.machine or machine_of(snapshot, values)
@@ -140,7 +141,7 @@ def replayed_life(
 ) -> Replica:
     """A replica of a new ``machine`` with all of ``merged`` (the merged backups or salvaged files)
     applied. ``warn`` gets a message if the replay may have made a different state than the first
-    run.
+    run. ``after_command`` gets the slot, the value and the result of each command that has run.
     """
     snapshot, tail = merged.newest.snapshot, merged.newest.tail
     recorded = ResultFiles(Path(), tail.incarnation, copy=tail.results)
@@ -175,8 +176,10 @@ def replayed(
     recorded: ResultFiles,
     after_command: AfterCommand = lambda *_: None,
 ) -> Replayed:
-    """A replica of a new ``machine``, after ``snapshot`` and the ``values`` that follow the
-    snapshot.
+    """Restore ``snapshot`` into a new ``machine``, and apply the ``values`` that follow the
+    snapshot. Returns the replica, and the comparison of the results with those ``recorded`` by the
+    first run. ``after_command`` gets the slot, the value and the result of each command that has
+    run.
     """
     replica = Replica(machine, snapshot.chain)
     check = replay_check_for(replica, recorded)
@@ -256,7 +259,8 @@ def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
 
 def read_life(path: Path, cluster: ClusterConfig) -> Life:
     """Read the initial snapshot (the seed file) that was made for ``cluster``. Raises
-    :class:`ConfigError`."""
+    :class:`ConfigError` if the file is unreadable, damaged or made for another cluster.
+    """
     try:
         data, tail = split_seed(read_seed_file(path))
         snapshot = decode_snapshot(data)
@@ -274,8 +278,9 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
 
 
 def format_files(paths: VoterPaths, cluster_id: bytes, voter: int, life: Life | None = None) -> int:
-    """Create the journal of a new voter and the initial snapshot, if any. Returns the journal's
-    incarnation. Raises ``JournalError`` if a journal exists, and ``OSError``.
+    """Create the journal of a new voter and the initial snapshot ``life``, if given. Returns the
+    journal's incarnation, a random number that identifies this disk. Raises ``JournalError`` if a
+    journal exists, and ``OSError`` if writing fails.
     """
 
     def begin() -> None:

@@ -72,11 +72,13 @@ def salvage(
     accept_new_results: bool = False,
 ) -> Salvaged:
     """Write all data of a stopped voter to ``out``, as a seed file from which a new cluster can
-    start. ``machine`` is as in ``open_voter``, and may be left to the restore. A fenced voter has
-    an outdated copy of the disk, so such a voter's seed does not count towards a majority. Raises
-    :class:`JournalError` if the voter is running or the journal is missing or damaged, ``OSError``,
-    ``MachineNeeded``, ``ResultsDifferError`` unless ``accept_new_results``, and whatever the state
-    machine raises.
+    start. Returns how far the saved data reaches, and any damage or doubt. ``machine`` is as in
+    ``open_voter``, and may be left to the restore. A fenced voter has an outdated copy of the disk,
+    so such a voter's seed does not count towards a majority. Raises :class:`JournalError` if the
+    voter is running or the journal is missing or damaged, ``OSError`` if a file cannot be read or
+    written, ``MachineNeeded`` if ``machine`` is not the data's, ``ResultsDifferError`` if replayed
+    commands give other results (unless ``accept_new_results``), and whatever the state machine
+    raises.
     """
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
@@ -156,8 +158,8 @@ def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:
 
 @contextmanager
 def _stopped(journal: Path) -> Iterator[None]:
-    """Keep the voter from starting during the block. Raises :class:`JournalError` if it is
-    running.
+    """Keep the voter from starting during the block. Raises :class:`JournalError` at once if the
+    voter is running.
     """
     with ExitStack() as locks:
         for path in (journal, journal / "lock"):  # a running voter has locked both
@@ -176,7 +178,9 @@ def _stopped(journal: Path) -> Iterator[None]:
 
 
 def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
-    """The newest intact snapshot, and what is wrong with each newer snapshot."""
+    """The newest intact snapshot (None if there is none), and what is wrong with each newer
+    snapshot.
+    """
     damaged: list[str] = []
     names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
     for slot in reversed(snapshot_slots(names)):
@@ -191,7 +195,9 @@ def _newest(directory: Path) -> tuple[Snapshot | None, tuple[str, ...]]:
 def _replayed(
     survey: Survey, journal: Path, state: State
 ) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
-    """The state after each record of the journal, and the slots newly committed."""
+    """Replay the journal on ``state``. Yields the state after each record, and the slots newly
+    committed. Raises :class:`JournalError` if a record contradicts the state.
+    """
 
     def read(number: int) -> bytes:
         return (journal / segment_name(number)).read_bytes()

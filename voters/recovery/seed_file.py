@@ -15,6 +15,8 @@ machine has no size limit.
 
 
 def read_seed_file(path: Path) -> bytes:
-    """The bytes of a backup or seed. Raises ``OSError``, and ``SnapshotError`` at once if they do
-    not begin like a snapshot."""
+    """The bytes of a backup or seed. Raises ``OSError`` if the file is unreadable or exceeds
+    SEED_BYTES_MAX, and ``SnapshotError``, before reading the rest, if the file does not begin like
+    a snapshot.
+    """
     return read_file(path, SEED_BYTES_MAX, read_header)

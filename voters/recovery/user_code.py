@@ -17,7 +17,9 @@ _METHODS: Final = ("apply", "query", "snapshot", "restore")
 
 def machine_named(service: str | None, machine: str | None = None) -> Machine | None:
     """A new machine for ``--service`` or ``--machine``; None if neither was given. Their modules
-    may be in the current folder. Raises :class:`ConfigError`."""
+    may be in the current folder. Raises :class:`ConfigError` if the named code cannot be loaded or
+    makes no state machine.
+    """
     if service:
         return _service(service)
     if machine == METADATA:

@@ -64,7 +64,9 @@ class AcceptBatcher:
         self._ballot, self._needed = role.ballot, (*role.flights[0].votes, voter)
 
     def send(self, to: int, message: PeerMessage, now_s: float) -> None:
-        """Send ``message`` to voter ``to``, now or at the next flush."""
+        """Send ``message`` to voter ``to``, now or at the next flush. Only an Accept may wait, and
+        only while the leader is busy and the latest commit did not need the vote of ``to``.
+        """
         if type(message) is Accept:
             if message is not self._newest:
                 self._note(message, now_s)

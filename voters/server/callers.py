@@ -27,4 +27,6 @@ class Refuse(Protocol):
     """A callback that refuses a request. The refusal also names the current leader."""
 
     def __call__(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
-        """``reason`` is one of ``RefusalReason``."""
+        """Reply to ``caller`` that the request is refused. ``reason`` is one of ``RefusalReason``,
+        and ``detail`` explains the refusal in words.
+        """

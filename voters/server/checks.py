@@ -125,11 +125,14 @@ class RevocationCheck:
 
     @property
     def is_revoked(self) -> bool:
-        """True if the voter's own certificate is on the list."""
+        """True if the voter's own certificate is revoked."""
         return self._credentials.holder.serial in self._serials
 
     def run(self, machine: Machine) -> None:
-        """Read the list from ``machine``, or from the file and the other voters."""
+        """Read the list of revoked certificates, and enforce any change. The list comes from the
+        metadata in ``machine`` or, for a user's own machine, from this voter's file and the other
+        voters.
+        """
         if self._file is not None:
             self._file.follow_peers()
             self._enforce(self._file.serials)
@@ -137,7 +140,10 @@ class RevocationCheck:
             self._read(machine.state.config.get(REVOKED_KEY))
 
     def answer(self, request: RevokeRequest) -> Answer | Refusal:
-        """Carry out ``request``, and return the reply."""
+        """Revoke the certificates in ``request``, and return an answer with the whole list. Returns
+        a refusal if the serials are invalid, too many or cannot be stored, or if the cluster keeps
+        the list in the metadata.
+        """
         if self._file is None:
             why = f"this cluster keeps its revoked certificates in the key {REVOKED_KEY}"
         elif not (why := self._file.add(frozenset(request.serials))):
@@ -177,8 +183,9 @@ class DiskCheck:
         self._free_bytes_min = free_bytes_min
 
     def run(self, state: State, free_bytes: int) -> DiskRoom | None:
-        """If the disk has become full, or is no longer full, log that and return the event for
-        the algorithm."""
+        """If the disk has become full, or is no longer full, log that and return the event for the
+        algorithm. Otherwise return None.
+        """
         has_room = free_bytes >= self._free_bytes_min
         if has_room == state.has_room:
             return None

@@ -93,7 +93,10 @@ reason.
 def answer_query(
     replica: Replica, caller: Caller, request: Query, refuse: Refuse, ring_reads: RingReads | None
 ) -> None:
-    """Answer a read from the local replica, or leave it to ``ring_reads``."""
+    """Answer a read from the local replica. A read that must wait for a hash ring to be built is
+    left to ``ring_reads``. Calls ``refuse`` if the caller may not make the read, or the query
+    fails.
+    """
     if why := replica.why_not_answer(caller.holder.grant, request.query):
         refuse(caller, request.id, RefusalReason.UNAUTHORIZED, why)
         return
@@ -193,7 +196,8 @@ class Leadership:
         self, role: Leader, expired: Iterable[int], submits: Iterable[tuple[Caller, Submit]]
     ) -> Propose | None:
         """Build one proposal from the expired leases and the submitted commands. Commands that
-        cannot be proposed are refused."""
+        cannot be proposed are refused. Returns None if nothing is left to propose.
+        """
         time_ms, traced = wall_ms(), LOG.isEnabledFor(logging.DEBUG)
         values: list[bytes] = []
         for lease in expired:
@@ -253,7 +257,9 @@ class Leadership:
 
     def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
         """Handle ``value`` having been applied in ``slot``: reply to the caller that waits for the
-        slot, and wake the watches on the rows that the value changed.
+        slot, and wake the watches on the rows that the value changed. ``delivered`` is the
+        command's outcome. If there is none, or the slot holds another value than was proposed, the
+        caller is refused with LEADERSHIP_LOST.
         """
         if self.awaits:
             self.awaits.changed(self._replica.rows_changed())
@@ -289,7 +295,10 @@ class Leadership:
     # --- reads ------------------------------------------------------------------------------
 
     def take_read(self, state: State, role: Leader, caller: Caller, request: Read) -> None:
-        """Queue a read or a renewal for :meth:`answer_reads`, or refuse it."""
+        """Queue a read or a lease renewal, to be answered once a quorum has confirmed this leader.
+        Refuses the request if too many wait, or if the state machine lacks the leases or rows that
+        the request is about.
+        """
         if isinstance(request, Renew):
             if self._replica.lease_times_ms() is None:
                 detail = "this state machine has no leases"
@@ -308,7 +317,8 @@ class Leadership:
     def next_round(self, role: Leader) -> Beat | None:
         """The event for a new heartbeat round, if a read arrived after the latest round began, or
         if the lease clock needs a round: the ticks of a busy leader are late, and so are the
-        rounds.
+        rounds. Otherwise None. Reads get no new round while ROUNDS_IN_FLIGHT_MAX rounds are
+        unacknowledged.
         """
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
@@ -319,7 +329,9 @@ class Leadership:
         return None
 
     def answer_renewals(self, role: Leader, enough: Callable[[], bool]) -> bool:
-        """As :meth:`answer_reads`, for the requests on leases."""
+        """As :meth:`answer_reads`, for the requests on leases. Answers nothing and returns False
+        while leases exist but this leader's lease clock has not started.
+        """
         counts = self.leases is not None or not self._replica.lease_times_ms()
         return counts and self._serve(self.renewals, role, enough)
 
@@ -375,7 +387,9 @@ class Leadership:
         caller.reply(Answer(request.id, self._replica.applied, body))
 
     def _wait(self, caller: Caller, request: Await) -> None:
-        """Register a watch, which waits until the watched row changes."""
+        """Register a watch, which waits until the watched row changes. Refuses the request as busy
+        if there are too many watches.
+        """
         if self.awaits.is_full(caller):
             detail = "too many clients wait for changes"
             self._refuse(caller, request.id, RefusalReason.BUSY, detail)
@@ -422,8 +436,8 @@ class Leadership:
         return time_ms if time_ms is None or left_ms is None else max(0, min(left_ms, time_ms))
 
     def open_lease_session(self, state: State, role: Leader) -> Propose | None:
-        """The proposal that opens this leader's session, if due. Each leader needs a session before
-        timing or renewing leases.
+        """The proposal that opens this leader's session; None if none is needed or possible now.
+        Each leader needs a session before timing or renewing leases.
 
         Opening the session ends the previous leader's session, and so voids that leader's expiries.
         Such an expiry may still be accepted but not committed at a voter that took no part in this
@@ -477,7 +491,9 @@ class Leadership:
         inbox: Iterable[tuple[Caller, ClientRequest]],
         unread: Collection[Caller],
     ) -> set[int]:
-        """The leases of ``due`` for which a renewal waits, or may wait unread."""
+        """The leases of ``due`` for which a renewal waits, in ``inbox`` or in this leader's queue,
+        or may wait unread. ``unread`` has the callers whose requests may not all have been read.
+        """
         waiting: set[int] = set()
         taken = ((read.caller, read.request) for read in self.renewals)
         for _, request in chain(inbox, taken):

@@ -78,9 +78,10 @@ class LeaseClock:
     def reconcile(
         self, leases: Mapping[int, int], now_ms: int, changed: Iterable[int] | None = None
     ) -> None:
-        """Update to the current set of leases. New leases get their full time, and ended leases are
-        dropped. Only the leases in ``changed`` are looked at, so ``changed`` must include every new
-        and every ended lease. With None, all leases are looked at.
+        """Update to ``leases``, which maps each current lease to its time to live. New leases get
+        their full time, and ended leases are dropped. Only the leases in ``changed`` are looked at,
+        so ``changed`` must include every new and every ended lease. With None, all leases are
+        looked at.
         """
         for lease in {*self._terms, *leases} if changed is None else changed:
             if lease not in leases:

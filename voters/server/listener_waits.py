@@ -64,7 +64,10 @@ class ListenerWaits:
         return self._count
 
     def take(self, caller: Caller, request: AppliedWait) -> None:
-        """Answer a request now, or queue the request."""
+        """Reply once the named listeners have applied the requested slot, or the request's time is
+        up. The reply names the listeners that are still behind. If WAITS_MAX requests wait already,
+        reply at once.
+        """
         asked = (request.slot, request.names, request.holders)
         group = self._groups.get(asked)
         if group is None:
@@ -103,7 +106,9 @@ class ListenerWaits:
             self._answered()
 
     def _time_out(self, group: _Group, caller: Caller, number: int) -> None:
-        """Answer a request that has timed out."""
+        """Answer the request with the id ``number``, which has timed out, with the listeners that
+        are still behind.
+        """
         del group.waits[caller, number]
         self._count -= 1
         self._answer(group, caller, number)

@@ -160,7 +160,9 @@ class Publisher:
     # --- committed slots --------------------------------------------------------------------
 
     def reset(self, fixed: int, chain: bytes) -> None:
-        """Start after slot ``fixed``: at boot, or after a snapshot was installed."""
+        """Start after slot ``fixed``: at boot, or after a snapshot was installed. ``chain`` is the
+        log's running hash at that slot. All cached and queued slots are dropped.
+        """
         self._cache.reset(fixed, chain)
         self._queue.clear()
         self._part = None
@@ -184,7 +186,9 @@ class Publisher:
 
     def _datagram(self, piece: Piece | PartPiece, tip_slot: int, *, repair: bool) -> bytes:
         """Encode the datagram for ``piece`` (some slots, or a part of a large value), with the
-        log's signed hash at ``tip_slot``."""
+        log's signed hash at ``tip_slot``. ``repair`` marks the datagram as an answer to a repair
+        request.
+        """
         ballot = self._marked or self._ballot
         signature = self._tip_signature(ballot, tip_slot)
         tip = SignedTip(tip_slot, self._signed[1], ballot, self._voter, signature)
@@ -220,7 +224,8 @@ class Publisher:
         listeners: Callable[[int], ListenerDigest] | None = None,
     ) -> None:
         """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
-        fills the space that ``digest`` leaves. ``digest`` is shortened if necessary.
+        fills the space that ``digest`` leaves. ``digest``, the voter's short status, is shortened
+        if necessary.
         """
         self.announce = False
         mark = self._signer.mark
@@ -341,7 +346,9 @@ class Publisher:
             self.announce = True
 
     def _leave_out(self, slot: int, counter: str) -> None:
-        """Ask listeners at once to fetch ``slot`` by catch-up."""
+        """Ask listeners at once to fetch ``slot`` by catch-up, and increment the counter named
+        ``counter``.
+        """
         self._count(counter)
         self._left_out = slot
         self.announce = True
@@ -425,7 +432,9 @@ class StreamScheduler:
         )
 
     def note_differing(self, now_s: float) -> None:
-        """Put into the status the names of the running listeners that differ from the voters."""
+        """Put into the status the names of the running listeners whose results or state differ from
+        the voters'.
+        """
         if not self._may_differ:
             return
         differing = self._roster.differing(int(now_s * 1000))

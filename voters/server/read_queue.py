@@ -68,7 +68,7 @@ class ReadQueue:
         yield from self.unconfirmed
 
     def add(self, read: QueuedRead) -> bool:
-        """Queue ``read``. Returns False if too many are waiting."""
+        """Queue ``read``. Returns False, without queueing, if too many are waiting."""
         size = bytes_of(read.request)
         is_full = self._count >= READS_MAX or self.bytes + size > READS_BYTES_MAX
         if is_full and not self._fits_reserve(read.caller, size):
@@ -107,8 +107,8 @@ class ReadQueue:
 
     def take(self, now_s: float) -> tuple[QueuedRead, list[QueuedRead]]:
         """Remove the next ready request. Returns that request, and the queries of the same
-        connection that are shed. So each connection gets one answer per turn, however long the wait
-        was.
+        connection that are shed: removed too, because they have been ready for more than
+        READY_S_MAX seconds. So each connection gets one answer per turn, however long the wait was.
         """
         serial = next(iter(self._ready))
         callers = self._ready.pop(serial)

@@ -177,7 +177,9 @@ class Replica(MachineReplica[Machine]):
         return why_not_answer(grant, self.machine.state, query)
 
     def query_for(self, grant: Grant, query: bytes) -> bytes:
-        """As ``query``, within what ``grant`` may read."""
+        """The state machine's encoded answer to ``query``, limited to what a certificate with the
+        rights ``grant`` may read.
+        """
         if not grant.read_prefixes:
             return self.query(query)
         assert isinstance(self.machine, MetadataMachine), "refused when it arrived"
@@ -198,7 +200,9 @@ class Replica(MachineReplica[Machine]):
         return ((each.kind, each.key) for each in changes) if len(changes) <= TXN_ROWS_MAX else None
 
     def take_many_changes(self) -> list[Change]:
-        """Take the changes of the newest command away, if they are too many to free in one turn."""
+        """Remove and return the changes of the newest command, if they are too many to free in one
+        turn. Otherwise return an empty list.
+        """
         machine = self.machine
         if not isinstance(machine, MetadataMachine) or len(machine.changes) <= TXN_ROWS_MAX:
             return []

@@ -144,8 +144,9 @@ class RequestDispatcher:
         return False
 
     def retry_reads(self, state: State, leadership: Leadership | None) -> bool:
-        """Handle ``deferred_reads`` again, after the election has ended. Returns as
-        :meth:`dispatch`."""
+        """Handle ``deferred_reads`` again, after the election has ended. Returns True if this
+        turn's budget was used up, so that another turn is needed.
+        """
         used_up = answer_budget(self._clients)
         for _ in range(len(self.deferred_reads)):
             self._take_read(state, leadership, *self.deferred_reads.popleft())
@@ -182,7 +183,9 @@ class RequestDispatcher:
             leadership.take_read(state, role, caller, request)
 
     def _hand_over(self, state: State, caller: Caller, request: HandOverRequest) -> State:
-        """Start or refuse a hand-over. Returns the state afterwards."""
+        """Start a hand-over of leadership, or refuse the request if this voter does not lead or the
+        target is invalid. Returns the state afterwards.
+        """
         if not isinstance(state.role, Leader):
             self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
             return state

@@ -193,7 +193,7 @@ class SnapshotWriter:
 
     def add_now(self, replica: Replica, waiting: Waiting) -> None:
         """Queue a snapshot of the current state, unless that snapshot exists. The callbacks in
-        ``waiting`` get the result.
+        ``waiting`` get True and the slot, or False and the reason.
         """
         if replica.genesis is None:
             for reply in waiting:
@@ -320,7 +320,7 @@ class SnapshotWriter:
 
     def _save(self, capture: Capture) -> tuple[int, BaseException | None]:
         """Write and sync a snapshot, in a thread. Returns the slot of the oldest snapshot kept, and
-        the exception if the write failed.
+        None; or 0 and the exception if the write failed.
         """
         try:
             with self.reader:
@@ -333,7 +333,9 @@ class SnapshotWriter:
             return 0, error
 
     def _paced(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield ``pieces``, with pauses that leave the GIL to the voter's loop."""
+        """Yield ``pieces``, with pauses that leave the GIL to the voter's loop. Raises
+        ``TimeoutError`` once the writer has given up the snapshot.
+        """
         began_s, paused_for_s = time.thread_time(), SMALL_S
         for piece in pieces:
             if self._is_late:

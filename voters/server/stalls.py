@@ -49,7 +49,9 @@ class _Standstill:
         self._awaited = 0
 
     def tick(self, awaited: int) -> None:
-        """``awaited`` is the number of a slot or a batch; 0: nothing is waited for."""
+        """Count one more tick of waiting for ``awaited``, the number of a slot or a batch. The
+        count starts again if that number has changed or is 0: nothing is waited for.
+        """
         is_same = awaited != 0 and awaited == self._awaited
         self.ticks = self.ticks + 1 if is_same else 0
         self._awaited = awaited
@@ -75,7 +77,9 @@ class StallWatch:
             kept.accept, kept.size_bytes = accept, size_bytes
 
     def heard(self, sender: int, message: PeerMessage) -> None:
-        """Record a message of voter ``sender``."""
+        """Stop waiting for the vote of voter ``sender``, if ``message`` shows that the voter has
+        accepted or committed the proposal that is being watched.
+        """
         kept = self._unanswered.get(sender)
         if kept is None:
             return

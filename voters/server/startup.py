@@ -78,9 +78,11 @@ async def recover(
     accept_new_results: bool,
 ) -> tuple[State, Replica, ReplayCheck | None, int]:
     """Load the newest intact snapshot, replay the journal on top, and start the journal. Returns
-    the recovered state, the replica, the check of a user's code, and the snapshot's slot (0: none).
-    Raises :class:`JournalError`, ``StartError`` if the data belongs to another machine or results
-    differ, or whatever the state machine raises.
+    the recovered state, the replica, the check of a user's code (None for the built-in machine),
+    and the snapshot's slot (0: none). Raises :class:`JournalError` if the journal contradicts
+    itself or the snapshot, ``StartError`` if the data belongs to another machine or replayed
+    commands give other results (unless ``accept_new_results``), or whatever the state machine
+    raises.
     """
     state = first_state(journal.identity.cluster_id)
     replica = Replica(machine, state.chain)
@@ -162,8 +164,9 @@ def _machine_of_data(journal: Journal, state: State, snapshot: Snapshot | None) 
 def _machine_check(
     machine: Machine, directory: Path, journal: Journal, stop: Callable[[], None]
 ) -> MachineCheck:
-    """The check of a voter that is started with ``machine``. Raises ``StartError`` if the file in
-    ``directory`` names another machine.
+    """Build the check that ``machine`` is the cluster's state machine. The check calls ``stop`` if
+    the voter must not go on. Raises ``StartError`` if the file in ``directory`` names another
+    machine.
     """
     name, who = name_of(machine), journal.identity
     kept = read_machine(directory, who.incarnation)
@@ -180,7 +183,9 @@ def _machine_check(
 
 
 def _require_machine(check: MachineCheck, found: str | None, directory: Path) -> None:
-    """Raise the error of ``check`` if the check refuses data of the machine ``found``."""
+    """Raise the error of ``check`` if the check refuses data of the machine ``found``. None means
+    that there is no data to check. An earlier error of the check is raised too.
+    """
     if found is not None:
         check.take_data(found, f"its data in {directory}")
     if check.error is not None:
@@ -201,10 +206,10 @@ def format_voter(
     *,
     journal_directory: Path | str | None = None,
 ) -> int:
-    """Create the journal of a new voter and return the journal's incarnation. The arguments are
-    those of :func:`open_voter`. Call this once for each voter, and never at every start: a voter
-    that has lost a disk is not new. Raises ``JournalError`` if a journal exists, and
-    ``ConfigError``.
+    """Create the journal of a new voter and return the journal's incarnation, a random id. The
+    arguments are those of :func:`open_voter`. Call this once for each voter, and never at every
+    start: a voter that has lost a disk is not new. Raises ``JournalError`` if a journal exists, and
+    ``ConfigError`` if there is no such voter or the cluster must start from a backup.
     """
     base = Path()
     if not isinstance(cluster, ClusterConfig):
@@ -225,7 +230,8 @@ def format_voter(
 def fence(directory: Path, why: str) -> None:
     """Write the marker file that keeps this voter from running again, because the voter's journal
     is not the journal that the cluster knows. Each start raises the boot number, so without the
-    marker a voter with a rolled-back disk could rejoin by restarting often enough.
+    marker a voter with a rolled-back disk could rejoin by restarting often enough. If the file
+    cannot be written, that is logged and nothing is raised.
     """
     try:
         mark = directory / FENCED_FILE
@@ -249,7 +255,9 @@ def refuse_fenced(directory: Path) -> None:
 
 
 def _machine(machine: Machine | None, service: type | None) -> Machine:
-    """The machine that the arguments of :func:`open_voter` ask for."""
+    """The machine that the arguments of :func:`open_voter` ask for. Without either, the built-in
+    metadata machine. Raises ``TypeError`` if both are given.
+    """
     if service is None:
         return MetadataMachine() if machine is None else machine
     if machine is not None:

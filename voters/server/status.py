@@ -357,7 +357,10 @@ class StatusReporter:
         revoked: bool,
         read_replicas: int = 0,
     ) -> VoterVitals:
-        """The figures for the metrics and health endpoints."""
+        """The figures for the metrics and health endpoints. ``clients``, ``listeners`` and
+        ``read_replicas`` are counts, and ``revoked`` says whether this voter's own certificate is
+        revoked.
+        """
         if state.leader != NO_BALLOT:
             alone = isinstance(state.role, Leader) and len(voters_now(self._config, state)) == 1
             age_s = 0.0 if alone else self._quorum_age_ms(state) / 1000

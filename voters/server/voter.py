@@ -228,8 +228,8 @@ class Voter(OwnClients):
     # --- start and stop ---------------------------------------------------------------------
 
     async def bind(self) -> None:
-        """Bind all ports. Raises ``StartError``, which names the port and the port's configuration
-        key.
+        """Bind all ports. If one cannot be bound, raises ``StartError``, which names the port and
+        the port's configuration key.
         """
         await self._bind_peers()
         self._prepare_stream()
@@ -465,7 +465,9 @@ class Voter(OwnClients):
         self._guarded(self._turn)
 
     def _guarded(self, work: Callable[[], None], *, while_stopping: bool = False) -> None:
-        """Call ``work``, and stop the voter if ``work`` raises."""
+        """Call ``work``, and stop the voter if ``work`` raises. Does nothing if the voter is not
+        running, unless ``while_stopping`` is set.
+        """
         if not (self._running or while_stopping):
             return
         try:
@@ -547,8 +549,9 @@ class Voter(OwnClients):
         return only_votes
 
     def _do_urgent_work(self, *, only_votes: bool) -> bool:
-        """Do first what a commit waits for: a follower's votes, or a leader's replies. Returns True
-        if the rest of the turn is needed.
+        """Do first what a commit waits for: a follower's votes, or a leader's replies.
+        ``only_votes`` says that the turn's input was only Accepts and their votes. Returns True if
+        the rest of the turn is needed.
         """
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
@@ -635,7 +638,10 @@ class Voter(OwnClients):
         return self.state
 
     def _fold(self, event: Event) -> None:
-        """Give ``event`` to the algorithm, check the step, and send or queue the effects."""
+        """Give ``event`` to the algorithm, check the step, and send or queue the effects. Raises
+        ``InvariantViolation`` if the step breaks a rule of the protocol, and ``HaltedError`` if the
+        algorithm says that this voter must stop.
+        """
         before = self.state
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
@@ -672,8 +678,8 @@ class Voter(OwnClients):
             self._gate.hurry()  # sync now: new voters read the change from the journal
 
     def _ask_catchup(self, voter: int, first: int) -> None:
-        """Start a catch-up. While there is a backlog to apply, the catch-up waits, so that
-        downloading does not outrun applying.
+        """Start to fetch the log from ``voter``, from slot ``first`` on. While there is a backlog
+        to apply, the catch-up waits, so that downloading does not outrun applying.
         """
         self._catchup_due = (voter, first) if self._applying.applier.runs else None
         if self._catchup_due is None:

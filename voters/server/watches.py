@@ -44,7 +44,9 @@ class Watches(Generic[C]):
         )
 
     def add(self, caller: C, request: Await) -> None:
-        """Register a watch."""
+        """Register a watch. An earlier watch of ``caller`` with the same request id is replaced.
+        The limits are not checked here: see :meth:`is_full`.
+        """
         self.end(caller, request.id)
         group = self._rows.setdefault((request.table, request.key), OrderedDict())
         group[caller, request.id] = request

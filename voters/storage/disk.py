@@ -21,8 +21,9 @@ class Disk:
     """
 
     def lock(self, path: Path, flags: int) -> int:
-        """Open a file or directory, and lock that path for this process until the descriptor is
-        closed.
+        """Open a file or directory with the ``os.open`` ``flags``, and return the descriptor. The
+        path is locked for this process until the descriptor is closed. Does not wait: raises
+        ``BlockingIOError`` if the lock is taken.
         """
         fd = os.open(path, flags, 0o600)
         try:
@@ -42,11 +43,13 @@ class Disk:
         return path.read_bytes()
 
     def create(self, path: Path) -> int:
-        """Create a file that must not exist yet, for reading and writing by the owner only."""
+        """Create a file that must not exist yet, for reading and writing by the owner only. Returns
+        the open descriptor. Raises ``FileExistsError`` if the file exists.
+        """
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
 
     def reserve(self, fd: int, size_bytes: int) -> None:
-        """Reserve disk blocks; ENOSPC if there are not enough."""
+        """Reserve disk blocks for the file. Raises ``OSError`` (ENOSPC) if there are not enough."""
         reserve(fd, size_bytes)
 
     def cache_in_pages(self, fd: int, offset: int, size_bytes: int) -> None:

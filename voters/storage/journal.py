@@ -106,7 +106,9 @@ class JournalFailedError(BaseTrexError):
 
 
 def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
-    """Lock the directory, or the lock file in the directory. A running voter holds both locks. On a
+    """Lock the directory or, with ``file``, the lock file in the directory, and return the
+    descriptor that holds the lock. Raises :class:`JournalError` at once if the lock is taken, the
+    directory is missing, or the file system has no locks. A running voter holds both locks. On a
     network file system a directory lock covers only one machine, while the lock of a file that is
     open for writing covers all. Older versions of TRex take and check only the directory lock.
     """
@@ -323,7 +325,9 @@ class Journal:
     def start(self, state: State) -> Identity:
         """Discard a torn write, open a new segment with the next boot number, and start the
         threads. ``state`` is the recovered state. When this returns, the boot number is durable.
-        Returns the identity to send to peers. Raises ``OSError``, which names a file or folder."""
+        Returns the identity to send to peers. If the disk fails, raises ``OSError``, which names a
+        file or folder.
+        """
         assert self._tail is None, "start once"
         with naming(self.directory):
             tail = self._open_next(state)
@@ -381,8 +385,8 @@ class Journal:
         reaches that number, all records appended so far are durable.
 
         If ``may_wait`` is set and the disk is fast, the batch is written and synced in this call,
-        because waking two threads takes longer than such a sync. Raises
-        :class:`JournalFailedError`.
+        because waking two threads takes longer than such a sync. Raises :class:`JournalFailedError`
+        once a write or sync has failed.
         """
         if self._failure is not None:
             raise self._failure
@@ -618,7 +622,8 @@ class Journal:
 
     def _allocate(self, number: int, *, paced: bool) -> int:
         """Create segment ``number``, filled with zeros, and make the file's name durable. With
-        ``paced``, sync piece by piece, so that batches need not wait for the whole file.
+        ``paced``, sync piece by piece, so that batches need not wait for the whole file. Returns
+        the open descriptor. If filling or syncing fails, deletes the file and raises.
         """
         disk, path = self._disk, self.directory / segment_name(number)
         fd = disk.create(path)
@@ -668,8 +673,9 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
 
 
 def verify(directory: Path, cluster_id: bytes, voter: int) -> Survey:
-    """Read and validate a journal without locks or changes (``trex-voter verify``). Raises
-    :class:`JournalError`.
+    """Read and validate a journal without locks or changes (``trex-voter verify``). Returns the
+    findings: the segments, and any torn write. Raises :class:`JournalError` if the journal is
+    missing, foreign or damaged.
     """
     disk = Disk()
     numbers = segment_numbers(disk.names(directory)) if directory.is_dir() else []

@@ -29,7 +29,8 @@ is not for the metadata, those commands may be such mistakes.
 
 def read_machine(directory: Path, incarnation: int | None = None) -> str:
     """The machine name in the file of ``directory``; "" if there is no valid name, or if the file
-    was written for a journal with another ``incarnation``. Raises ``OSError``.
+    was written for a journal with another ``incarnation``. A missing file gives "" too. Raises
+    ``OSError`` if the file cannot be read.
     """
     try:
         text = (directory / MACHINE_FILE).read_text("utf-8", errors="replace")
@@ -42,7 +43,9 @@ def read_machine(directory: Path, incarnation: int | None = None) -> str:
 
 
 def write_machine(directory: Path, name: str, incarnation: int) -> None:
-    """Write the file durably. Raises ``OSError``."""
+    """Record durably in ``directory`` that the journal with the id ``incarnation`` belongs to the
+    state machine ``name``. Raises ``OSError`` if the file cannot be written.
+    """
     write_whole(directory / MACHINE_FILE, [f"{name}\n{incarnation:016x}\n".encode()])
 
 

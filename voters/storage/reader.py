@@ -144,7 +144,9 @@ class Files:
         return None
 
     def read(self, number: int, offset: int, size_bytes: int) -> bytes:
-        """Read from a segment. Returns fewer bytes at the end of the file."""
+        """Read from segment ``number`` of the journal. Returns fewer bytes at the end of the
+        file.
+        """
         return _read(f"{self.paths.journal}/{segment_name(number)}", offset, size_bytes)
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
@@ -266,8 +268,9 @@ class Cursor:
                 self._push(_from(run, first))
 
     def advance(self) -> bool:
-        """Read one entry; False when there is no further entry yet. Raises :class:`DamagedError`,
-        and ``FileNotFoundError`` when the segment was deleted.
+        """Read one entry and return True; False when there is no further entry yet. Raises
+        :class:`DamagedError` if the journal is damaged, and ``FileNotFoundError`` when the segment
+        was deleted.
         """
         entry = self._next_entry()
         if entry is None:

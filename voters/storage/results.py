@@ -71,7 +71,9 @@ class ResultFiles:
         """Earlier runs recorded nothing for this slot or a later slot."""
 
     def copy(self) -> dict[str, bytes]:
-        """The files that can be read, by name."""
+        """The contents of the files of recorded results and notes, by name. After a read error,
+        which is not raised, only the files read so far.
+        """
         found = {}
         try:
             for name in self._names():
@@ -82,7 +84,9 @@ class ResultFiles:
         return found
 
     def earlier(self, slot: int, chain: bytes) -> int | None:
-        """The checksum that an earlier run recorded for ``slot``; None if unknown."""
+        """The checksum of the result that an earlier run recorded for ``slot``; None if none was
+        recorded with ``chain``, the log's running hash at that slot.
+        """
         index = slot % FILE_SLOTS
         data = self._earlier.get(slot - index, b"")
         entry = data[index * ENTRY_BYTES : (index + 1) * ENTRY_BYTES]
@@ -93,13 +97,17 @@ class ResultFiles:
         return None
 
     def add(self, slot: int, chain: bytes, checksum: int) -> None:
-        """Collect an entry. The slots between two calls of :meth:`flush` must be consecutive."""
+        """Collect the ``checksum`` of the result of ``slot``, with ``chain``, the log's running
+        hash at that slot. The slots between two calls of :meth:`flush` must be consecutive.
+        """
         if not self._pending:
             self._pending_first = slot
         self._pending += self._entry(chain, checksum)
 
     def flush(self) -> None:
-        """Hand the collected entries to the kernel."""
+        """Write the collected entries, without a sync. Write errors are not raised, and only the
+        first is logged.
+        """
         slot, data = self._pending_first, bytes(self._pending)
         self._pending.clear()
         if self._unwritten and slot + len(data) // ENTRY_BYTES > self.earlier_end:
@@ -125,7 +133,7 @@ class ResultFiles:
         self._write_notes()
 
     def forget(self) -> None:
-        """Delete what earlier runs recorded, durably. Raises ``OSError``."""
+        """Delete what earlier runs recorded, durably. Raises ``OSError`` if that fails."""
         if files := self._files():
             for _, path in files:
                 self._disk.unlink(path)

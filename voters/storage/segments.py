@@ -222,7 +222,8 @@ def encode_batch(
     identity: Identity, number: int, offset: int, synced: int, records: tuple[Record, ...]
 ) -> bytes:
     """Encode a batch for ``offset`` of segment ``number``, which is on disk up to ``synced``. The
-    result is one frame, or several if a single frame would exceed TCP_BODY_BYTES_MAX.
+    result is one frame, or several if a single frame would exceed TCP_BODY_BYTES_MAX. Raises
+    ``ValueError`` if one record alone exceeds that limit.
     """
     data = encode_entry(identity, number, offset, Batch(synced, records))
     if len(data) - HEADER_BYTES <= TCP_BODY_BYTES_MAX:
@@ -242,8 +243,10 @@ def open_segment(
     previous_end: int,
     size_bytes: int = 0,
 ) -> tuple[Write, Tail]:
-    """The write that opens a segment with a header from ``state``, and the tail after that write.
-    All records of ``state`` must be synced.
+    """The write that opens a segment with a header from ``state``, and the tail (the position of
+    the next write) after that write. ``last_slot`` is the highest slot in earlier segments,
+    ``previous_end`` the end offset of the previous segment, and ``size_bytes`` the size to which
+    the new file was filled (0: not filled). All records of ``state`` must be synced.
     """
     header = SegmentHeader(
         state.promised, state.fixed, state.chain, state.genesis, last_slot, previous_end, size_bytes
@@ -288,7 +291,8 @@ class UnreadableError(BaseTrexError):
 
 def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]:
     """Decode the start of a segment. Returns the writer's identity, the header and the header's end
-    offset. Raises :class:`UnreadableError`, or :class:`FrameError` for an unknown format version.
+    offset. Raises :class:`UnreadableError` if ``data`` does not start with an intact header of
+    segment ``number``, or :class:`FrameError` for an unknown format version.
     """
     cluster_id = data[4:_SAME_BYTES]
     try:
@@ -321,7 +325,7 @@ def read_entry(
 ) -> tuple[Entry, int]:
     """Decode the entry at ``data[at:]``, and return the entry and its end in ``data``. ``data``
     starts at byte ``base`` of segment ``number``, which ``identity`` wrote. Raises
-    :class:`UnreadableError`.
+    :class:`UnreadableError` if no intact entry of that writer is there.
     """
     expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
     if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
@@ -374,9 +378,9 @@ def _is_torn(data: bytes, at: int, end: int | None) -> bool:
 
 
 def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int | None:
-    """The offset of a readable frame after ``at`` which proves that ``at`` was synced. Any boot
-    number is accepted, because the segment header that holds the boot number may be the damaged
-    part.
+    """The offset of a readable frame after ``at`` which proves that ``at`` was synced; None if
+    there is no such frame. Any boot number is accepted, because the segment header that holds the
+    boot number may be the damaged part.
     """
     same = frame(Identity(cluster_id), Channel.JOURNAL, b"")[:_SAME_BYTES]
     found = data.find(same, at + 1)
@@ -441,7 +445,9 @@ def entries(
     number: int, data: bytes, cluster_id: bytes, is_last: bool, path: str | Path = ""
 ) -> Iterator[tuple[int, Entry, Identity, int]]:
     """Yield the entries of a segment as (offset, entry, writer, end). Raises :class:`JournalError`
-    for damage, and :class:`UnreadableError` for a torn write in the last segment."""
+    for damage, and :class:`UnreadableError` for a torn write, which only the journal's last segment
+    (``is_last``) may have.
+    """
     path = path or segment_name(number)
     try:
         identity, header, at = read_header(data, number)
@@ -477,7 +483,10 @@ def _require_torn(
     stopped: bool,
     path: str | Path,
 ) -> None:
-    """Return if the unreadable frame is a torn write; raise :class:`JournalError` if not."""
+    """Return if the unreadable frame at ``at`` is a torn write; raise :class:`JournalError` if not.
+    A write can be torn only in the last segment (``is_last``), and not after the record of a clean
+    stop (``stopped``).
+    """
     if not is_last:
         raise JournalError(path, f"damaged ({error}), and later segments exist. {KEEP}", at)
     if stopped:
@@ -498,8 +507,11 @@ def survey(
     voter: int,
     directory: str | Path = "journal",
 ) -> Survey:
-    """Read and validate a whole journal by the rules in this module's docstring. The only I/O is
-    ``read``, which returns the bytes of a segment. Raises :class:`JournalError`."""
+    """Read and validate a whole journal by the rules in this module's docstring. ``numbers`` are
+    the journal's segments, ascending. Returns the findings: the segments, and any torn write. The
+    only I/O is ``read``, which returns the bytes of a segment. Raises :class:`JournalError` if the
+    journal is missing, foreign or damaged.
+    """
     directory = Path(directory)
     if not numbers:
         raise JournalError(
@@ -641,6 +653,8 @@ def records_of(
 ) -> Iterator[tuple[int, int, Record]]:
     """Yield the records to replay with ``state.replay`` on the state at ``base_slot``, each with
     the record's segment and offset. A segment's header counts as a promise and a committed slot.
+    ``read`` returns the bytes of a segment. Raises :class:`JournalError` if slots above
+    ``base_slot`` were in deleted segments.
     """
     for segment in found.segments[first_needed(found, base_slot, directory) :]:
         data = read(segment.number)[: segment.end]

@@ -45,7 +45,7 @@ def snapshot_slots(names: Iterable[str]) -> list[int]:
 
 def decode_named(data: bytes, slot: int) -> Snapshot:
     """Decode a snapshot, and check that the snapshot is at ``slot``, the slot in the file name.
-    Raises :class:`SnapshotError`.
+    Raises :class:`SnapshotError` if the data is damaged or of another slot.
     """
     snapshot = decode_snapshot(data)
     if snapshot.slot != slot:
@@ -134,7 +134,9 @@ class Snapshots:
         return kept[0] if kept else 0
 
     def download(self, offer: SnapshotOffer) -> Download:
-        """Begin to receive the snapshot that an archive offered."""
+        """Begin to receive the snapshot that an archive offered. Returns the download, to which the
+        caller adds the chunks. An earlier partial download of that slot is deleted.
+        """
         path = self.directory / f"{offer.slot:016d}{_DOWNLOAD}"
         if path.exists():
             self._disk.unlink(path)
@@ -160,7 +162,9 @@ class Download:
         return self._writing.size_bytes
 
     def add(self, data: bytes) -> None:
-        """Append the chunk at ``offset``. Raises :class:`SnapshotError` beyond the offered size."""
+        """Append the chunk at ``offset``. If the data would exceed the offered size, delete the
+        download and raise :class:`SnapshotError`.
+        """
         if self.offset + len(data) > self.offer.size_bytes:
             self.abort()
             raise SnapshotError("more bytes than were offered")

@@ -60,7 +60,9 @@ class DivergenceWatch:
         self._send_to_all(ChainReport(slot, chain, fingerprints, self._comparison.compared()))
 
     def hear(self, state: State, event: Receive, report: ChainReport) -> None:
-        """Handle another voter's report. Reports of older versions have no hashes."""
+        """Compare the hashes of results and state in another voter's ``report`` with this voter's.
+        ``event`` identifies the sender. Reports of older versions have no hashes, and are ignored.
+        """
         if report.fingerprints is not None:
             self._use_voters(state)
             sender = event.sender, event.incarnation

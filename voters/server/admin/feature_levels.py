@@ -103,13 +103,17 @@ class LevelRaiser:
     # --- known levels -----------------------------------------------------------------------
 
     def common(self) -> int:
-        """The highest level that all voters support, for the first slot; 0 if that is the base
-        level."""
+        """The highest feature level that all voters support, for the first slot; 0 if that is the
+        base level.
+        """
         known = min(self._seats.levels.get(voter, 0) for voter in self._config.voters)
         return known if known > 1 else 0
 
     def view(self) -> Levels:
-        """The levels as this voter sees them."""
+        """The cluster's feature level, the number of known listeners, and the levels that up to
+        LISTENER_LEVELS_MAX of them support, lowest first. With more listeners than that, the list
+        may be VIEW_MS old.
+        """
         until_ms, view = self._view
         if view.listeners_known > LISTENER_LEVELS_MAX and self._now_ms() < until_ms:
             return Levels(self._replica.level, view.listeners_known, view.listeners)
@@ -144,11 +148,13 @@ class LevelRaiser:
     # --- requests ---------------------------------------------------------------------------
 
     def take(self, caller: Caller, request: LevelRequest) -> None:
-        """Queue a request for :meth:`go_on`."""
+        """Queue a request to raise the feature level. :meth:`go_on` replies later."""
         self._asked.append((caller, request, self._now_ms() + SILENT_MS))
 
     def go_on(self, state: State) -> Propose | None:
-        """Answer the requests that can be answered now. Returns the proposal to make, if any."""
+        """Answer the requests that can be answered now. Returns the proposal that raises the
+        feature level or the service's level; None if no raise is to be proposed now.
+        """
         role, replica = state.role, self._replica
         wanted, service = replica.level_first, 0
         if self._asked:
@@ -175,7 +181,8 @@ class LevelRaiser:
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
         """Answer a request or queue the request again. Returns True if the level should be raised
-        now.
+        now. Until ``until_ms`` the request waits for voters that do not answer; after that, their
+        silence is a reason to refuse.
         """
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
@@ -242,9 +249,10 @@ class LevelRaiser:
 
     def _why_not_listeners(self, kind: str, harm: str, is_old: Callable[[int, int], bool]) -> str:
         """Why listeners that are too old prevent raising a level; "" if none does. ``is_old``
-        judges the feature level and the level of the service that a listener knows. A waiting
-        request asks this in every turn of the loop, so only a refusal goes through the list of all
-        listeners.
+        judges the feature level and the level of the service that a listener knows. ``kind`` is the
+        message's word for a listener, and ``harm`` says what the raise would do to such a listener.
+        A waiting request asks this in every turn of the loop, so only a refusal goes through the
+        list of all listeners.
         """
         now_ms = self._now_ms()
         if any(is_old(*levels) for levels in self._roster.levels(now_ms)):
@@ -271,7 +279,10 @@ class LevelRaiser:
 
 
 def _too_old(kind: str, names: list[str], harm: str, advice: str) -> str:
-    """The message about nodes that are too old. Each {} in ``advice`` becomes "it" or "them"."""
+    """The message about nodes that are too old. ``kind`` is their noun, such as "Voter", and
+    ``harm`` is the text that follows "an older version". Each {} in ``advice`` becomes "it" or
+    "them".
+    """
     run, them = ("run", "them") if names[1:] else ("runs", "it")
     return f"{_named(kind, names)} {run} an older version{harm}. {advice.replace('{}', them)}"
 

@@ -78,7 +78,9 @@ class HandOvers:
         """Offer leadership to the next voter that is reachable, so that new clients have a leader.
 
         A successor with the same problem resigns too, so leadership reaches any voter that can
-        serve. If the successor does not take over, this voter keeps leading.
+        serve. If the successor does not take over, this voter keeps leading. Returns the event that
+        starts the hand-over, and logs ``why``. Returns None if this voter does not lead, a
+        hand-over is running, or no reachable voter is left to try in this round.
         """
         if not isinstance(state.role, Leader) or self.waiting:
             return None
@@ -100,7 +102,8 @@ class HandOvers:
     ) -> StartHandOver | None:
         """Offer leadership to the next reachable voter of a ``majority`` whose results or state
         differ from this voter's. Those voters agree, so none of them hands leadership on for the
-        same reason.
+        same reason. Returns the event that starts the hand-over; None if this voter does not lead,
+        a hand-over is running or was just tried, or none of those voters can take over.
         """
         role = state.role
         ballot, tried_s, tried = self._outvoted

@@ -97,7 +97,7 @@ class Reconfiguration:
         return bool(self._asked)
 
     def take(self, caller: Caller, request: VoterRequest) -> None:
-        """Queue a request for :meth:`go_on`."""
+        """Queue a request to change the voters. :meth:`go_on` replies later."""
         self._asked.append(_PendingChange(caller, request))
 
     def go_on(self, state: State) -> Propose | StartHandOver | None:
@@ -119,7 +119,9 @@ class Reconfiguration:
     def _next(
         self, state: State, asked: _PendingChange
     ) -> tuple[Propose | StartHandOver | None, bool]:
-        """The next event for one request, and whether the request is finished."""
+        """Advance one request to change the voters. Returns the event to run next (None: nothing to
+        do now), and whether the request is finished, that is, has been answered or refused.
+        """
         role, eras, request = state.role, state.eras, asked.request
         if eras is None or not isinstance(role, Leader | Candidate):
             self._refuse(asked.caller, request.id, RefusalReason.NOT_LEADER)
@@ -212,7 +214,9 @@ class Reconfiguration:
         change: EraChange,
         request: VoterRequest,
     ) -> str:
-        """The refusal if no majority of the new set is reachable and up to date; otherwise ""."""
+        """The refusal if no majority of the new set is reachable and up to date; otherwise "".
+        ``fresh`` has the recent answers to the leader's heartbeats, by voter.
+        """
         fixed = {voter: ack.fixed for voter, ack in fresh.items()}
         fixed[self._config.voter] = state.fixed
         new = [seat.id for seat in request.add]
@@ -270,8 +274,9 @@ class Reconfiguration:
     # --- addresses --------------------------------------------------------------------------
 
     def move(self, state: State, now_s: float, level: int) -> Propose | None:
-        """The proposal that writes the addresses of all voters into the log, if that is needed;
-        clients may have no other way to find the leader. To be called about once a second.
+        """The proposal that writes the addresses of all voters into the log, or None if that is not
+        needed or not possible now. Clients may have no other way to find the leader. To be called
+        about once a second.
 
         The log of a new cluster holds no addresses. From feature ``level`` 2 on the leader writes
         them soon. At level 1 the leader waits until another voter has moved, because older programs

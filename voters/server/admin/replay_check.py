@@ -126,7 +126,9 @@ class ReplayCheck:
             self._slots.setdefault(method, []).append(slot)
 
     def replayed(self, slot: int, delivered: Delivered | None) -> None:
-        """As :meth:`applied`, before the voter starts."""
+        """Record the result of a slot that is replayed before the voter starts. A result that
+        differs from an earlier run's is noted for :meth:`require_same`.
+        """
         self.applied(slot, delivered)
         value = self._replica.value
         if value.kind == Kind.COMMAND and has_run(slot, delivered):
@@ -134,7 +136,9 @@ class ReplayCheck:
 
     def check_meaning(self, *, is_from_start: bool) -> None:
         """End the replay. Does nothing here: a service's subclass checks that the replayed calls
-        mean the same to the class as in the last run."""
+        mean the same to the class as in the last run. ``is_from_start`` says that the replay began
+        without a snapshot.
+        """
 
     def record_meaning(self, snapshot_slot: int) -> None:
         """Store which code this run uses and, for a service, what calls mean to the class, so that
@@ -172,7 +176,9 @@ class ReplayCheck:
             raise ResultsDifferError(self._differences())
 
     def accept(self) -> None:
-        """Let the new results replace all earlier results. Raises ``OSError``."""
+        """Let the new results replace all earlier results. Raises ``OSError`` if the earlier
+        results cannot be deleted.
+        """
         self.files.forget()
         if self._counts or self._changes:
             log(logging.WARNING, "voter.results.accepted", changed=self._differences())

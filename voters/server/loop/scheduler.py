@@ -71,7 +71,9 @@ class TurnScheduler:
         self.schedule()
 
     def tick(self, on_next_tick: Callable[[], None]) -> float:
-        """Note that a tick is due, and set the timer for the next tick. Returns the time."""
+        """Note that a tick is due, and set a timer that calls ``on_next_tick`` at the next tick.
+        Returns the event loop's current time, in seconds.
+        """
         now_s = self._loop.time()
         self._next_tick_s += self._tick_s
         if self._next_tick_s <= now_s:  # missed ticks are not made up for

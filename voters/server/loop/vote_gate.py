@@ -73,7 +73,9 @@ class VoteGate:
 
     def write(self, state: State, *, may_wait: bool) -> None:
         """Append the records to the journal, and sync if a vote waits for them or they are due.
-        With ``may_wait``, a fast disk is synced within this call."""
+        With ``may_wait``, a fast disk is synced within this call. ``state`` is the state after the
+        records. The votes are sent only once their records are synced.
+        """
         if self.records:
             self._journal.append(self.records)
             if not self.votes:

@@ -57,7 +57,9 @@ class Applier:
 
     @property
     def is_full(self) -> bool:
-        """True if the backlog exceeds a limit."""
+        """True if the committed slots that wait to be applied exceed the limit on their number or
+        bytes.
+        """
         runs = self.runs
         return bool(runs) and (
             runs[-1].last - self._replica.applied > BACKLOG_SLOTS_MAX
@@ -74,8 +76,9 @@ class Applier:
         self._steps = None
 
     def apply(self) -> Iterator[_Applied]:
-        """Apply the slots that fit into one time slice, and yield each as ``Replica.apply``
-        does."""
+        """Apply the slots that fit into one time slice, and yield (slot, encoded value, outcome)
+        for each. Yields nothing while the applier pauses between slices or waits for its thread.
+        """
         if self.is_paused:
             return
         until_s, busy_until_s = time.monotonic() + SLICE_S, time.thread_time() + SLICE_S
@@ -97,7 +100,9 @@ class Applier:
             self.runs.popleft()
 
     async def resumed(self, deadline_s: float) -> None:
-        """Wait for the end of the current pause, for at most ``deadline_s`` seconds."""
+        """Wait for the end of the current pause, for at most ``deadline_s`` seconds. Returns
+        normally at the deadline too.
+        """
         self._resumed.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(deadline_s):

@@ -49,8 +49,9 @@ class RingReads:
         self._bytes = 0
 
     def take(self, caller: Caller, request: Query) -> bool:
-        """Queue or refuse a query that needs work on the ring. Returns False for any other
-        query.
+        """Queue a query that must wait for a hash ring to be built, or refuse the query as busy if
+        too many wait. Returns True in both cases, and False for any other query, which the caller
+        must answer.
         """
         machine = self._replica.machine
         asked = ring_key(request.query) if isinstance(machine, MetadataMachine) else None
@@ -95,7 +96,9 @@ class RingReads:
         return bool(self.waiting)
 
     def _reply(self, slot: int, reply: Placement | None) -> None:
-        """Answer the oldest query."""
+        """Remove the oldest query, and answer with ``reply`` as of ``slot``. None means that the
+        ring does not exist or may not be read.
+        """
         read = self.waiting.popleft()
         self._bytes -= len(read.key)
         read.caller.reply(Answer(read.id, slot, encode_reply(reply)))

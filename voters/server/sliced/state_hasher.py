@@ -84,7 +84,7 @@ class StateHasher:
 
     def start(self) -> bool:
         """Begin to hash the current state, unless the hasher is busy, closed or resting. Returns
-        True if hashing began.
+        False in those cases, and otherwise True, even if the state cannot be captured.
         """
         if self._task is not None or self._is_closed or time.monotonic() < self._rest_until_s:
             return False
@@ -109,7 +109,7 @@ class StateHasher:
 
     def _read(self, hashed: StateHash) -> tuple[float, str]:
         """Read the chunks in a thread, with pauses that leave the GIL to the voter's loop. Returns
-        the time of the work, and why the chunks could not be read.
+        the CPU seconds of the work, and why the chunks could not be read ("" on success).
         """
         began_s = paused_s = time.thread_time()
         why = ""
