@@ -101,7 +101,8 @@ def _version() -> None:
 
 
 def _escaped(error: UnicodeError) -> tuple[str, int]:
-    """Escape characters that the output cannot encode, as JSON does, so that JSON stays valid."""
+    """Escape characters that the output cannot encode, as JSON does, so that JSON stays valid.
+    Returns the replacement and the position at which encoding goes on."""
     import json
 
     assert isinstance(error, UnicodeEncodeError), error

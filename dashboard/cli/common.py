@@ -167,7 +167,8 @@ def reports_errors(function: Callable[P, None]) -> Callable[P, None]:
 
 
 def exit_if_expected(error: Exception) -> None:
-    """Exit with a one-line message and an exit code, unless ``error`` is a bug."""
+    """Exit with a one-line message and an exit code. Returns only if ``error`` is unexpected, and
+    so a bug."""
     from trex_paxos.add_ons import AddOnMissingError
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import drop_output
@@ -233,7 +234,7 @@ class Call(NamedTuple):
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """Read the cluster file. Returns the configuration and the file's folder. Raises
-        :class:`ConfigError`.
+        :class:`ConfigError` if the file is missing or invalid.
         """
         from trex_paxos.runtime.cluster_file import read_cluster
 
@@ -246,7 +247,9 @@ class Call(NamedTuple):
         return credentials_folder(base, self.credentials, ADMIN)
 
     def show(self, rows: Rows, empty: str = "nothing there") -> None:
-        """Print rows as a table, or as JSON with ``--json``."""
+        """Print rows as a table, or as JSON with ``--json``. In place of a table without rows,
+        print ``empty`` on stderr. If ``kept`` is a list, JSON rows are added to that list and not
+        printed."""
         if self.as_json and self.kept is not None:
             self.kept.extend(rows)
         else:
@@ -406,8 +409,8 @@ def _option(name: str, kind: object, default: object) -> inspect.Parameter:
 
 
 def _take_call(context: typer.Context, arguments: dict[str, Any]) -> Call:
-    """Take the shared options out of ``arguments``. An option after the subcommand overrides the
-    same option before the subcommand, which in turn overrides the environment.
+    """Take the shared options out of ``arguments``, and return them. An option after the subcommand
+    overrides the same option before the subcommand, which in turn overrides the environment.
     """
     from trex_paxos.runtime.files import is_stream
 
@@ -494,7 +497,8 @@ def given_text(what: str, text: str | None) -> str | None:
 def given_value(what: str, text: str | None, file: Path | None = None) -> str | bytes | None:
     """The value of the argument named ``what``: ``text``, or standard input if ``text`` is ``-``,
     or the content of ``--file``. Content that is not UTF-8 is returned as bytes. Nothing is
-    stripped.
+    stripped. None if neither is given. Exits if both are given, or if the input is too large or
+    cannot be read.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
@@ -519,7 +523,8 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
 
 
 def show(rows: Rows, as_json: bool, empty: str = "nothing there") -> None:
-    """Print rows, as a table or as JSON."""
+    """Print rows, as a table or as JSON. In place of a table without rows, print ``empty`` on
+    stderr."""
     from trex_paxos.dashboard.cli import tables
 
     with output():
@@ -549,7 +554,8 @@ def listener_sockets(base: Path) -> list[Path]:
 
 def listener_socket(call: Call, listener: str | None, directory: Path | None) -> Path:
     """The SQL socket of the listener that ``--listener`` or ``--dir`` names, or else of the only
-    listener beside the cluster file. Raises :class:`ConfigError`.
+    listener beside the cluster file. Raises :class:`ConfigError` if neither option is given and
+    there is not exactly one such listener.
     """
     from trex_paxos.core.cluster import ConfigError
 
@@ -571,7 +577,8 @@ def listener_socket(call: Call, listener: str | None, directory: Path | None) ->
 
 
 def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
-    """Sentences to add to an error if the credentials in ``folder`` cannot run a listener."""
+    """Sentences to add to an error if the credentials in ``folder`` cannot run a listener.
+    Otherwise ""."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.listeners.source.no_stream import why_no_listener
     from trex_paxos.runtime.credentials import Credentials as HeldCredentials

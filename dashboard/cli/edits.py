@@ -37,7 +37,9 @@ def carry_out(
     call: Call, wanted: Mapping[str, str | bytes], prune: str | None, *, dry_run: bool
 ) -> None:
     """Show how ``wanted`` differs from the keys in the cluster, and write the difference unless
-    this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay).
+    this is a ``dry_run``. Other keys that begin with ``prune`` are removed (None: they stay). Exits
+    with DIFFERENT if a dry run finds a difference, and with REFUSED if another client has changed
+    some of the keys meanwhile.
     """
     slots: dict[str, int] = {}
     planned: tuple[Edit, ...] = ()
@@ -116,7 +118,8 @@ def _print_difference(planned: tuple[Edit, ...]) -> None:
 
 @contextmanager
 def progress_bar(keys: int, what: str) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar on a terminal. Yields the function that updates the bar."""
+    """Show a progress bar with the label ``what`` for writing ``keys`` keys. Yields a function that
+    takes the number written so far. There is no bar for few keys, or if stderr is no terminal."""
     if keys < PROGRESS_KEYS or not sys.stderr.isatty():
         yield lambda _: None
         return

@@ -92,7 +92,9 @@ UsersFile = Annotated[
 
 
 def login_of(user: str | None, password: str | None) -> tuple[str, str]:
-    """The user's name and password, found by etcdctl's rules. Both are empty without a ``user``."""
+    """The user's name and password, found by etcdctl's rules. Both are empty without a ``user``.
+    ``user`` may be NAME:PASSWORD. A missing password is asked for at the terminal; without a
+    terminal, the command exits."""
     if not user:
         return "", ""
     if password:

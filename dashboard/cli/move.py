@@ -53,7 +53,7 @@ lease has run out or somebody else writes.
 
 def move(call: Call, access: EtcdAccess, permits: Permits, *, dry_run: bool) -> None:
     """Copy a running etcd into the cluster. Returns only if both sides are equal, and otherwise
-    exits."""
+    exits. ``permits`` says what may be done to keys that the import has not written."""
     run = EtcdMove(call, permits, dry_run=dry_run)
 
     async def work(client: Client) -> None:
@@ -87,7 +87,8 @@ class EtcdMove:
 
     async def carry_out(self, client: Client, source: EtcdSource, file: IO[bytes]) -> None:
         """Copy etcd's keys and leases into the cluster, and compare both sides. ``file`` is an
-        empty file that will hold the values read from etcd."""
+        empty file that will hold the values read from etcd. Exits with DIFFERENT if the sides are
+        not equal in the end."""
         await _check_cluster(client)
         copy = await self._read(source, file)
         async with writing.renewing(client, copy) as renewed:
@@ -129,7 +130,9 @@ class EtcdMove:
         self, client: Client, source: EtcdSource, copy: EtcdCopy, renewed: set[int]
     ) -> EtcdTarget:
         """Compare the cluster with ``copy`` (the data read from etcd) and write the difference,
-        until a comparison finds none. Returns the cluster's side of that last comparison.
+        until a comparison finds none. Returns the cluster's side of that last comparison. The set
+        ``renewed`` gets the leases that the caller must keep alive. A dry run exits at the first
+        difference. Raises ConfigError if COMPARISONS_MAX comparisons all find a difference.
         """
         for number in range(COMPARISONS_MAX):
             target = await target_of(client, source, copy)

@@ -25,8 +25,8 @@ _T = TypeVar("_T")
 
 
 def move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
-    """Write etcd's users to ``file``, unless the file exists. Say on stderr which rights the file
-    cannot express.
+    """Write etcd's users to ``file``, unless this is a ``dry_run``. An existing file is only
+    compared. Say on stderr which rights the file cannot express.
     """
     if not file.parent.is_dir():  # before anybody types passwords
         end(USAGE, f"--users {file}: name a file in a folder that exists")
@@ -60,8 +60,8 @@ def _move_users(access: EtcdAccess, file: Path, *, dry_run: bool) -> None:
 
 
 def _asked(access: EtcdAccess, ask: Callable[[EtcdSource], Awaitable[_T]]) -> _T:
-    """Connect to etcd and run ``ask``. Each call has its own event loop, so that Ctrl-C works at
-    the prompts between the calls.
+    """Connect to etcd, run ``ask``, and return the result. Each call has its own event loop, so
+    that Ctrl-C works at the prompts between the calls.
     """
 
     async def connected() -> _T:
@@ -91,7 +91,8 @@ def _compare(file: Path, wanted: dict[str, User]) -> None:
 
 def _with_password(access: EtcdAccess, name: str, user: User) -> User:
     """Prompt for the user's password, which etcd never gives out. The password is tried at etcd to
-    catch a typing error.
+    catch a typing error. Returns ``user`` with the password's hash, or locked if there is no
+    terminal or no correct password was given.
     """
     for _ in range(PASSWORD_TRIES if sys.stdin and sys.stdin.isatty() else 0):
         question = visible(f"Password of {name} in etcd (Enter: set it later)")

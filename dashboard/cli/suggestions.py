@@ -92,7 +92,8 @@ class Verbs(PlainGroup):
         return super().resolve_command(ctx, args)
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        """Parse the options between the name of this group and the subcommand."""
+        """Parse the options between the name of this group and the subcommand. The error for an
+        unknown option gets the advice to put options after the subcommand."""
         try:
             return super().parse_args(ctx, args)
         except UsageError as error:

@@ -55,7 +55,8 @@ def show(
     rows: Sequence[Row], as_json: bool, empty: str = "nothing there", *, verbatim: bool = False
 ) -> None:
     """Print rows as one JSON array of objects, or as a table whose columns are the keys of the
-    first row (unchanged if ``verbatim``). Rows too wide for a table become names and values."""
+    first row (unchanged if ``verbatim``). Rows too wide for a table become names and values. In
+    place of a table without rows, print ``empty`` on stderr."""
     if as_json:
         show_json(list(rows))
         return
@@ -169,8 +170,8 @@ def _heading(column: str, *, verbatim: bool = False) -> str:
 
 
 def _widths(shown: Sequence[str], rows: Sequence[Row], *, verbatim: bool) -> list[tuple[int, int]]:
-    """For each column, the minimum width and the width at which nothing wraps. Words of a heading
-    and short values never wrap; long values wrap into at most three lines.
+    """For each column in ``shown``, the minimum width and the width at which nothing wraps. Words
+    of a heading and short values never wrap; long values wrap into at most three lines.
     """
     widths = []
     for column in shown:
@@ -193,8 +194,9 @@ def _fits(
 def _shares(
     shown: Sequence[str], rows: Sequence[Row], columns_max: int, *, verbatim: bool
 ) -> list[int]:
-    """The width of each column. Every column gets the minimum width, and the spare room goes to the
-    columns that need more, from left to right.
+    """The width of each column in ``shown``, for a table that is ``columns_max`` characters wide.
+    Every column gets the minimum width, and the spare room goes to the columns that need more, from
+    left to right.
     """
     widths = _widths(shown, rows, verbatim=verbatim)
     spare = columns_max - sum(least for least, _ in widths) - GAP_COLUMNS * (len(shown) - 1)
@@ -227,7 +229,8 @@ def _lines(
     verbatim: bool,
     wrap: bool = False,
 ) -> list[str]:
-    """The same table as :func:`_table`, as lines of text. Empty if a value must be wrapped, unless
+    """The columns ``shown`` of ``rows`` as the text lines of a table, ``columns_max`` characters
+    wide at most. Empty if ``columns_max`` is 0. Also empty if a value must be wrapped, unless
     ``wrap`` is set: then the value is broken at the edge of the column, even within a word.
     """
     if not columns_max:
@@ -269,7 +272,9 @@ def _table(
     verbatim: bool = False,
     styles: Sequence[str] = (),
 ) -> Table:
-    """The columns ``shown`` of ``rows`` as a table, with numbers aligned to the right."""
+    """The columns ``shown`` of ``rows`` as a table, with numbers aligned to the right.
+    ``columns_max`` is the width in characters, and ``styles`` has a Rich style for each row. With
+    ``verbatim``, headings keep their underscores."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
@@ -293,7 +298,8 @@ def _is_number(value: object) -> bool:
 
 
 def _records(rows: Sequence[Row], *, verbatim: bool) -> Iterator[tuple[str, str]]:
-    """Rows one below the other, a line for each value, as pieces of text with their styles."""
+    """Rows one below the other, a line for each value, as pieces of text with their styles. With
+    ``verbatim``, the names of the values keep their underscores."""
     widest = max(len(_heading(name, verbatim=verbatim)) for name in rows[0])
     for number, row in enumerate(rows, 1):
         yield f"── {number} ──\n", "bold"

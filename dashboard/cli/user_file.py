@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def edited_users(given: Path) -> Iterator[dict[str, User]]:
     """Yield the users in the file ``given``, and write them back atomically after the block. The
     file's owner and mode are kept, so that the listener can still read the file. Concurrent edits
-    wait, so no edit is lost.
+    wait, so no edit is lost. A missing file is created. If the block raises, nothing is written.
     """
     import errno
     import fcntl

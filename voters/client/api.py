@@ -148,7 +148,8 @@ class Client(BaseClient):
         ``on_joined`` is called after each join. Both get the registration, and may be async.
 
         If the id is on another lease, the first join waits for the end of that lease, or for
-        ``deadline_s``. Rejected: exists. Raises ``ValueError`` if ``ttl_ms`` is too short.
+        ``deadline_s``. Raises Rejected with the reason exists if the id stays taken. Raises
+        ``ValueError`` if ``ttl_ms`` is too short.
         """
         # Not imported at the top: the module loads the rules of nodes and plans, which would slow
         # every command's start.
@@ -221,17 +222,18 @@ class Client(BaseClient):
     # --- the voters ------------------------------------------------------------------------
 
     async def status(self, voter: int, *, deadline_s: float | None = None) -> Status:
-        """The status of one voter."""
+        """The status of one voter. Raises Unavailable if the voter does not answer."""
         return await self.driver.status(voter, deadline_s)
 
     async def hand_over(self, to: int = 0, *, deadline_s: float | None = None) -> int:
-        """Hand leadership to voter ``to`` (0: the most up to date). Returns the leader."""
+        """Hand leadership to voter ``to`` (0: the most up to date). Returns the new leader's id.
+        Raises Rejected if leadership does not move."""
         return await self.driver.hand_over(to, deadline_s)
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
         """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
         supports, and the level of the cluster's service too). Returns the resulting feature level.
-        Rejected names the voters and listeners that are too old."""
+        Raises Rejected, with their names, if voters or listeners are too old."""
         return await self.driver.raise_level(level, deadline_s)
 
     async def change_voters(
@@ -259,9 +261,9 @@ async def connect(
     """Open a client of ``cluster``: the result of ``read_cluster``, a configuration, the path of a
     cluster file, or None for the file that TREX_CONFIG names. ``credentials`` is the folder of the
     client's certificate. The default is the folder that TREX_CREDENTIALS names, or else
-    ``credentials/admin`` beside the cluster file. Raises ConfigError. A cluster that is down is
-    only noticed at the first call, and so is a cluster that runs a ``Machine`` of your own: there,
-    all but the administrative calls raise :class:`Rejected`."""
+    ``credentials/admin`` beside the cluster file. Raises ConfigError if these files cannot be used.
+    A cluster that is down is only noticed at the first call, and so is a cluster that runs a
+    ``Machine`` of your own: there, all but the administrative calls raise :class:`Rejected`."""
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=METADATA)
     keeper = LeaseKeeper(driver)

@@ -107,7 +107,8 @@ class Rows(msgspec.Struct, Generic[T], frozen=True):
 
 
 def done(outcome: Outcome) -> Done:
-    """Decode the result of a metadata command. Raises :class:`Rejected`."""
+    """Decode the result of a metadata command. Raises :class:`Rejected` if the state machine has
+    rejected the command."""
     match _read(decode_result, outcome.body, "The command was carried out, but its result"):
         case Done() as result:
             return result
@@ -154,7 +155,7 @@ class BaseClient:
         self, key: str, value: str | bytes, *, lease: int = 0, deadline_s: float | None = None
     ) -> Done:
         """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends.
-        Rejected: lease_not_found."""
+        Raises Rejected with the reason lease_not_found if the lease is gone."""
         if type(key) is str and type(value) is str and not lease:  # nothing is left to check
             return done(
                 await self.driver.submit(encode_command(rows.ConfigPut(key, value)), deadline_s)
@@ -170,14 +171,14 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> ConfigEntry | None:
-        """The entry of ``key``, or None. The entry's ``slot`` is the key's version. If the value is
-        not UTF-8 text, ``value`` is None. ``raw`` always has the bytes."""
+        """The entry of ``key``, or None if the key is absent. The entry's ``slot`` is the key's
+        version. If the value is not UTF-8 text, ``value`` is None. ``raw`` always has the bytes."""
         reply, _ = await self._ask(ConfigGet(key), deadline_s, read, at_least, linearizable)
         assert reply is None or isinstance(reply, ConfigEntry), _odd(reply)
         return reply
 
     async def delete(self, key: str, *, deadline_s: float | None = None) -> Done:
-        """Remove ``key``. Rejected: not_found."""
+        """Remove ``key``. Raises Rejected with the reason not_found if the key is absent."""
         return await self.execute(ConfigDelete(key), deadline_s=deadline_s)
 
     async def cas(
@@ -189,8 +190,9 @@ class BaseClient:
         deadline_s: float | None = None,
     ) -> Done:
         """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
-        ``expected_slot`` (0: if the key is absent). Rejected: cas_failed, whose ``slot`` is the
-        version found; not_found if the key is to be removed and is absent as expected."""
+        ``expected_slot`` (0: if the key is absent). Otherwise raises Rejected with the reason
+        cas_failed, whose ``slot`` is the version found. The reason is not_found if the key is to be
+        removed and is absent as expected."""
         return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
 
     async def list(
@@ -233,8 +235,8 @@ class BaseClient:
         lease: int = 0,
         deadline_s: float | None = None,
     ) -> Done:
-        """Add a member. With ``lease``, the member leaves when that lease ends. Rejected: exists,
-        lease_not_found."""
+        """Add a member. With ``lease``, the member leaves when that lease ends. Raises Rejected
+        with the reason exists or lease_not_found."""
         command = MemberJoin(
             member, address, zone, weight, state, dict(attributes or {}), tokens, lease
         )
@@ -254,14 +256,14 @@ class BaseClient:
         deadline_s: float | None = None,
     ) -> Done:
         """Change the fields of a member that are not given as None. ``attributes`` replaces all
-        attributes. An empty ``address`` or ``zone`` removes that field. Rejected: not_found,
-        lease_not_found."""
+        attributes. An empty ``address`` or ``zone`` removes that field. Raises Rejected with the
+        reason not_found or lease_not_found."""
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
         return await self.execute(command, deadline_s=deadline_s)
 
     async def leave(self, member: str, *, deadline_s: float | None = None) -> Done:
-        """Remove a member. Rejected: not_found."""
+        """Remove a member. Raises Rejected with the reason not_found if there is no such member."""
         return await self.execute(MemberLeave(member), deadline_s=deadline_s)
 
     async def member(
@@ -273,7 +275,7 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Member | None:
-        """One member, or None."""
+        """The member with this id, or None if there is none."""
         reply, _ = await self._ask(MemberGet(member), deadline_s, read, at_least, linearizable)
         assert reply is None or isinstance(reply, Member), _odd(reply)
         return reply
@@ -287,8 +289,8 @@ class BaseClient:
         deadline_s: float | None = None,
         ring: str | None = None,
     ) -> Rows[Member]:
-        """All members, or the members of one ``ring`` ("": the default ring), sorted by id.
-        Rejected: not_found."""
+        """All members, or the members of one ``ring`` ("": the default ring), sorted by id. Raises
+        Rejected with the reason not_found for an unknown ring."""
         if ring is not None:
             with _without_rings(ring):
                 question = RingMembers(ring)
@@ -306,7 +308,8 @@ class BaseClient:
         ring: str = "",
     ) -> Placement:
         """The owners of ``key`` on the ring, beginning with the first owner, and the key's token.
-        ``ring`` is the name of a named ring. Rejected: not_found."""
+        ``ring`` is the name of a named ring. Raises Rejected with the reason not_found for an
+        unknown ring."""
         question = RingOwner(key) if ring == "" else NamedOwner(ring, key)
         reply = None
         with _without_rings(ring):
@@ -324,8 +327,9 @@ class BaseClient:
         return await self.execute(LeaseGrant(ttl_ms), deadline_s=deadline_s)
 
     async def revoke(self, lease: int, *, deadline_s: float | None = None) -> Done:
-        """End a lease now. The members on the lease leave. Rejected: lease_not_found. A writer with
-        prefixes gets Unauthorized if the lease holds anything outside those prefixes."""
+        """End a lease now. The members on the lease leave. Raises Rejected with the reason
+        lease_not_found if the lease is gone. A writer with prefixes gets Unauthorized if the lease
+        holds anything outside those prefixes."""
         if not (prefixes := grant_held_by(self.driver).prefixes):
             return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
         try:
@@ -349,7 +353,7 @@ class BaseClient:
         return await self.driver.renew(leases, deadline_s)
 
     async def lease_info(self, lease: int, *, deadline_s: float | None = None) -> Lease | None:
-        """One lease, or None."""
+        """The lease with this id, or None if the lease has ended or never existed."""
         reply, _ = await self._ask(LeaseGet(lease), deadline_s)
         assert reply is None or isinstance(reply, Lease), _odd(reply)
         return reply
@@ -440,8 +444,8 @@ class BaseClient:
     # --- anything ---------------------------------------------------------------------------
 
     async def execute(self, command: Command, *, deadline_s: float | None = None) -> Done:
-        """Replicate any command of the metadata service. Raises ``TypeError`` for an argument of
-        the wrong type."""
+        """Replicate any command of the metadata service, and return the result. Raises Rejected if
+        the command is rejected, and ``TypeError`` for an argument of the wrong type."""
         data = encoded(command, encode_command, decode_command)
         branches = (command.then, command.otherwise) if isinstance(command, Txn) else ((command,),)
         revoked = [_revoked(branch) for branch in branches]
@@ -452,7 +456,9 @@ class BaseClient:
     async def _revoking(
         self, data: bytes, revoked: Sequence[set[int]], deadline_s: float | None
     ) -> Done:
-        """Replicate a command. ``revoked`` has the leases that each branch of the command ends."""
+        """Replicate the encoded command ``data``, and return the result. ``revoked`` has the leases
+        that each branch of the command ends. This client counts those leases as lost, unless the
+        command surely has not ended them."""
         with self._keeper.revoking(revoked[0] | revoked[-1]) as ended:
             try:
                 result = done(await self.driver.submit(data, deadline_s))
@@ -479,7 +485,9 @@ class BaseClient:
         at_least: int = 0,
         linearizable: bool = True,
     ) -> tuple[rows.Reply, int]:
-        """Ask ``question``. Returns the answer, and the slot as of which the answer was given."""
+        """Ask ``question``. Returns the answer, and the slot as of which the answer was given. That
+        slot is ``at_least`` or higher. The read is local if ``read`` or ``linearizable`` says so.
+        Raises Rejected with the reason malformed if the voter cannot decode the question."""
         if read not in ("local", "linearizable"):
             raise ValueError(f'read is "local" or "linearizable", not {read!r}')
         data = encoded(question, encode_question, decode_question)
@@ -498,7 +506,8 @@ class BaseClient:
         at_least: int = 0,
         linearizable: bool = True,
     ) -> Rows[Any]:
-        """The rows of all pages. Each page is at least as new as the previous page."""
+        """Ask ``question`` page by page, as :meth:`_ask` does, and return all rows with the slot of
+        the last page. Each page is at least as new as the previous page."""
         kind, rows_of, cursor_of = _PAGING[type(question)]
         found: list[Any] = []
         while True:
@@ -515,8 +524,8 @@ class BaseClient:
 async def revoke_within(
     client: BaseClient, lease: int, prefixes: tuple[str, ...], deadline_s: float | None = None
 ) -> Done:
-    """End ``lease``, if the lease holds only names that begin with ``prefixes``. Rejected: denied,
-    lease_not_found."""
+    """End ``lease``, if the lease holds only names that begin with ``prefixes``. Otherwise raises
+    Rejected with the reason denied, or lease_not_found if the lease is gone."""
     ends_s = clock_s() + (client.driver.deadline_s if deadline_s is None else deadline_s)
     if (found := await client.lease_info(lease, deadline_s=deadline_s)) is None:
         with keeper_of(client).revoking((lease,)):
@@ -559,8 +568,8 @@ def _revoked(commands: Iterable[object]) -> set[int]:
 
 
 def encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:
-    """Encode ``message``. Raises ``TypeError``, naming the argument, if no voter could decode the
-    message."""
+    """Encode ``message``, and check with ``decode`` that the bytes can be read back. Raises
+    ``TypeError``, naming the argument, if no voter could decode the message."""
     data = encode(message)
     try:
         decode(data)

@@ -44,7 +44,8 @@ class Copied(msgspec.Struct, frozen=True):
 
 
 def address_of(text: str) -> tuple[str, int]:
-    """Host and port of ``HOST:PORT``. Raises :class:`ConfigError`."""
+    """Host and port of ``HOST:PORT``. Raises :class:`ConfigError` for any other form, or an invalid
+    host."""
     place = split_port(text)
     if place is None:
         raise ConfigError(
@@ -151,8 +152,9 @@ async def _new_voter(
     deadline_s: float,
     waits: Callable[[str], None] | None,
 ) -> Status:
-    """The status of the new voter at ``place``. Checks that the voter also answers at the address
-    that it reports."""
+    """The status of the new voter at ``place``. Raises Rejected if the voter is too old, or does
+    not also answer at the address that it reports, and Unavailable if the voter is silent until the
+    deadline. ``waits`` is told once why the voter cannot be reached yet."""
     met, took_s = await _status(driver, place, deadline_s, waits)
     if met.seat is None:
         raise _refused(
@@ -180,7 +182,8 @@ async def _status(
     waits: Callable[[str], None] | None = None,
 ) -> tuple[Status, float]:
     """Poll the voter at ``place`` until the voter returns a status. Also returns the seconds that
-    the last request took."""
+    the last request took. Raises Unavailable at the deadline. If the wait lasts SAY_S, ``waits`` is
+    called once with the reason."""
     ends = anyio.current_time() + deadline_s
     report_at = anyio.current_time() + SAY_S
     answer_s = ANSWER_S
@@ -201,8 +204,9 @@ async def _status(
 
 
 def _next_answer_s(answer_s: float, asked_at: float, deadline_s: float) -> float:
-    """The deadline of the next request, after a request that was sent at ``asked_at`` has
-    failed."""
+    """The deadline of the next request, after a request that was sent at ``asked_at`` has failed.
+    This is twice the time that the failed request took, up to ``deadline_s``, and never less than
+    the previous deadline ``answer_s``."""
     return max(answer_s, min(2 * (anyio.current_time() - asked_at), deadline_s))
 
 
@@ -214,7 +218,10 @@ async def _caught_up(
     deadline_s: float,
 ) -> list[tuple[Seat, int]]:
     """Wait until each voter in ``new`` has copied the log, except at most the newest ERA_SLOTS.
-    Returns each voter's seat (id, disk, key and address) and newest committed slot."""
+    Returns each voter's seat (id, disk, key and address) and newest committed slot. ``copied`` is
+    told each voter's progress, and whether the voter's id is among the current ids ``known``.
+    Raises Unavailable if a voter that is behind copies nothing for ``deadline_s``, and Rejected if
+    a voter was formatted again or has another cluster's data."""
     first, latest, answer_s = new, dict(new), ANSWER_S
     moved = dict.fromkeys(new, anyio.current_time())
     while True:

@@ -26,7 +26,8 @@ class FailureNote:
         self._text = ""
 
     async def write(self, why: str) -> None:
-        """Show ``why`` the member fails."""
+        """Show operators ``why`` the member fails, by writing a key on the member's lease. An
+        unchanged text is not written again, and a failed write is ignored."""
         text = shortened(why)
         if text != self._text:
             self._text = text
@@ -34,7 +35,8 @@ class FailureNote:
                 await self._client.put(self._key, text, lease=self._lease)
 
     async def clear(self) -> None:
-        """Show that the member no longer fails."""
+        """Delete the key that shows why the member fails, if there is one. A failed deletion is
+        ignored."""
         if self._text:
             self._text = ""
             with suppress(TrexError):

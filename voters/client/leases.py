@@ -94,7 +94,7 @@ class HeldLease:
         return self.is_kept and not self.revocations and clock_s() < self.sure_until_s
 
     def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
+        """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
         if not self.held:
             raise Fenced(
                 f"lease {self.id} may have expired or was given up, or belongs to the process that "
@@ -149,7 +149,9 @@ class LeaseKeeper:
     ) -> AsyncIterator[HeldLease]:
         """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
         the grant or last renewal was requested. If that request took long, because there was no
-        leader, the lease is renewed first."""
+        leader, the lease is renewed first. With ``logs_loss``, a loss is logged. With
+        ``on_revival``, the lease is lost only when the voters say so, and that callback runs when a
+        lease that had lapsed by this client's clock is renewed."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
         self._extend(held, sent_s)

@@ -70,7 +70,7 @@ class HeldClaim:
         self._released = True
 
     def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
+        """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
         if not self.held:
             raise _fenced(self.name)
         return self.token
@@ -126,7 +126,10 @@ async def hold(
     deadline_s: float | None = None,
 ) -> AsyncIterator[HeldClaim]:
     """Wait for the lock or election ``name``, and hold it for the block. If it is lost, the block
-    is cancelled and ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline."""
+    is cancelled and ends with :class:`Fenced`. Raises :class:`NotGranted` at the deadline (None: no
+    limit; 0: do not wait for other holders). ``kind`` is "lock" or "election". ``shared`` asks for
+    a read lock, ``permits`` is the number of holders of a semaphore, and ``value`` is shown to
+    other clients."""
     keeper.check_ttl(ttl_ms)
     if kind == "lock" and not value:
         value = holder_text(client, os.getpid())
@@ -191,7 +194,7 @@ async def hold(
 @contextmanager
 def _too_late_at(ends: float, name: str, since: float) -> Iterator[None]:
     """A context manager that turns OutcomeUnknown into NotGranted for the lock ``name``, once the
-    time ``ends`` has come."""
+    time ``ends`` has come. ``since`` is when the wait began, for the message."""
     try:
         yield
     except OutcomeUnknown as error:
@@ -229,7 +232,7 @@ async def _watch(
     client: BaseClient, keeper: LeaseKeeper, name: str, claim: int, token: int, lease: HeldLease
 ) -> None:
     """Raise :class:`Fenced` as soon as the lease is lost, or another client has ended ``claim``,
-    this client's hold on the lock."""
+    this client's hold on the lock. ``token`` is the fencing token of that hold."""
     async with anyio.create_task_group() as group:
 
         async def see_end() -> None:

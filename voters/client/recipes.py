@@ -81,7 +81,8 @@ class Counter:
         return
 
     async def value(self, *, deadline_s: float | None = None) -> int:
-        """The current value."""
+        """The current value; 0 if the key is absent. Raises Rejected if the key holds no
+        integer."""
         return (await self._read(deadline_s))[0]
 
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
@@ -104,7 +105,8 @@ class Counter:
                 return value + amount
 
     async def _read(self, deadline_s: float | None) -> tuple[int, int]:
-        """The counter's value and the key's version."""
+        """The counter's value and the key's version. Both are 0 if the key is absent. Raises
+        Rejected if the key holds no integer."""
         entry = await self._client.get(self._name, deadline_s=deadline_s)
         if entry is None:
             return 0, 0

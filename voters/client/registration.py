@@ -59,8 +59,8 @@ _random = random.SystemRandom()
 
 
 async def _pause(most_s: float) -> None:
-    """Sleep for half of ``most_s`` or longer, so that members that failed together retry at
-    different times."""
+    """Sleep for a random time between half of ``most_s`` and ``most_s``, so that members that
+    failed together retry at different times."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
 
 
@@ -179,7 +179,8 @@ class Registrar:
         log_event(LOG, level, event, fields | ({"lease": held.id} if held else {"why": str(error)}))
 
     def end(self, why: str) -> None:
-        """Tell the program that the member will not join again."""
+        """Tell the program that the member will not join again. The program's waits then raise
+        Fenced with the text ``why``."""
         self.registration._set(None, self.registration.error, why)  # noqa: SLF001 - as above
 
     async def run(self) -> None:
@@ -251,8 +252,9 @@ class Registrar:
         await note.clear()
 
     async def _own_or_none(self) -> Member | None:
-        """Wait until the id is free, or the member is on a lease of this registration. Raises
-        Rejected if the first join must not wait any longer."""
+        """Wait until the id is free, and return None, or until the member is on a lease of this
+        registration, and return the member. Raises Rejected if the first join must not wait any
+        longer."""
         client = self._client
         awaited, until_s = None, math.inf
         while True:
@@ -279,7 +281,9 @@ class Registrar:
                 raise taken
 
     async def _put_on(self, lease: int, own: Member | None) -> int:
-        """Join on ``lease``, or move the ``own`` member to that lease. Returns the slot."""
+        """Join on ``lease``, or move the ``own`` member to that lease. Returns the slot of the
+        write. Raises ``_Overtaken`` if the member has changed or the lease has ended meanwhile, so
+        that the caller tries again."""
         if own is None:
             compare = when.member(self._id, exists=False)
             self._is_joining = self._join.state == "joining"
@@ -303,8 +307,9 @@ class Registrar:
         return done.slot
 
     def _remember(self, seen: Member) -> None:
-        """Keep changes for the next join, so that a member that was drained comes back drained. A
-        member that began as joining has to fetch its data again."""
+        """Keep the fields of ``seen``, the member as last read, for the next join, so that a member
+        that was drained comes back drained. A member that began as joining has to fetch its data
+        again."""
         self._is_joining = seen.state == "joining"
         state = "joining" if self._begins_joining and seen.state == "up" else seen.state
         self._join = MemberJoin(
@@ -312,8 +317,9 @@ class Registrar:
         )
 
     async def _watch(self, held: HeldLease, version: int) -> tuple[str, bool] | None:
-        """Wait until the member is no longer on ``held``. Returns as :meth:`_be_member`, or None if
-        the lease is lost."""
+        """Wait until the member, last written in the slot ``version``, is no longer on the lease
+        ``held``. Returns the reason, and True if the member was removed and so must not join again.
+        Returns None if the lease is lost."""
         client, pause_s = self._client, PAUSE_S_MAX
         while not held.lost.is_set():
             try:

@@ -55,8 +55,9 @@ class Rings:
     ) -> Done:
         """Create a ring of the members whose ids begin with ``prefix``. ``min_current``,
         ``remove_after_s`` and ``report_after_ms`` are settings for the nodes of a data store.
-        Rejected: level (below feature level 5; 7 for the first two and the spread "balanced"; 8 for
-        ``report_after_ms``), exists, invalid (also while there are such members), quota."""
+        Raises Rejected with the reason exists, invalid (also while there are such members), quota,
+        or level. A ring needs feature level 5; ``min_current``, ``remove_after_s`` and the spread
+        "balanced" need 7; ``report_after_ms`` needs 8."""
         _check_name(name)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
@@ -104,7 +105,8 @@ class Rings:
         return Done(result.slot)
 
     async def delete(self, name: str, *, deadline_s: float | None = None) -> Done:
-        """Delete a ring with its settings. Rejected: not_found; invalid while it has members."""
+        """Delete a ring with its settings. Raises Rejected with the reason not_found, or invalid
+        while the ring has members."""
         _check_name(name)
         ends_s = self._ends_s(deadline_s)
         left_behind = await self._keys_of_nodes(name, deadline_s)
@@ -123,8 +125,8 @@ class Rings:
         return Done(result.slot)
 
     async def _keys_of_nodes(self, name: str, deadline_s: float | None) -> Sequence[str]:
-        """The keys left behind by nodes whose join was cut short. These keys would affect a later
-        ring with the same prefix."""
+        """The keys left behind by nodes of the ring ``name`` whose join was cut short. These keys
+        would affect a later ring with the same prefix."""
         client = self._client
         # A client that may not read the keys may not delete them either.
         with suppress(Unauthorized):
@@ -139,7 +141,8 @@ class Rings:
 
     async def _lacks_level(self, level: int, ends_s: float) -> bool:
         """True if the cluster is known to be below the feature ``level``. The reason of a rejection
-        does not show the level: the reason differs with the level and the leader's version."""
+        does not show the level: the reason differs with the level and the leader's version. False
+        if no leader is found by the time ``ends_s``."""
         try:
             leader = await self._client.driver.find_leader(ends_s - clock_s())
         except TrexError:
@@ -176,7 +179,8 @@ def _check_name(name: str) -> None:
 
 
 def _of_ring(error: Rejected, what: str) -> Rejected:
-    """``error`` without the position in the transaction, which the caller did not write."""
+    """``error`` without the position in the transaction, which the caller did not write. The text
+    ``what`` takes the place of that position."""
     if not error.detail.startswith("then["):
         return error
     return Rejected(error.reason, f"{what}: {error.detail.partition(': ')[2]}")

@@ -87,7 +87,8 @@ class Threaded(Closable, Generic[C_co]):
         return thread
 
     def _thread(self) -> LoopThread[C_co]:
-        """The event loop of this process."""
+        """The thread with the client's event loop in this process. A forked process gets a new
+        thread and client at the first call. Raises Unavailable if the client is closed."""
         if self._closed:
             raise Unavailable("This client is closed. Open a new one.")
         thread = self._threads.get(os.getpid())

@@ -116,7 +116,8 @@ async def _read(
     is_listed: bool,
 ) -> list[Member]:
     """Read the members among ``names`` that exist (None: all members of ``ring``). If
-    ``is_listed``, they come from one list of the ring; else each is read singly."""
+    ``is_listed``, they come from one list of the ring; else each is read singly. The time ``ends``
+    limits the reads, but each read gets a minimum time to be answered."""
     deadline_s = min(max(ANSWER_S, ends - anyio.current_time()), client.driver.deadline_s)
     if is_listed:
         chosen = None if names is None else set(names)
@@ -184,7 +185,9 @@ async def _behind(
 ) -> tuple[str, ...]:
     """The members in ``asked`` that are behind ``slot``, according to one voter. Each ``turn`` asks
     another voter, since a voter may miss reports that others receive. A ``turn`` of None asks the
-    leader first."""
+    leader first. The voter waits up to ``wait_s`` for the members, but not beyond the time
+    ``ends``. If a voter fails, the next is asked. If all fail, raises Unavailable, or Rejected if a
+    voter is too old."""
     voters = client.driver.cluster.voter_ids
     first = _random.randrange(VOTERS_MAX) if turn is None else turn
     order = [voters[(first + number) % len(voters)] for number in range(len(voters))]

@@ -80,7 +80,8 @@ class Admin:
     # --- statuses ---------------------------------------------------------------------------
 
     async def status(self, voter: int, deadline_s: float) -> Status:
-        """The status of one voter."""
+        """The status of one voter. Raises Unavailable if the voter does not answer, and ConfigError
+        for an unknown id."""
         self._contact.check_process()
         if deadline_s <= 0:
             raise too_late(deadline_s)
@@ -100,7 +101,7 @@ class Admin:
         return await self.status_at(current, max(0.0, ends - loop_time()))
 
     async def status_at(self, place: VoterEntry, deadline_s: float) -> Status:
-        """The status of the voter at ``place``."""
+        """The status of the voter at ``place``. Raises Unavailable if the voter does not answer."""
         reply = await self._ask_at(place, StatusRequest(1), deadline_s)
         assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
         return reply
@@ -108,7 +109,9 @@ class Admin:
     async def statuses(
         self, deadline_s: float, enough_s: float = math.inf
     ) -> dict[int, Status | Unavailable]:
-        """The status of each current voter, or the reason why that voter cannot be reached."""
+        """The status of each current voter, or the reason why that voter cannot be reached. Once a
+        majority and their leader have answered, the others get only ``enough_s`` in all, or twice
+        the time that this took. Raises Unauthorized if a voter refuses the certificate."""
         self._contact.check_process()
         topology = self._topology
         found: dict[int, Status | Unavailable] = {}
@@ -162,7 +165,8 @@ class Admin:
         return 2 * len(known) > len(voters) and leaders <= {each.voter for each in known}
 
     async def find_leader(self, deadline_s: float) -> Status:
-        """Poll all voters until one leads, and return the leader's status."""
+        """Poll all voters until one leads, and return the leader's status. At the deadline, raises
+        NoQuorum, or Unavailable if no voter has answered."""
         contact = self._contact
         contact.check_process()
         since = loop_time()
@@ -194,7 +198,8 @@ class Admin:
     # --- requests to one voter --------------------------------------------------------------
 
     async def hand_over(self, to: int, deadline_s: float) -> int:
-        """Move leadership to voter ``to``, and return the new leader."""
+        """Move leadership to voter ``to`` (0: the most up to date), and return the new leader's id.
+        Raises Rejected if the leader refuses, and ConfigError for an unknown id."""
         ends = loop_time() + deadline_s
         before = await self.find_leader(deadline_s)
         voters = self._topology.cluster.voter_ids
@@ -222,7 +227,7 @@ class Admin:
         return int(msgspec.msgpack.decode(answer_of(reply).body, type=str))
 
     async def levels(self, voter: int, deadline_s: float) -> Levels:
-        """The feature levels as ``voter`` sees them."""
+        """The feature levels of the cluster and of the listeners, as ``voter`` sees them."""
         reply = await self._ask_voter(voter, LevelQuery(1), deadline_s)
         return msgspec.msgpack.decode(answer_of(reply).body, type=Levels)
 
@@ -236,7 +241,9 @@ class Admin:
         holders: tuple[LeaseHolder, ...],
     ) -> tuple[str, ...]:
         """The listeners among ``names`` that have not applied ``slot``, according to ``voter``.
-        Voter 0 stands for the leader, which is asked over the driver's existing connection.
+        Voter 0 stands for the leader, which is asked over the driver's existing connection. Without
+        such a connection, raises Unavailable. The voter waits up to ``wait_s`` for the listeners.
+        ``holders[i]`` decides whose reports count for ``names[i]``.
         """
 
         def request(number: int) -> AppliedWait:
@@ -253,8 +260,9 @@ class Admin:
     async def _ask_voter(
         self, voter: int, request: ClientRequest, deadline_s: float
     ) -> ClientReply:
-        """Ask one voter, leader or not, at each known address in turn. Raises Unavailable, or the
-        error for the voter's refusal.
+        """Ask one voter, leader or not, at each known address in turn, and return the reply. Raises
+        Unavailable if no address answers, ConfigError for an unknown id, or the error for the
+        voter's refusal.
         """
         ends = loop_time() + deadline_s
         if not self._topology.places_of(voter):
@@ -286,7 +294,9 @@ class Admin:
     async def change_seats(
         self, add: Iterable[tuple[Seat, int]], remove: Iterable[int], after: int, deadline_s: float
     ) -> Eras:
-        """Add and remove voters, and return the new eras (which voters vote from which slot on)."""
+        """Add and remove voters, and return the new eras (which voters vote from which slot on).
+        ``add`` pairs each new voter with that voter's newest slot. ``after`` is the slot of the
+        newest known change of voters. Raises OutcomeUnknown if the change may still happen."""
         seats, learned = tuple(zip(*add, strict=True)) or ((), ())
         ids = tuple(remove)
         answer = await self._request_change(
@@ -299,7 +309,9 @@ class Admin:
         return msgspec.msgpack.decode(answer.body, type=Eras)
 
     async def raise_level(self, level: int, deadline_s: float) -> int:
-        """Raise the feature level of the cluster, and return the new level."""
+        """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
+        supports, and the service's level too), and return the new level. Raises Rejected if a voter
+        or listener is too old."""
         ends = loop_time() + deadline_s
         leader = await self.find_leader(deadline_s)
         if not leader.level_known:
@@ -332,8 +344,10 @@ class Admin:
         advice: str,
         deadline_s: float,
     ) -> Answer:
-        """Ask the leader to propose a change of ``kind`` itself. If the outcome is unknown, the
-        error contains ``doubt`` (what may still happen) and ``advice`` (how to find out)."""
+        """Ask the leader to propose a change of ``kind`` itself, and return the answer. ``make``
+        builds the request from a request id. If the change may have been proposed without an
+        answer, raises OutcomeUnknown with ``doubt`` (what may still happen) and ``advice`` (how to
+        find out)."""
         since = loop_time()
         request = PendingRequest(make)
         try:

@@ -158,7 +158,8 @@ class _Link(asyncio.BufferedProtocol):
         self._on_writable()
 
     def wake(self, something: bool = True) -> None:
-        """End the wait in :meth:`receive`."""
+        """End the wait in :meth:`receive`. If ``something`` is False, that wait ends as a
+        timeout."""
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(something)
 
@@ -169,7 +170,8 @@ class _Link(asyncio.BufferedProtocol):
         return session
 
     async def send(self, requests: list[ClientRequest]) -> None:
-        """Write ``requests`` as soon as the send buffer has space."""
+        """Write ``requests`` as soon as the send buffer has space. Raises :class:`_LinkLost` if the
+        connection has ended."""
         await self._drained.wait()
         if self._lost:
             raise _LinkLost(self._lost)
@@ -189,7 +191,8 @@ class _Link(asyncio.BufferedProtocol):
 
     async def receive(self, timeout_s: float = NEVER_S) -> list[ClientReply] | None:
         """The replies that came since the last call: an empty list if only a part of a reply came,
-        None if nothing came within ``timeout_s``.
+        None if nothing came within ``timeout_s``. Raises :class:`_LinkLost` if the connection has
+        ended and no reply is left.
         """
         if not self._replies and not self._lost:
             self._reader = self._loop.create_future()
@@ -205,7 +208,8 @@ class _Link(asyncio.BufferedProtocol):
         return replies
 
     async def ask(self, request: ClientRequest) -> ClientReply:
-        """Send one request and wait for its reply. No other request may be in flight."""
+        """Send one request and wait for its reply. No other request may be in flight. There is no
+        timeout. Raises :class:`_LinkLost` if the connection ends."""
         await self.send([request])
         while True:
             for reply in await self.receive() or ():
@@ -219,8 +223,8 @@ class _Link(asyncio.BufferedProtocol):
 
 async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
     """Connect ``link`` to the voter at ``entry``, at the first of the voter's addresses that
-    answers. A renewed certificate is presented only if it has the same name as before, because the
-    client's session belongs to that name.
+    answers. Raises ``OSError`` if none does. A renewed certificate is presented only if it has the
+    same name as before, because the client's session belongs to that name.
     """
     look_at(credentials)
     addresses = [entry.host]
@@ -244,7 +248,8 @@ async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> 
 async def _connect_in_time(
     link: _Link, entry: VoterEntry, credentials: Credentials, timeout_s: float
 ) -> None:
-    """As :func:`_connect`. Raises :class:`_LinkLost` with the reason if there is no connection."""
+    """Connect ``link`` to the voter at ``entry``. Raises :class:`_LinkLost` with the reason if
+    there is no connection within ``timeout_s``."""
     try:
         with anyio.fail_after(timeout_s):
             await _connect(link, entry, credentials)
@@ -272,7 +277,7 @@ async def _link_to(
     entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
 ) -> _Link:
     """A connection to the voter at ``entry``, which the caller must close. Raises
-    :class:`_LinkLost`."""
+    :class:`_LinkLost` if there is no connection in time, or if the other end is not that voter."""
     link = _Link(cluster_id)
     try:  # a caller that is cancelled while connecting may also leave a connection open
         await _connect_in_time(link, entry, credentials, timeout_s)
@@ -302,8 +307,8 @@ async def ask_voter(
     request: ClientRequest,
     deadline_s: float,
 ) -> Answer | Status | Outcome:
-    """Send a request to one voter of ``cluster``, leader or not. Raises :class:`Unavailable`, or
-    the error for the voter's refusal.
+    """Send a request to one voter of ``cluster``, leader or not, and return the reply. Raises
+    :class:`Unavailable` if no reply comes, or the error for the voter's refusal.
     """
     entry = cluster.voter(voter)
     return await _ask_at(entry, cluster.cluster_id_bytes, credentials, request, deadline_s)
@@ -316,8 +321,9 @@ async def _ask_at(
     request: ClientRequest,
     deadline_s: float,
 ) -> Answer | Status | Outcome:
-    """Send a request to the voter at ``entry``, leader or not. With id 0, any voter at that address
-    is accepted. Raises :class:`Unavailable`, or the error for the voter's refusal.
+    """Send a request to the voter at ``entry``, leader or not, on a new connection, and return the
+    reply. With id 0, any voter at that address is accepted. Raises :class:`Unavailable` if no reply
+    comes, or the error for the voter's refusal.
     """
     try:
         with anyio.fail_after(deadline_s):

@@ -66,7 +66,8 @@ class Contact:
             raise (TrexError if begun else Unavailable)(why)
 
     def cancelled(self, request: ClientRequest) -> None:
-        """Record that ``request`` may have been sent, and that the caller was cancelled."""
+        """Record that ``request`` may have been sent, and that the caller was cancelled. Unless the
+        request only reads, this sets ``uncertain``."""
         self.uncertain |= not isinstance(request, _READS)
 
     def not_done(self, since: float) -> TrexError:

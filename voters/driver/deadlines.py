@@ -112,7 +112,8 @@ class OneShot(msgspec.Struct, eq=False):
         return self._happened
 
     async def wait(self, deadlines: Deadlines, ends: float) -> None:
-        """Wait until the event is set, or the loop's clock reaches ``ends``."""
+        """Wait until the event is set, or the loop's clock reaches ``ends``. Both cases return
+        normally, so check :meth:`is_set`. ``deadlines`` is the shared timer that ends the wait."""
         if self._happened:
             return
         future = deadlines.future(ends)

@@ -88,8 +88,9 @@ class Dialer:
         self._wake = anyio.Event()
 
     async def dial(self, place: VoterEntry) -> Attempt:
-        """Try ``place``, and return the first attempt that ends. That may be an earlier attempt,
-        for another place. After ``silence_s``, return a failed attempt for ``place``.
+        """Try to connect to the voter at ``place``, and return the first attempt that ends. That
+        may be an earlier attempt, for another place. After ``silence_s``, return a failed attempt
+        for ``place``.
         """
         if not self._ended:
             self._begin(place)

@@ -94,7 +94,8 @@ class Dispatcher:
         this is the connection's own method, which saves a call for each command."""
 
     def add(self, request: PendingRequest) -> None:
-        """Send ``request`` until it is answered, or :meth:`withdraw` is called."""
+        """Queue ``request`` for the leader, and return at once. The request is sent, also to later
+        leaders, until it is answered or :meth:`withdraw` is called."""
         self._queue.append(request)
         self.schedule_send()
 
@@ -120,7 +121,7 @@ class Dispatcher:
     async def greet(self, place: VoterEntry, *, reports: bool = False) -> tuple[_Link, Status]:
         """A connection to the voter at ``place``, which the caller must close, and the voter's
         status. ``reports`` promises that the connection will report a renewed certificate. Raises
-        ``_LinkLost``."""
+        ``_LinkLost`` if the voter cannot be reached."""
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
         connected = loop_time()
@@ -207,8 +208,8 @@ class Dispatcher:
             self._contact.trouble = f"voter {voter} follows voter {status.leader}: {why}"
 
     async def _pause(self, dialer: Dialer, rest_s: float) -> float:
-        """Wait before the next visit, and for ``rest_s`` more if no caller needs the leader.
-        Returns the next ``rest_s``."""
+        """Wait before trying the next voter, and for up to ``rest_s`` more if the connection's
+        state is watched but no caller needs the leader. Returns the next ``rest_s``."""
         pacing = self._pacing
         await dialer.pause(pacing.jittered(self._pause_s))
         self._pause_s = pacing.grown(self._pause_s, 1.5)
@@ -222,6 +223,8 @@ class Dispatcher:
     async def _serve(self, link: _Link, place: VoterEntry, mismatch: Mismatch | None) -> int:
         """Work with the leader until that voter stops leading or is lost. Returns the next leader
         that the voter names, or 0. If this call is cancelled, :meth:`close` ends what is in flight.
+        ``mismatch`` is set if the leader runs another state machine than this client needs:
+        requests for that machine are then refused.
         """
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch

@@ -118,7 +118,8 @@ _random = random.SystemRandom()
 
 
 def _checked_bytes(data: object, what: str, bytes_max: int) -> bytes:
-    """Validate ``data``, the argument ``what``. Raises ``TypeError`` and :class:`TooLarge`."""
+    """Return ``data`` as bytes. Raises ``TypeError`` if the data is not bytes-like, and
+    :class:`TooLarge` above ``bytes_max``. ``what`` names the argument in the error."""
     if type(data) is not bytes and isinstance(data, bytearray | memoryview):
         data = bytes(data)
     if not isinstance(data, bytes):
@@ -131,8 +132,8 @@ def _checked_bytes(data: object, what: str, bytes_max: int) -> bytes:
 
 
 def _checked_ids(numbers: Iterable[int], what: str) -> tuple[int, ...]:
-    """Validate ids of leases or sessions, and drop duplicates. Raises ``TypeError`` and
-    ``OverflowError``."""
+    """Return the ids ``numbers`` without duplicates. Raises ``TypeError`` if an id is no integer,
+    and ``OverflowError`` above 63 bits. ``what`` is "lease" or "session", for the error."""
     found = tuple(dict.fromkeys(numbers))
     for number in found:
         if not isinstance(number, int):
@@ -173,7 +174,8 @@ async def submit_for(
     driver: Driver, caller: Grant | None, command: bytes, deadline_s: float
 ) -> Outcome:
     """As :meth:`Driver.submit`, for a ``caller`` that a listener's port has checked. The log names
-    that caller beside the driver's own certificate."""
+    that caller beside the driver's own certificate. ``caller`` is the name and rights of the port's
+    client. With None, the log names no caller."""
     if caller is None:
         return await driver.submit(command, deadline_s)
     named = vouched(driver._stream(), grant_held_by(driver), caller.name)  # noqa: SLF001 - as above
@@ -211,7 +213,8 @@ async def lease_left_ms(driver: Driver, lease: int, deadline_s: float) -> int | 
 
 
 def _seconds(deadline_s: object) -> float:
-    """Validate a deadline. Raises ``TypeError`` or ``ValueError`` if it is not a number."""
+    """Return ``deadline_s`` as a float. Raises ``TypeError`` or ``ValueError`` if it is not a
+    number."""
     if type(deadline_s) is not float and not isinstance(deadline_s, Real):  # the first is quicker
         raise TypeError(f"deadline_s must be a number of seconds, not {deadline_s!r}")
     if math.isnan(deadline_s):
@@ -362,9 +365,10 @@ class Driver:
             return outcome
 
     async def begin(self, command: bytes, deadline_s: float | None = None) -> Ticket:
-        """Queue ``command`` behind all earlier ones. Waits while ``in_flight_max`` commands are
-        unanswered. Pass every ticket to :meth:`finish`. Raises TooLarge; Unavailable or NoQuorum if
-        that wait reaches the deadline; ``TypeError`` if ``command`` is not bytes."""
+        """Queue ``command`` behind all earlier ones, and return a ticket for the command. Waits
+        while ``in_flight_max`` commands are unanswered. Pass every ticket to :meth:`finish`. Raises
+        TooLarge; Unavailable or NoQuorum if that wait reaches the deadline; ``TypeError`` if
+        ``command`` is not bytes."""
         self._contact.check_process()
         bytes_max = command_bytes_max(command) if type(command) is bytes else COMMAND_BYTES_MAX
         command = _checked_bytes(command, "command", bytes_max)
@@ -420,7 +424,8 @@ class Driver:
         return self._settled(ticket)
 
     def _give_up(self, ticket: Ticket) -> bool:
-        """Stop waiting for a command. Returns True if the command surely will never be proposed."""
+        """Stop waiting for a command. Returns True if the command surely will never be proposed.
+        Otherwise the command has ended already, or may still be applied."""
         call = ticket.call
         if call.end is not None or ticket.closed:
             return False
@@ -482,7 +487,8 @@ class Driver:
     ) -> Answer:
         """Query the state machine. If ``linearizable``, the answer is current and confirmed by a
         quorum. Otherwise any reachable voter answers, as of that voter's last applied slot. The
-        answer is as of slot ``at_least`` or a later slot.
+        answer is as of slot ``at_least`` or a later slot, or else Unavailable is raised at the
+        deadline.
 
         Raises: Unavailable, NoQuorum, Failed (the state machine raised), Rejected.
         """
@@ -561,7 +567,8 @@ class Driver:
 
     async def _reach_level(self, level: int, what: str, deadline_s: float) -> None:
         """Check that the cluster has the feature level ``level``: an older voter would close the
-        connection on an unknown request. Raises as :meth:`changed`.
+        connection on an unknown request. Raises Rejected if the level is lower, with ``what`` as
+        the action that needs the level, and Unavailable or NoQuorum if no leader is found.
         """
         since = loop_time()
         with anyio.move_on_after(deadline_s) as scope:
@@ -635,12 +642,12 @@ class Driver:
     # --- administration ---------------------------------------------------------------------
 
     async def status(self, voter: int, deadline_s: float | None = None) -> Status:
-        """The status of one voter. Raises Unavailable."""
+        """The status of one voter. Raises Unavailable if the voter does not answer."""
         return await self._admin.status(voter, self._given_s(deadline_s))
 
     async def status_at(self, host: str, port: int, deadline_s: float | None = None) -> Status:
         """The status of the voter with this client port, even if that voter does not vote yet.
-        Raises Unavailable.
+        Raises Unavailable if the voter does not answer.
         """
         place = VoterEntry(0, host, 0, port, 0, "")
         return await self._admin.status_at(place, self._left_s(deadline_s))
@@ -691,7 +698,8 @@ class Driver:
 
     async def levels(self, voter: int, deadline_s: float | None = None) -> Levels:
         """The feature levels of the cluster and of the listeners, as one voter sees them. Only a
-        voter that reports a ``Status.level_known`` supports this. Raises Unavailable.
+        voter that reports a ``Status.level_known`` supports this. Raises Unavailable if the voter
+        does not answer.
         """
         return await self._admin.levels(voter, self._left_s(deadline_s))
 
@@ -726,7 +734,9 @@ class Driver:
     async def _ask(
         self, request: PendingRequest | Callable[[int], ClientRequest], deadline_s: float | None
     ) -> ClientReply:
-        """Send a request to the leader, and retry until the deadline."""
+        """Send a request to the leader, retry until the deadline, and return the reply. ``request``
+        may be a function that builds the request from a request id. Raises NoQuorum or Unavailable
+        at the deadline, or the error for the leader's refusal."""
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
         request = request if isinstance(request, PendingRequest) else PendingRequest(request)

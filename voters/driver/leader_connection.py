@@ -278,7 +278,9 @@ class LeaderConnection:
         return StatusRequest(request_id, certificate_until_s=look_at(self._credentials))
 
     def _is_look_due(self, busy: bool) -> bool:
-        """True if a status request is due, to refresh the voters and to confirm the leader."""
+        """True if a status request is due, to refresh the voters and to confirm the leader. Such
+        requests are rarer if the client is not ``busy`` with other requests, and watches nothing.
+        """
         often = busy or self._contact.states.watched or bool(self._watches)
         later_s = 0 if often else self._pacing.look_idle_s - self._pacing.look_s
         return self._link.now() >= self._contact.look_at + later_s
@@ -347,8 +349,8 @@ class LeaderConnection:
         return None
 
     def _pause(self) -> None:
-        """Send nothing for a while. Further refusals do not extend the pause: they answer requests
-        that were sent before the pause.
+        """Send only urgent requests for a while. Further refusals do not extend the pause: they
+        answer requests that were sent before the pause.
         """
         if self._pause_timer is None:
             pause_s = self._pacing.jittered(self.backoff_s)

@@ -77,7 +77,8 @@ class LocalReads:
         self._trouble = "no voter was asked yet"
 
     async def ask(self, question: bytes, deadline_s: float) -> Answer:
-        """Query any voter. Raises Unavailable, or the error for the voter's refusal."""
+        """Query any voter, and return the answer as of that voter's last applied slot. Raises
+        Unavailable if no answer comes in time, or the error for the voter's refusal."""
         since = loop_time()
         self._answer_due = True
         self._last_id += 1
@@ -150,7 +151,9 @@ class LocalReads:
                 self._pause_s = self._pacing.grown(self._pause_s)
 
     async def _serve(self, link: _Link) -> None:
-        """Receive answers until there has been no read for KEEP_S."""
+        """Send the waiting reads on ``link``, and receive answers until there has been no read for
+        KEEP_S. Raises ``_LinkLost`` if the connection ends, or the voter is silent while an answer
+        is due."""
         self._link = link
         waiting: list[ClientRequest] = [
             read.query for read in self._reads.values() if not self._is_barred(read)

@@ -83,7 +83,8 @@ class PendingCommand(msgspec.Struct, eq=False):
 
     @property
     def place(self) -> tuple[int, int]:
-        """The command's position in the order of all commands."""
+        """The command's position in the order of all commands: the session and the sequence
+        number."""
         return (self.session, self.sequence)
 
 
@@ -162,7 +163,8 @@ class Pipeline:
 
     @property
     def in_flight(self) -> int:
-        """Copies sent on this connection and not answered yet."""
+        """The number of requests sent on this connection and not answered yet: copies of commands,
+        and the request that opens a session."""
         return len(self._copies) + (1 if self._open_id else 0)
 
     def new_id(self) -> int:
@@ -173,7 +175,8 @@ class Pipeline:
     # --- sending ----------------------------------------------------------------------------
 
     def outgoing(self, bytes_max: int) -> list[Submit]:
-        """The requests to write now, in order: about ``bytes_max`` bytes of commands at most."""
+        """The requests to write now, in order: about ``bytes_max`` bytes of commands at most. The
+        returned requests count as sent."""
         out: list[Submit] = []
         bytes_left = bytes_max
         while self._ready and bytes_left > 0 and self.in_flight < self._limit:

@@ -43,11 +43,13 @@ class Mismatch(msgspec.Struct, frozen=True):
     wanted: str
 
     def bars_command(self, command: bytes) -> bool:
-        """True if ``command`` must not be sent."""
+        """True if ``command`` must not be sent, because it is meant for the state machine that the
+        voter does not run."""
         return self.wanted != METADATA or is_command_of_metadata(command)
 
     def bars(self, request: ClientRequest) -> bool:
-        """True if ``request``, which is not a command, must not be sent."""
+        """True if ``request``, which is not a command, must not be sent, because it is meant for
+        the state machine that the voter does not run."""
         if isinstance(request, Query):
             return self.wanted != METADATA or is_query_of_metadata(request.query)
         return isinstance(request, Await | Renew | LeaseQuery)
@@ -116,7 +118,8 @@ class Topology:
         self._places = tuple(entry for cluster in clusters for entry in cluster.voters)
 
     def mismatch(self, status: Status) -> Mismatch | None:
-        """None if the voter with ``status`` runs the machine that this client needs."""
+        """None if the voter with ``status`` runs the state machine that this client needs.
+        Otherwise the result has the refusal for requests that are meant for that machine."""
         why = why_not_for(machine_of(status), self._wanted)
         return Mismatch(Refusal(0, RefusalReason.MALFORMED, 0, why), self._wanted) if why else None
 

@@ -118,7 +118,8 @@ class Subcommand(PlainCommand):
     """The class of every command, unless the command names a subclass of this class."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        """Parse the words after the command's name."""
+        """Parse the words after the command's name. Returns the words that are left over. Fails
+        with a usage error if ``-`` is given for a folder."""
         _prepare(self.get_params(ctx))
         rest = super().parse_args(ctx, args)
         named = [ctx.params.get(name) for name in FOLDERS] + list(ctx.params.get("folders") or ())

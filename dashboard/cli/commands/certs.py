@@ -228,7 +228,8 @@ def cert_show(
 
 def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]:
     """The serial numbers of the revoked certificates, from the cluster or, if that fails, from the
-    certificate authority's folder."""
+    certificate authority's folder. Empty if both fail. ``base`` is the folder of the cluster file,
+    and ``folder`` has the user's credentials."""
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
@@ -378,7 +379,8 @@ def cert_revoke(
 
 
 async def _find_voters(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
-    """The status of each voter, once any of them answers. Raises ``Unavailable``."""
+    """The status of each voter, once any of them answers. Raises ``Unavailable`` if none has
+    answered by the deadline."""
     import anyio
 
     from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
@@ -403,7 +405,8 @@ async def _revoke_at_each(
 ) -> tuple[frozenset[str], dict[int, TrexError]]:
     """Ask each voter to revoke the certificates ``serials``, and retry until the voter answers or
     the deadline passes. Returns all serials that the voters have revoked, and the error of each
-    voter that has not confirmed.
+    voter that has not confirmed. ``found`` has the voters' statuses, which show the voters that are
+    too old to be asked.
     """
     import anyio
 

@@ -236,7 +236,11 @@ def _init_like(
     life: Callable[[ClusterConfig], Iterable[bytes]] | None,
     format_: bool,
 ) -> tuple[Path, ClusterConfig]:
-    """Make a cluster like ``old``, and print what to copy where."""
+    """Make a cluster like ``old``, and print what to copy where. Returns the path and the content
+    of the new cluster file. ``witnesses`` tell the old cluster's voters and revoked certificates.
+    ``life`` encodes the initial data (None: the cluster is empty). ``format_`` says that the caller
+    will format the voters: the command then exits if the old cluster keeps data outside
+    ``directory``."""
     import anyio
 
     from trex_paxos.dashboard.admin.successor import init_like, outside
@@ -286,7 +290,9 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
 
 
 def _start_step(path: Path, machine: str, service: str | None) -> str:
-    """The instruction for starting voter N of a cluster whose state machine is ``machine``."""
+    """The instruction for starting voter N of a cluster whose state machine is ``machine``.
+    ``path`` is the cluster file, and ``service`` the MODULE:CLASS of the user's service, if known.
+    """
     from trex_paxos.core.machine import OWN_MACHINE, SERVICE_PREFIX
 
     if machine == OWN_MACHINE:
@@ -307,7 +313,9 @@ def _seed_encoder(
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
     """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
     initial data, the name of the state machine, and the voters and revoked certificates of ``old``
-    according to the files. Asks the user for confirmation if writes may be lost.
+    according to the files. Asks the user for confirmation if writes may be lost, unless
+    ``accept_loss`` is set. The new cluster starts above ``after_slot``. Exits if the data cannot be
+    restored.
     """
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError

@@ -65,7 +65,8 @@ def config_put(
 
 
 def _given(value: str | None, file: Path | None) -> str | bytes | None:
-    """VALUE or the content of --file, byte for byte. Warns if the value is text in UTF-16."""
+    """VALUE or the content of --file, byte for byte. Warns if the value is text in UTF-16. None if
+    neither is given."""
     given = given_value("VALUE", value, file)
     if not isinstance(given, bytes):
         return given

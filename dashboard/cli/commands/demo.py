@@ -39,7 +39,8 @@ class Replay(Protocol):
     """An import function whose cluster and source arguments are already bound."""
 
     async def __call__(self, *, in_flight_max: int, deadline_s: float, told: Told) -> Imported:
-        """Import what is not imported yet."""
+        """Import what is not imported yet. ``told`` is called with the number of acknowledged rows
+        or commits, and their total."""
 
 
 @app.command("import")
@@ -122,7 +123,8 @@ def import_(
 
 
 def _import(replay: Replay, in_flight: int, deadline_s: float, unit: str) -> Imported:
-    """Run an import and show its progress."""
+    """Run the import ``replay`` with at most ``in_flight`` unanswered commands, show the progress,
+    and return the import's result. ``unit`` names what is counted: "row" or "commit"."""
     import anyio
     from rich.console import Console
     from rich.progress import (
@@ -193,7 +195,8 @@ SUMMARY: Final = (
 
 
 def _import_summary(sockets: list[Path], slot: int, as_json: bool) -> None:
-    """Print a summary of the tables of the first listener that answers."""
+    """Print a summary of the tables of the first listener that answers, as of ``slot`` or later. If
+    no listener answers, say so on stderr."""
     from trex_paxos.listeners.sql.queries import SqlError
     from trex_paxos.listeners.sql.unix_socket import query_socket
 

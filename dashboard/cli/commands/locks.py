@@ -156,7 +156,10 @@ async def locks(
 def _run(
     call: Call, hold: Hold, name: str, command: list[str], kill_after: float, leave: bool
 ) -> None:
-    """Run ``command`` while holding a lock or an election, and exit with its exit code."""
+    """Run ``command`` while holding a lock or an election, and exit with its exit code. ``hold``
+    takes the lock or election ``name``. ``kill_after`` is the seconds from SIGTERM to SIGKILL when
+    the command must end. With ``leave``, the release does not wait for processes that the command
+    leaves running."""
     from trex_paxos.dashboard.cli.wrapper.front import run_job
     from trex_paxos.dashboard.cli.wrapper.job import Job
 

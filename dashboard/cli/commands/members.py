@@ -94,7 +94,8 @@ def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
 
 
 def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str, str] | None:
-    """Parse the NAME=VALUE pairs of ``option``. Returns None if there are none."""
+    """Parse the NAME=VALUE pairs of ``option``. Returns None if there are none. A pair of another
+    form is a usage error."""
     if not pairs:
         return None
     split = [pair.partition("=") for pair in pairs]
@@ -137,8 +138,9 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
 
 
 async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None:
-    """Warn if ``member``, which has just joined, has taken ranges from other members. A member
-    takes no ranges while the number of owners in the ring is at most the replication factor.
+    """Warn if ``member``, which has just joined in the state ``state``, has taken ranges from other
+    members. A member takes no ranges while the number of owners in the ring is at most the
+    replication factor.
     """
     from trex_paxos.core.metadata.rings.specs import ring_name_of
     from trex_paxos.voters.client.plans.view import specs_of
@@ -253,7 +255,9 @@ def members_join(
 async def _keep(
     client: Client, call: Call, member: str, ttl_ms: int, fields: dict[str, Any]
 ) -> None:
-    """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM."""
+    """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM. The member joins
+    again after a lost lease. ``fields`` are further arguments of ``client.registered``. Exits with
+    an error if another client removes the member, or if leaving fails."""
     import logging
     import signal
 

@@ -95,8 +95,9 @@ def sql(
 
 def _folder_of_unit(call: Call, name: str | None) -> Path | None:
     """The folder of the listener ``name`` that systemd runs, or, without a name, of the only such
-    listener that is running. None if there is no such folder, or if the user means another cluster
-    or listener.
+    listener that is running. None if systemd has no listeners here, or if the user means another
+    cluster or listener. Otherwise exits if ``name`` is unknown, or if there is no name and not
+    exactly one listener runs.
     """
     from trex_paxos.runtime.cluster_file import read_cluster
 

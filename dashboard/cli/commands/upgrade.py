@@ -56,7 +56,8 @@ async def judge_levels(
 ) -> tuple[list[NodeLevels], int, Upgrade, Upgrade | None]:
     """Return the feature levels that the voters and listeners support, the number of further
     listeners that are not listed, and two verdicts on whether a level can be raised: for the
-    cluster's feature level, and for the level of the user's service (None without a service).
+    cluster's feature level, and for the level of the user's service (None without a service). Exits
+    if no voter answers.
     """
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health import feature_levels
@@ -113,7 +114,8 @@ def _words(judged: Upgrade, service: Upgrade | None) -> str:
 
 async def _listeners(client: Client, known: list[Status], deadline_s: float) -> Levels:
     """The feature levels that the listeners support, from the leader or else from another voter.
-    Empty if all voters are too old to report levels."""
+    Empty if all voters are too old to report levels. ``known`` has the statuses of the voters that
+    have answered."""
     from trex_paxos.core.wire.messages import Levels
     from trex_paxos.dashboard.health import feature_levels
 

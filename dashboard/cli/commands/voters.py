@@ -135,8 +135,8 @@ def remove(
 
 
 def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -> None:
-    """Add the voters at ``places`` and remove the voters in ``gone``. A place of None stands for
-    the address of the removed voter.
+    """Add the voters at ``places`` (HOST:PORT), remove the voters with the ids ``gone``, and print
+    the result. A place of None stands for the address of the removed voter.
     """
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
@@ -202,7 +202,8 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
 def _addresses(
     cluster: ClusterConfig, places: list[str] | list[str | None], gone: list[int]
 ) -> list[str]:
-    """``places``, with the address of the removed voter in place of None."""
+    """The addresses ``places``, where None is replaced by the address of the removed voter
+    ``gone[0]``. Raises Rejected if that address is needed and ``cluster`` has no such voter."""
     from trex_paxos.core.addresses import with_port
     from trex_paxos.voters.client import Rejected
 
@@ -323,7 +324,8 @@ def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
 
 
 def _sum(eras: Eras, failed: int, why: str = "") -> str:
-    """One line: the number of voters and how many may fail, or ``why`` writes already fail."""
+    """One line: the number of voters and how many may fail, or ``why`` writes already fail.
+    ``failed`` is the number of voters that have failed already."""
     number = len(eras.now.voters)
     spare = (number - 1) // 2 - failed
     text = f"{number} voter{'s' if number > 1 else ''}, "
@@ -341,7 +343,7 @@ def _sum(eras: Eras, failed: int, why: str = "") -> str:
 
 
 def tables_of(cluster: ClusterConfig) -> str:
-    """The ``[[voters]]`` tables of ``cluster``."""
+    """The ``[[voters]]`` tables of ``cluster``, as TOML text for a cluster file."""
     lines = []
     for entry in cluster.voters:
         lines += [

@@ -169,7 +169,8 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
 async def _print(
     deliveries: AsyncIterator[Delivery], as_json: bool, count: int, why_lagged: str
 ) -> None:
-    """Print the changes. Stop after ``count`` changes, unless ``count`` is 0."""
+    """Print the changes. Stop after ``count`` changes, unless ``count`` is 0. If changes were
+    skipped, say so on stderr, with the cause ``why_lagged``."""
     from trex_paxos.runtime.deliveries import Lagged, Reset, SlotChanges
 
     shown = 0

@@ -41,7 +41,8 @@ Keep: TypeAlias = Callable[[CallerSignals, FrontLine], None]
 
 
 def run_job(call: Call, job: Job, hold: Hold) -> int:
-    """Run ``job`` under its lock, and return the exit code. See :func:`run_keeper`."""
+    """Run ``job`` under the lock or election that ``hold`` takes, and return the exit code. Exits
+    on any system but Linux. See :func:`run_keeper`."""
     if not IS_LINUX:
         end(
             REFUSED,
@@ -59,9 +60,9 @@ def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
     """Fork a child process (the keeper) that runs ``keep``, pass signals on to the keeper, and
     return the exit code that it reports.
 
-    If the keeper dies, end the processes that the keeper has started, and print ``if_it_dies``.
-    This function takes over the signals and files of the process, which must have one thread and
-    must exit afterwards.
+    If the keeper dies, end the processes that the keeper has started (SIGTERM, and SIGKILL after
+    ``kill_after_s``), print ``if_it_dies``, and return LOST. This function takes over the signals
+    and files of the process, which must have one thread and must exit afterwards.
     """
     ignored = frozenset(each for each in _ALL if signal.getsignal(each) == signal.SIG_IGN)
     # Until the command runs, Ctrl-Z stops the front and the keeper, so a stopped job gets no lock.
@@ -78,7 +79,8 @@ def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
 
 
 def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
-    """Run ``work`` in a child process. Returns the child's id and a socket to the child."""
+    """Run ``work`` in a child process, with a socket to the parent as the argument. Returns the
+    child's id and a socket to the child."""
     here, there = socket.socketpair(type=socket.SOCK_SEQPACKET)
     if pid := os.fork():
         there.close()
@@ -218,9 +220,9 @@ class _JobFront:
                     return int(value)
 
     def _stop_too(self, number: int) -> None:
-        """Stop with the signal that stopped the command, so that the shell sees the job stop. The
-        signal is raised before the command's state is checked: a SIGCONT that arrives in between
-        then cancels the signal.
+        """Stop with the signal ``number`` that stopped the command, so that the shell sees the job
+        stop. The signal is raised before the command's state is checked: a SIGCONT that arrives in
+        between then cancels the signal.
         """
         signal.sigtimedwait({number}, 0)  # a signal to the group has already had its effect
         self._witness.has_received(number)

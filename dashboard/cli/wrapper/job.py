@@ -80,7 +80,9 @@ class CallerSignals(NamedTuple):
 
 
 def start(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
-    """Start the command in this process group, leave that group, and return the command's id.
+    """Start the command in this process group, leave that group, and return the command's process
+    id. ``variables`` are added to the command's environment, and ``signals`` is the signal handling
+    that the command inherits.
 
     The command runs only after this process has left the group. Otherwise a SIGKILL to the group
     could end this process too, and leave behind what the command has started in other groups.
@@ -104,6 +106,7 @@ def start(command: list[str], variables: dict[str, str], signals: CallerSignals)
 def start_apart(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
     """Start the command in a new session and without input, and return the process id. The command
     is the subreaper of its descendants, so they all stay below the command while the command runs.
+    ``variables`` and ``signals`` are as for :func:`start`.
     """
     environment = {**_caller_environment(), **variables}
     if not (pid := os.fork()):

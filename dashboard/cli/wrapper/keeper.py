@@ -72,7 +72,7 @@ class FrontLine:
     def report(self, event: JobEvent, value: int | str | None) -> None:
         """Send the parent process a message, and wake the parent with SIGCHLD. Only the last
         message (ENDED) may block, because this process does not renew the lease while it is
-        blocked.
+        blocked. Any other message is dropped if the channel is full.
         """
         flags = 0 if event == JobEvent.ENDED else socket.MSG_DONTWAIT
         with suppress(OSError):
@@ -104,7 +104,8 @@ class JobKeeper:
         self._changed = asyncio.Event()
 
     def run(self, call: Call, hold: Hold) -> None:
-        """Wait for the lock, run the job, and report the result to the parent process."""
+        """Wait for the lock that ``hold`` takes, run the job, and report the result to the parent
+        process."""
         processes.set_title(b"lock-keeper")
         processes.adopt_orphans()
         try:
@@ -151,7 +152,9 @@ class JobKeeper:
             )
 
     async def _supervise(self, held: HeldClaim, variables: dict[str, str]) -> None:
-        """Run the command, and return when the lock may be released."""
+        """Run the command with ``variables`` and the fencing token in its environment, and return
+        when the lock may be released. If the lock is lost, end the command's processes and raise.
+        """
         self._start({**variables, VARIABLE: str(held.ensure())})
         try:
             await self._until(lambda: self._code is not None or self._abandoned)
@@ -165,7 +168,8 @@ class JobKeeper:
             raise
 
     def _start(self, variables: dict[str, str]) -> None:
-        """Start the command in the caller's process group, then leave that group."""
+        """Start the command, with the further environment ``variables``, in the caller's process
+        group, then leave that group."""
         for number in processes.STOPS:
             signal.signal(number, signal.SIG_IGN)
         self._command = start(self._job.command, variables, self._signals)
@@ -206,7 +210,7 @@ class JobKeeper:
 
     def _read_signal(self, waiting: anyio.CancelScope) -> None:
         """Pass a signal from the parent process on to the command. Before the command has started,
-        a fatal signal ends the wait for the lock instead.
+        a fatal signal cancels ``waiting``, the wait for the lock, instead.
         """
         received = self._front.receive()
         if received is None:
@@ -220,7 +224,8 @@ class JobKeeper:
             processes.send(self._command, number)
 
     def _end_wait(self, number: int, waiting: anyio.CancelScope) -> None:
-        """Give up waiting for the lock, if the signal would have ended the command."""
+        """Cancel ``waiting``, the wait for the lock, if the signal ``number`` would have ended the
+        command."""
         if is_fatal(number, self._signals):
             self._code = -number
             waiting.cancel()

@@ -112,7 +112,8 @@ class PartitionKeeper:
         self._abandoned = False
 
     def run(self, call: Call, join: Join) -> None:
-        """Be a worker until a signal comes or the parent process dies, and report the exit code."""
+        """Be a worker until a signal comes or the parent process dies, and report the exit code to
+        the parent. ``join`` opens the block in which this process is a worker of the group."""
         os.setsid()  # no signal to the job may stop or end the keeper
         processes.set_title(b"worker-keeper")
         processes.adopt_orphans()
@@ -219,7 +220,8 @@ class PartitionKeeper:
 
 
 async def _watch_touches(file: Path, partition: Partition, look_s: float) -> None:
-    """Give a sign of progress whenever the time of ``file`` has changed, until cancelled."""
+    """Check ``file`` every ``look_s`` seconds, until cancelled, and give ``partition`` a sign of
+    progress whenever the file's modification time has changed."""
     seen_ns = 0
     while True:
         await asyncio.sleep(look_s)

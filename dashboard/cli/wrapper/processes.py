@@ -96,7 +96,8 @@ class Census(NamedTuple):
 
 
 def census() -> Census:
-    """Look at all processes of the machine, one after the other."""
+    """Read the children and the session of each process of the machine. The processes are read one
+    after the other, so the result is no atomic snapshot."""
     found = Census({}, {})
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and (fields := _stat(pid := int(entry.name))):
@@ -127,7 +128,8 @@ def end_descendants(
     kill_after_s: float, have_ended: Callable[[], bool], spared: Collection[int] = ()
 ) -> bool:
     """Send SIGTERM to all descendants, and SIGKILL after ``kill_after_s``, until ``have_ended``
-    returns True. Returns True if SIGKILL was needed.
+    returns True. Returns True if SIGKILL was needed. The processes ``spared`` and their descendants
+    get no signal.
     """
     kill_at_s = time.monotonic() + kill_after_s
     for pid in descendants(spared):

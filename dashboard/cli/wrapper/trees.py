@@ -50,7 +50,8 @@ class Tree:
         self._kill_at_s: float | None = None
 
     def signal(self, members: list[int], kill_after_s: float) -> None:
-        """Send the tree's ``members`` SIGTERM at the first call, and SIGKILL when time is up."""
+        """Send the tree's processes ``members`` SIGTERM at the first call. A call ``kill_after_s``
+        or more after the first sends SIGKILL. That time comes sooner if the lease is lost."""
         now_s, lease = clock_s(), self.lease
         if self._kill_at_s is None:
             self._kill_at_s = now_s + kill_after_s
@@ -77,7 +78,9 @@ class Trees:
         self._wake = asyncio.Event()
 
     def start(self, command: list[str], variables: dict[str, str], lease: HeldLease) -> Tree:
-        """Start a command. When the command exits, the processes left behind are ended."""
+        """Start a command that may run while ``lease`` lasts, with the further environment
+        ``variables``, and return the command's process tree. When the command exits, the processes
+        left behind are ended."""
         tree = Tree(start_apart(command, variables, self._signals), lease)
         self._trees.add(tree)
         return tree

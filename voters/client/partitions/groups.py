@@ -92,8 +92,8 @@ class Partitions:
         worker joins again.
 
         The end of the block waits for all functions while the lease lasts, and raises Behind if a
-        function never stops. Rejected: invalid (another ``count``), exists (the name), quota,
-        level.
+        function never stops. Raises Rejected with the reason invalid (the group has another
+        ``count``), exists (the name is taken), quota, or level (the feature level is too low).
         """
         check_callable(work)
         named = inspect.unwrap(work)
@@ -122,8 +122,8 @@ class Partitions:
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
         """Add one partition or several to a group of names, which is created if necessary. Returns
-        how many were new. The call is safe to repeat. Rejected: invalid (the group has a count),
-        quota."""
+        how many were new. The call is safe to repeat. Raises Rejected with the reason invalid (the
+        group has a count) or quota."""
         keys, unique = _keys_of(group), _checked_names(names)
         _warn_of_spaces(keys, unique)
         return await self._rename(keys, unique, True, deadline_s)
@@ -132,12 +132,13 @@ class Partitions:
         self, group: str, names: str | Iterable[str], *, deadline_s: float | None = None
     ) -> int:
         """Remove one partition or several from a group of names. Their functions are asked to stop
-        soon after. Returns how many of the partitions existed. Rejected: not_found (the group),
-        invalid."""
+        soon after. Returns how many of the partitions existed. Raises Rejected with the reason
+        not_found (no such group) or invalid."""
         return await self._rename(_keys_of(group), _checked_names(names), False, deadline_s)
 
     async def delete(self, group: str, *, deadline_s: float | None = None) -> None:
-        """Delete ``group`` with all its names. Rejected: not_found; invalid, if a worker runs."""
+        """Delete ``group`` with all its names. Raises Rejected with the reason not_found, or
+        invalid if a worker runs."""
         await _read_group(self._client, group, deadline_s, is_overview=True)
         done = await self._client.execute(steps.deleting(Keys(group)), deadline_s=deadline_s)
         assert isinstance(done, TxnDone)
@@ -149,7 +150,8 @@ class Partitions:
             )
 
     async def info(self, group: str, *, deadline_s: float | None = None) -> GroupInfo:
-        """The partitions and workers of ``group``. Rejected: not_found."""
+        """The partitions and workers of ``group``. Raises Rejected with the reason not_found for an
+        unknown group."""
         return await _read_group(self._client, group, deadline_s, is_overview=False)
 
     async def list(self, *, deadline_s: float | None = None) -> tuple[GroupInfo, ...]:
@@ -159,8 +161,8 @@ class Partitions:
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
         """Move all partitions away from the worker ``name``, and wait until the worker has released
         them. The worker gets no partitions until :meth:`undrain`, also after a restart within a
-        day. Raises Behind at the deadline (None: no limit); the worker stays drained. Rejected:
-        not_found."""
+        day. Raises Behind at the deadline (None: no limit); the worker stays drained. Raises
+        Rejected with the reason not_found for an unknown group or worker."""
         ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
         await self._mark(group, name)
         if owns := await self._wait_for(group, name, ends_s, lambda found: found.owns):
@@ -171,8 +173,8 @@ class Partitions:
             )
 
     async def undrain(self, group: str, name: str, *, deadline_s: float | None = None) -> bool:
-        """Give the worker ``name`` its share again. Returns True if the worker was drained.
-        Rejected: not_found."""
+        """Give the worker ``name`` its share again. Returns True if the worker was drained. Raises
+        Rejected with the reason not_found for an unknown group or worker."""
         _worker_in(await self.info(group, deadline_s=deadline_s), name)
         step = steps.draining(Keys(group), name, is_drained=False, time_ms=now_ms())
         done = await self._client.execute(step, deadline_s=deadline_s)
@@ -182,8 +184,8 @@ class Partitions:
         """Take all partitions from the worker ``name``, which hangs. The worker is drained first,
         and the functions get their ``stop_s``. Then the worker's lease is ended. Functions that
         still run are then kept from writing only by their fencing tokens. Returns the number of
-        partitions that the worker still owned. Rejected: not_found; denied, if the worker's record
-        names a lease that holds anything outside the group."""
+        partitions that the worker still owned. Raises Rejected with the reason not_found, or denied
+        if the worker's record names a lease that holds anything outside the group."""
         await self._mark(group, name)
         entry = await self._client.get(Keys(group).workers + name)
         presence = record_of(entry, Presence)
@@ -222,8 +224,8 @@ class Partitions:
     async def _wait_for(
         self, group: str, name: str, ends_s: float, left: Callable[[WorkerInfo], int]
     ) -> int:
-        """Wait until ``left`` is 0 for the worker ``name``, or until ``ends_s``. Returns the last
-        value of ``left``."""
+        """Wait until the function ``left``, which counts partitions, returns 0 for the worker
+        ``name``, or until the time ``ends_s``. Returns the last value of ``left``."""
         while True:
             count = left(_worker_in(await self.info(group), name))
             if not count or anyio.current_time() >= ends_s:
@@ -234,7 +236,8 @@ class Partitions:
         self, keys: Keys, names: Sequence[str], is_adding: bool, deadline_s: float | None
     ) -> int:
         """Add the partitions ``names`` to a group, or remove them. Returns how many were added or
-        removed. The deadline limits the time without progress."""
+        removed. The deadline limits the time without progress: NotGranted is raised if other
+        clients keep changing the names for that long."""
         client, changed = self._client, 0
         _check_readable(client, keys)
         patience_s = client.driver.deadline_s if deadline_s is None else deadline_s
@@ -294,8 +297,9 @@ def checked_settings(
     grace_s: float,
     ttl_ms: int,
 ) -> Settings:
-    """Check and collect the arguments of :meth:`Partitions.worker`. Raises ``TypeError``,
-    ``ValueError``, and :class:`Unauthorized` if the client may not read the group."""
+    """Check and collect the arguments of :meth:`Partitions.worker`. Raises ``TypeError`` or
+    ``ValueError`` for an invalid argument, and :class:`Unauthorized` if the client may not read the
+    group."""
     keys = _keys_of(group)
     if count is not None:
         _check_range("count", count, (int,), 1, layout.PARTITIONS_MAX)

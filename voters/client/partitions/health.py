@@ -132,13 +132,15 @@ class HealthReporter:
 
     def _has_only_a_suspect(self, lease: int) -> bool:
         """True if the worker's only partition has failed elsewhere too, so that the failure says
-        nothing about this worker."""
+        nothing about this worker. ``lease`` is this worker's lease, which tells its own failures
+        from those of others."""
         attempts = (each for stored in self._failures.values() for each in stored.record.attempts)
         return len(self._runs.assigned) == 1 and any(other != lease for other, _ in attempts)
 
     async def _report_failures(self, intake: Intake) -> None:
         """Write a failure record for each partition that this worker has given up after repeated
-        failures, and delete the records of the partitions that work again."""
+        failures, and delete the records of the partitions that work again. ``intake`` is this
+        worker's current report of how many partitions it can take."""
         runs = self._runs
         if self._must_read or any(name not in self._failures for name in runs.suspects):
             entries = await self._client.list(self._keys.failures)

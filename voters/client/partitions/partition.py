@@ -63,7 +63,7 @@ class BasePartition(Generic[E]):
         return self._grant.lease.held and not self._grant.has_ended
 
     def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Raises :class:`Fenced`."""
+        """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
         if not self.held:
             raise Fenced(
                 f"partition {self.name!r} of {self.group!r} may belong to another worker now: it "

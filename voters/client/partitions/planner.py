@@ -114,7 +114,8 @@ class Planner:
     async def _plan(self, planner_slot: int) -> dict[str, int] | None:
         """Bring the assignment of partitions to workers up to date. If nothing had to be written,
         returns the keys whose change would outdate the assignment, with their slots. Otherwise
-        returns None."""
+        returns None. ``planner_slot`` is the version of the key that names this worker as the
+        planner."""
         keys = self._keys
         # This key is read first. So if a later read misses a change, the key has changed again.
         watched = {keys.changed: await self._slot_of(keys.changed)}

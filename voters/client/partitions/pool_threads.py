@@ -50,8 +50,9 @@ def marks_of_threads() -> set[int]:
 
 
 async def probe(group: str, on_full: Callable[[bool], None]) -> None:
-    """Probe the pools repeatedly, and tell ``on_full`` whether calls have to wait. Warn once if the
-    threads of asyncio's pool cannot be seen."""
+    """Probe the thread pools of asyncio and anyio repeatedly, and tell ``on_full`` whether calls
+    have to wait. Warn once if the threads of asyncio's pool cannot be seen. ``group`` names the
+    group of workers in that warning."""
     has_warned = False
     while are_probed.get():
         trial = asyncio.create_task(_is_own_thread_seen())
@@ -96,7 +97,8 @@ def _contexts_of_threads() -> Iterator[Context]:
 
 
 def _contexts_in(frame: FrameType) -> Iterator[Context]:
-    """The context of the call that a pool makes in ``frame``."""
+    """Yield the ``contextvars`` context of the call that a thread pool makes in ``frame``; nothing
+    if the frame has none."""
     names = frame.f_locals
     if isinstance(context := names.get("context"), Context):  # anyio's
         yield context

@@ -270,7 +270,8 @@ class Runs:
         self._tell(NO_PARTITION)
 
     def start(self, name: str, token: int, lease: HeldLease) -> None:
-        """Begin to work on a partition that has just been granted."""
+        """Start the program's function for the partition ``name``, which has just been granted on
+        ``lease`` with the fencing token ``token``."""
         assert name not in self.by_name, f"partition {name!r} has a run already"
         partition: AnyPartition
         if self.job.in_threads:

@@ -27,8 +27,8 @@ _random = random.SystemRandom()
 
 
 async def pause(most_s: float = RETRY_S) -> None:
-    """Sleep for half of ``most_s`` or longer, so that workers that failed together retry at
-    different times."""
+    """Sleep for a random time between half of ``most_s`` and ``most_s``, so that workers that
+    failed together retry at different times."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
 
 
@@ -76,8 +76,8 @@ class KeyWatches:
         self._scopes: dict[tuple[str, int], anyio.CancelScope] = {}
 
     def follow(self, slots: Mapping[str, int]) -> None:
-        """Watch just these keys, until the slot of each key differs from the given one (0:
-        absent)."""
+        """Watch just the keys in ``slots``, and cancel all other watches. A watch fires once, when
+        the key's version may differ from the given slot (0: absent). This method does not wait."""
         for watched in self._scopes.keys() - slots.items():
             self._scopes.pop(watched).cancel()
         for watched in slots.items():
@@ -94,7 +94,8 @@ class KeyWatches:
 
 
 async def changed(client: BaseClient, key: str, slot: int) -> None:
-    """Wait until the slot of ``key`` may differ from ``slot``."""
+    """Wait until the slot of ``key`` may differ from ``slot``. If the request fails, returns after
+    a pause, so the caller must read the key again."""
     try:
         await client.wait_changed(key, slot, deadline_s=math.inf)
     except TrexError:

@@ -234,7 +234,8 @@ class _Membership:
             self._keeper.lose(lease)
 
     async def _watch_presence(self, lease: HeldLease, slot: int) -> None:
-        """Give up ``lease`` as soon as the group no longer has this worker on that lease."""
+        """Give up ``lease`` as soon as the group no longer has this worker on that lease. ``slot``
+        is the last known version of the worker's record."""
         key = self._keys.workers + self._settings.name
         while True:
             await changed(self._client, key, slot)
@@ -265,8 +266,9 @@ class _Membership:
             await self._health.run(presence, signal)
 
     async def _revoke_lost_leases(self, lease: HeldLease) -> None:
-        """Release what the earlier leases hold. After an outage, a new leader would give those
-        leases their whole time to live again."""
+        """Revoke the worker's leases other than the current ``lease``, each once its functions have
+        stopped. After an outage, a new leader would give those leases their whole time to live
+        again."""
         with self._observing() as signal:
             for lost in [each for each in self._leases if each != lease.id]:
                 while self._is_in_use(lost):
@@ -287,8 +289,8 @@ class _Membership:
     # --- joining --------------------------------------------------------------------------------
 
     async def _check_cluster(self) -> None:
-        """Before any wait or write, refuse a feature level that is too low, or a group that does
-        not match the settings."""
+        """Before any wait or write, raise Rejected if the feature level is too low, or if the group
+        does not match the settings."""
         driver = self._client.driver
         # This read connects to the leader, which reports the level. So no other voter is asked.
         group = await self._client.get(self._keys.group)
@@ -327,7 +329,10 @@ class _Membership:
         return deaths.probation_s(record_of(entry, Deaths))
 
     async def _join(self, lease: int, *, is_newcomer: bool) -> tuple[Presence, int]:
-        """Join on ``lease``. Returns the worker's record, and the slot of that record."""
+        """Join on ``lease``. Returns the worker's record, and the slot of that record.
+        ``is_newcomer`` marks a worker that may not take partitions from others yet. Raises Rejected
+        with the reason exists if another process has the name, or if JOIN_TRIES tries all meet a
+        conflict."""
         client, keys, settings = self._client, self._keys, self._settings
         presence = Presence(
             lease=lease,
@@ -415,7 +420,8 @@ class _Membership:
 
     @contextmanager
     def _observing(self, signal: Signal | None = None) -> Iterator[Signal]:
-        """A signal that is set whenever the state of a partition's function changes."""
+        """Yield ``signal``, or else a new signal. During the block, the signal is set whenever the
+        state of a partition's function changes."""
         signal = signal or Signal()
 
         def observer(_partition: str) -> None:

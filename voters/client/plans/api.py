@@ -95,7 +95,7 @@ class Plans:
     ) -> Plan:
         """Prepare a plan that gives ``member`` ranges. If there is no such member, the member is
         added in the state joining, with the given fields. ``wait_s`` is how long to wait for
-        conflicting plans to end."""
+        conflicting plans to end, before Rejected is raised."""
         given = do.update(
             member, address=address, zone=zone, weight=weight, attributes=attributes, tokens=tokens
         )
@@ -248,8 +248,9 @@ class Plans:
         return result.held
 
     async def finish(self, member: str, *, deadline_s: float | None = None) -> Plan:
-        """Change the ring. Members that lose ranges may delete them once all readers have applied
-        the slot of this step."""
+        """Finish the plan for ``member``, which changes the ring, and return the plan. Raises
+        Rejected if an earlier step is missing. Members that lose ranges may delete them once all
+        readers have applied the slot of this step."""
         level = (await self._client.driver.find_leader(deadline_s)).level
 
         def decide(view: RingView) -> Edit:
@@ -258,8 +259,8 @@ class Plans:
         return await self._step(member, decide, deadline_s)
 
     async def cancel(self, member: str, *, deadline_s: float | None = None) -> Plan:
-        """Cancel the plan for ``member``. The ring is unchanged. If the plan added the member, the
-        member is removed."""
+        """Cancel the plan for ``member``, and return the plan. The ring is unchanged. If the plan
+        added the member, the member is removed."""
         return await self._step(member, lambda view: _cancelled(view, member), deadline_s)
 
     async def accept_loss(
@@ -303,8 +304,8 @@ class Plans:
         ``waits`` is as for :meth:`run`.
 
         At the deadline (None: no deadline) this method raises :class:`Behind`, and the hold stays.
-        Rejected: refused (writes need the node, or the node was let in meanwhile), not_found, level
-        (below 8)."""
+        Raises Rejected with the reason refused (writes need the node, or the node was let in
+        meanwhile), not_found, or level below feature level 8."""
         if not isinstance(why, str):
             raise TypeError(f"why must be str, not {why!r:.100}")
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
@@ -313,7 +314,8 @@ class Plans:
     async def let_in(self, node: str, *, deadline_s: float | None = None) -> bool:
         """Undo :meth:`hold_out`, or end the pause of a ``node`` that was reported as faulty. A
         running node begins to recover at once; this method does not wait for that. Returns False if
-        the node was neither held out nor reported. Rejected: not_found, level (below 8)."""
+        the node was neither held out nor reported. Raises Rejected with the reason not_found, or
+        level below feature level 8."""
         return await holds.let_in(self._client, node, deadline_s)
 
     async def run(
@@ -324,9 +326,9 @@ class Plans:
         waits: Callable[[str], None] | None = None,
         deadline_s: float | None = None,
     ) -> Plan:
-        """Run the remaining steps of the plan for ``member``. Between steps, wait until the members
-        of the plan's ring that match ``where`` have applied each step (see
-        :meth:`Client.wait_applied`), and until all members that gain ranges have fetched them.
+        """Run the remaining steps of the plan for ``member``, and return the finished plan. Between
+        steps, wait until the members of the plan's ring that match ``where`` have applied each step
+        (see :meth:`Client.wait_applied`), and until all members that gain ranges have fetched them.
         ``waits`` is called with a message that names the members being waited for.
 
         After an interruption, any client can call this method again to continue. At the deadline
@@ -437,7 +439,8 @@ class Plans:
     ) -> Plan:
         """Take one step of the plan for ``member``, and return the plan. ``decide`` computes the
         step's transaction from the ring and its plans, or returns the plan if the step is already
-        done."""
+        done. After a conflict, the ring is read again. Raises Rejected if conflicts last until the
+        deadline, or if ``decide`` repeats a rejection."""
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         last_error: Rejected | None = None
@@ -482,6 +485,7 @@ def _by_hand(view: RingView, member: str) -> RingView:
 def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """The transaction that records the new plan ``asked``, or the plan itself if it is recorded
     already. Works both for a ring of a data store's nodes and for a ring whose plans clients run.
+    ``given`` has the fields of a joining member. Raises Rejected if the plan is not possible.
     """
     if asked.others and not view.has_nodes and asked.member in view.members:
         raise refused("Only the nodes of a store can leave by one plan. Name one member at a time")

@@ -85,8 +85,9 @@ class InTheWayError(Rejected):
 
 def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> Plan | Edit:
     """The transaction that records the plan ``asked``, and which ranges of the ring it moves. An
-    existing plan is rewritten only if a change of the ring has outdated that plan. ``given`` has
-    the fields of a joining member."""
+    existing plan is rewritten only if a change of the ring has outdated that plan, or if ``asked``
+    newly accepts loss. Otherwise that plan is returned. ``given`` has the fields of a joining
+    member. Raises Rejected if the member cannot have this plan, or another plan conflicts."""
     member = asked.member
     known = view.plan(member) if asked.slot else view.plans.get(member)
     if known is not None and _requested(known) != _requested(asked):
@@ -138,7 +139,8 @@ def prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) -> 
 
 def started(view: RingView, given: Plan | str) -> Plan | Edit:
     """The step that lets the members that gain ranges fetch them. ``given`` is the plan, or the id
-    of a member, which stands for that member's current plan."""
+    of a member, which stands for that member's current plan. Returns the plan itself if it is
+    started already. Raises NotYetError if the plan or the ring has changed meanwhile."""
     plan = _current(view, given if isinstance(given, str) else given.member)
     if plan.step == "started":
         return plan
@@ -150,7 +152,9 @@ def started(view: RingView, given: Plan | str) -> Plan | Edit:
 
 
 def finished(view: RingView, member: str) -> Edit:
-    """The step that changes the ring, if the plan still moves the same ranges."""
+    """The step that finishes the plan for ``member``, and so changes the ring. Raises NotYetError
+    if the plan is not started, would now move other ranges, or still waits for ranges to be
+    fetched."""
     plan = _current(view, member)
     if plan.step != "started":
         raise NotYetError(f"Start the plan for {member} first: `trex ring start {member}`")
@@ -193,7 +197,8 @@ def accepting_loss(plan: Plan) -> Txn:
 
 
 def cancelled(view: RingView, member: str) -> Edit:
-    """The step that cancels the plan. If the plan added the member, the member is removed."""
+    """The step that cancels the plan for ``member``. If the plan added the member, the member is
+    removed. Raises Rejected if there is no plan."""
     plan, row = view.plan(member), view.members.get(member)
     edits = _deletions(plan)
     if plan.made_member and row is not None and row.state == "joining":
@@ -281,7 +286,9 @@ def _current(view: RingView, member: str) -> Plan:
 def _checked(
     row: Member | None, asked: Plan, given: MemberUpdate | None, known: Plan | None
 ) -> Member:
-    """The member that the plan is for. Raises Rejected if the member cannot have such a plan."""
+    """Return ``row``, the member that the plan ``asked`` is for. Raises Rejected if the member is
+    missing or cannot have such a plan. ``given`` has the fields of a joining member (None for other
+    plans), and ``known`` is the member's existing plan, if any."""
     member = asked.member
     if row is None:
         what = "Cancel its plan" if known is not None else "`trex members` lists them"
@@ -309,8 +316,9 @@ def _checked(
 
 
 def _check_others(view: RingView, member: str, effect: Effect) -> None:
-    """Refuse a plan that depends on the same ring tokens as another plan. An outdated plan is no
-    conflict, since that plan has to be prepared again."""
+    """Raise InTheWayError if ``effect``, the effect of the plan for ``member``, depends on the same
+    ring tokens as another plan. An outdated plan is no conflict, since that plan has to be prepared
+    again."""
     for other in view.plans.values():
         its = view.effect(other)
         if other.member != member and its.moves == other.moves and effect.meets(its):

@@ -35,7 +35,9 @@ meanwhile."""
 async def hold_out(
     client: BaseClient, name: str, why: str, report: Callable[[str], None], ends: float
 ) -> None:
-    """See :meth:`Plans.hold_out`. Raises Behind at the time ``ends``."""
+    """Take the node ``name`` out of the writes and reads, and wait until the node is down; see
+    :meth:`Plans.hold_out`. ``report`` is told what the wait is for. Raises Behind at the time
+    ``ends``."""
     by = grant_held_by(client.driver).name
     await _take_step(client, name, lambda view: holding_out(view, name, by, why, now_ms()))
     view = await look(client, name)
@@ -61,7 +63,8 @@ async def _take_step(
     deadline_s: float | None = None,
 ) -> bool:
     """Commit the transaction that ``decide`` computes for the node ``name``, and try again if the
-    node has changed meanwhile. Returns False if ``decide`` finds nothing to do."""
+    node has changed meanwhile. Returns True after the commit, and False if ``decide`` finds nothing
+    to do. Raises Rejected after TRIES_MAX conflicts, or if the feature level is too low."""
     level = (await client.driver.find_leader(deadline_s)).level
     if level < STAMPS_LEVEL:
         raise Rejected(
@@ -84,7 +87,7 @@ async def _take_step(
 def holding_out(view: NodeRing, name: str, by: str, why: str, time_ms: int) -> Txn | None:
     """The transaction with which the operator ``by`` keeps the node ``name`` out of a data store's
     writes and reads; None if the node is held out already, and there is no new reason. Raises
-    Rejected."""
+    Rejected if there is no such node, or if writes need the node."""
     known, why = faults.fault_of(view, name), faults.shortened(why)
     if known is not None and known.is_held and why in ("", known.why):
         return None
@@ -119,7 +122,8 @@ def why_not_out(view: NodeRing, name: str) -> str:
 
 def letting_in(view: NodeRing, name: str) -> Txn | None:
     """The transaction that lets the node ``name`` into the writes again, by deleting the fault
-    report or operator's hold on that node; None if there is no report. Raises Rejected.
+    report or operator's hold on that node; None if there is no report. Raises Rejected if there is
+    neither a report nor such a node.
 
     Deleting the report also ends the node's probation, in which the node may not rely on its lease
     for reads. This is safe because ``faults.taking_out`` holds only while the report is unchanged:

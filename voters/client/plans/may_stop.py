@@ -63,7 +63,8 @@ def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
 async def _silent(
     client: BaseClient, view: NodeRing, names: Sequence[str], deadline_s: float | None
 ) -> set[str]:
-    """The members among ``names`` that do not show in time that they work."""
+    """The members among ``names`` that do not show within RUNNING_S that they work. To find out,
+    this function writes keys, which each member must answer or apply."""
     if not names:
         return set()
     slot = await _ask(client, names, deadline_s)

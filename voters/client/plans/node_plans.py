@@ -60,7 +60,8 @@ def by_themselves(member: str) -> Rejected:
 
 def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
     """The transaction that queues the plan ``asked`` for a data store's nodes, or the plan itself
-    if that plan is queued already. Raises Rejected."""
+    if that plan is queued already. Raises Rejected if the change is not possible, or if a member
+    has another plan."""
     member = node_in(view, asked.member)
     for name in (member.id, *asked.others):
         if ring_name_of(view.specs, name) != view.name:
@@ -89,7 +90,8 @@ def requested(view: NodeRing, asked: Plan) -> Plan | Txn:
 
 def requested_settings(view: NodeRing, settings: RingSettings) -> Plan | Txn:
     """The transaction that queues a plan to change the ring's ``settings``, or the plan itself if
-    that plan is queued already. Raises Rejected."""
+    that plan is queued already. Raises Rejected if the settings are invalid or do not fit the ring,
+    or if a plan with other settings is queued."""
     member = settings_id(view.specs, view.name)
     if fault := settings_fault(view.name, settings):
         raise Rejected("invalid", fault)
@@ -195,7 +197,9 @@ async def run(
     client: BaseClient, first: RingView, member: str, report: Callable[[str], None], ends: float
 ) -> Plan:
     """Wait until the plan of ``member`` has finished, or else until the member is current (has all
-    its data), and take the steps that are due meanwhile. Raises Behind at the time ``ends``."""
+    its data), and take the steps that are due meanwhile. Returns the plan. ``first`` is the ring as
+    last read, and ``report`` is told what the wait is for. Raises Behind at the time ``ends``, and
+    Rejected if there is no plan or the plan is cancelled."""
     view, plan = first, _plan_for(first.nodes, member)
     runner, me = Runner(is_operator=True), NodeProcess("", b"", secrets.token_hex(8))
     while True:
@@ -224,7 +228,7 @@ async def run(
 
 def _plan_for(view: NodeRing, name: str) -> Plan:
     """The plan of the member ``name``. A joining or returning node without a plan gets a stand-in
-    plan of the kind "join"."""
+    plan of the kind "join". Raises Rejected for any other member without a plan."""
     if (plan := plan_with(view, name)) is not None:
         return plan
     if name not in view.members or status_of(node_in(view, name)) in ("current", "down"):

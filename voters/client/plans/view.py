@@ -140,7 +140,8 @@ class RingView(msgspec.Struct, frozen=True):
         return lost_sources(plan, self.members)
 
     def effect(self, plan: Plan) -> Effect:
-        """How the ring would change if ``plan`` were finished now. Raises Rejected."""
+        """How the ring would change if ``plan`` were finished now. Raises Rejected with the reason
+        invalid if the plan cannot be applied to the ring."""
         try:
             return plan.effect(self.ring, self.members)
         except PlanError as error:

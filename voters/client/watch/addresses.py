@@ -61,7 +61,7 @@ class PortAddress(NamedTuple):
 
 def addresses_of(via: Via) -> tuple[PortAddress, ...]:
     """Parse ``via``, or else TREX_VIA. Commas separate addresses, and in the variable spaces too.
-    Raises :class:`ConfigError`."""
+    Raises :class:`ConfigError` if there is no address, or an invalid one."""
     if via is None:
         via = os.environ.get(VARIABLE, "").split()
     texts = [via] if isinstance(via, str) else via
@@ -98,7 +98,8 @@ def _address(text: str) -> PortAddress:
 
 
 def _cluster_of(folder: Path) -> bytes:
-    """The cluster that the certificate in ``folder`` names, so that no cluster file is needed."""
+    """The id of the cluster that the certificate in ``folder`` names, so that no cluster file is
+    needed. Empty if the certificate cannot be read or names no cluster."""
     with suppress(OSError, ValueError):  # Credentials says what is wrong with the file
         text = read_regular(folder / CERTIFICATE_FILE)[0].decode()
         if found := _CLUSTER.search(ssl.PEM_cert_to_DER_cert(text.strip())):
@@ -116,12 +117,13 @@ class PortDialer:
 
     @property
     def grant(self) -> Grant | None:
-        """What the client's certificate allows."""
+        """What the client's certificate allows; None if the client has no certificate."""
         return self._credentials.grant if self._credentials else None
 
     async def connect(self, address: PortAddress) -> Streams:
-        """Connect to ``address``. Raises ``OSError``; :class:`ConfigError` if the server is not to
-        be trusted; and Unauthorized if the client's own certificate has expired."""
+        """Connect to ``address``, and return the reader and the writer. Raises ``OSError`` if
+        connecting fails; :class:`ConfigError` if the server is not to be trusted; and Unauthorized
+        if the client's own certificate has expired."""
         if not address.port:
             return await asyncio.open_unix_connection(address.path)
         if not address.is_tls:
@@ -164,7 +166,8 @@ async def _handshake(
     address: PortAddress, context: ssl.SSLContext, cluster_id: bytes
 ) -> tuple[Streams, Grant | None]:
     """A TLS connection, and what the server's certificate allows; None if the server's certificate
-    belongs to no cluster."""
+    belongs to no cluster. Raises :class:`ConfigError` if the certificate is of another cluster than
+    ``cluster_id``."""
     reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""

@@ -81,7 +81,8 @@ class _SentLine(msgspec.Struct):
 
 
 def line_in(data: bytes) -> _SentLine:
-    """Decode a line of a watch. Raises ``ValueError``."""
+    """Decode one JSON line of an etcd port's watch stream. Raises ``ValueError`` if the line is
+    malformed."""
     # The gateway sends numbers as texts.
     return msgspec.json.decode(data, type=_SentLine, strict=False)
 
@@ -155,7 +156,8 @@ async def _range(port: PortExchange, request: dict[str, object]) -> _SentRespons
 
 
 async def _rows(port: PortExchange, keys: dict[str, object], revision: int, prefix: str) -> RowCopy:
-    """All keys as of ``revision``."""
+    """Read the keys in the etcd range ``keys`` that begin with ``prefix``, as of ``revision``, page
+    by page. Empty for revision 0."""
     rows: RowCopy = {}
     while revision:  # revision 0 would mean the newest
         page = await _range(port, {**keys, "revision": revision, "limit": PAGE_KEYS})

@@ -45,8 +45,8 @@ def failure_in(body: bytes) -> PortFailure:
 
 
 def error_of(status: int, failure: PortFailure, address: PortAddress) -> Exception:
-    """The exception for an HTTP status: :class:`NotNowError`, Unauthorized, or :class:`ConfigError`
-    if this address is of no use."""
+    """The exception for an HTTP status: :class:`NotNowError` if a later try may work, Unauthorized
+    if the certificate is refused, or :class:`ConfigError` if this address is of no use."""
     why = failure.message[:500]
     if status in (408, 429) or status >= 500 or why.endswith(_COMPACTED):
         return NotNowError(why or f"HTTP status {status}")
@@ -84,7 +84,8 @@ class PortExchange:
         self._writer.transport.abort()
 
     async def ask(self, path: str, body: object = None) -> int:
-        """GET ``path``, or POST ``body`` as JSON. Returns the status."""
+        """GET ``path``, or POST ``body`` as JSON. Returns the HTTP status, and leaves the answer's
+        body unread. Raises ``TimeoutError`` if no status comes within ``silence_s``."""
         if self._http.their_state is h11.MUST_CLOSE:
             raise ConfigError("it closes each connection. Let the proxy keep connections open")
         if self._http.our_state is h11.DONE:
@@ -102,24 +103,27 @@ class PortExchange:
         return event.status_code
 
     async def begin(self, path: str, body: object = None) -> None:
-        """As :meth:`ask`, for a request that must succeed."""
+        """GET ``path``, or POST ``body`` as JSON, and leave the answer's body unread. For any
+        status but 200, raises NotNowError, Unauthorized or :class:`ConfigError`."""
         if (status := await self.ask(path, body)) != 200:
             raise error_of(status, failure_in(await self.short_body()), self.address)
 
     async def short_body(self) -> bytes:
-        """Read the whole body of an answer that is expected to be short."""
+        """Read the whole body of an answer that is expected to be short. Raises LongAnswerError
+        above SHORT_BYTES_MAX, and ``TimeoutError`` after ``silence_s``."""
         async with asyncio.timeout(self.silence_s):
             return await self.body(SHORT_BYTES_MAX)
 
     async def body(self, bytes_max: int = TEXT_BYTES_MAX) -> bytes:
-        """Read the whole body of the answer."""
+        """Read the whole body of the answer. Raises LongAnswerError above ``bytes_max``."""
         while await self._more(bytes_max):
             pass
         body, self._unread = self._unread, bytearray()
         return bytes(body)
 
     async def line(self) -> bytes:
-        """The next whole line of an endless answer, without the newline."""
+        """The next whole line of an endless answer, without the newline. Raises ``ConnectionError``
+        if the answer ends."""
         searched = 0
         while (end := self._unread.find(b"\n", searched)) < 0:
             searched = len(self._unread)
@@ -130,7 +134,9 @@ class PortExchange:
         return line
 
     async def _more(self, bytes_max: int) -> bool:
-        """Read a further piece of the answer. Returns False at the end of the answer."""
+        """Read a further piece of the answer. Returns False at the end of the answer. Raises
+        LongAnswerError if more than ``bytes_max`` bytes are unread, and ``TimeoutError`` after
+        ``silence_s``."""
         async with asyncio.timeout(self.silence_s):
             event = await self._event()
         if not isinstance(event, h11.Data):

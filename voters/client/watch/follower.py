@@ -83,9 +83,11 @@ class PortFollower:
     async def run(
         self, began: Callable[[], None], deliver: Callable[[int, Delivery | None], Awaitable[None]]
     ) -> NoReturn:
-        """Follow for ever. ``began`` is called whenever a port begins to follow. ``deliver`` gets
-        each position with the delivery, if any, and may wait. Raises Unavailable, Unauthorized,
-        CompactedError, and :class:`ConfigError` if no address is of any use."""
+        """Follow the changes for ever, and move to the next address when a port fails. ``began`` is
+        called whenever a port begins to follow. ``deliver`` gets each position with the delivery,
+        if any, and may wait. Raises Unavailable if no port serves the watch in time, Unauthorized
+        if the certificate is refused, CompactedError if the first changes are gone, and
+        :class:`ConfigError` if no address is of any use."""
         question, now_s = self._question, asyncio.get_running_loop().time
         addresses, patience_s = question.addresses, question.deadline_s
         until_s, pause_s = now_s() + patience_s, PAUSE_S_MIN
@@ -143,9 +145,10 @@ class PortFollower:
         began: Callable[[], None],
         deliver: Callable[[int, Delivery | None], Awaitable[None]],
     ) -> int:
-        """Follow on one connection, until the connection fails. If an etcd port has lost the next
-        changes, returns the first slot that the port has. When called with that ``first_slot``,
-        this method begins with the whole state."""
+        """Follow on one connection, and raise when the connection fails. ``answer_s`` limits the
+        wait for the connection and for the first answers. ``began`` and ``deliver`` are as for
+        :meth:`run`. If an etcd port has lost the next changes, returns the first slot that the port
+        has. When called with that ``first_slot``, this method begins with the whole state."""
         self._began_s, self._has_news = None, False
         position, marked = self.position, -1
         self._check_reach(address)
@@ -205,8 +208,10 @@ class PortFollower:
     def _news(
         self, port: PortExchange, is_etcd: bool, first_slot: int
     ) -> AsyncGenerator[News | int | None]:
-        """The changes, progress or whole states that ``port`` sends. Raises :class:`ConfigError` if
-        the port would show other rows than the earlier ports, which would be a gap."""
+        """The changes, progress or whole states that ``port`` sends. None means that the port has
+        begun to follow. A number is the first slot of an etcd port that has lost the next changes:
+        pass that number as ``first_slot`` next time. Raises :class:`ConfigError` if the port would
+        show other rows than the earlier ports, which would be a gap."""
         prefix, kind = self._question.prefix, self._kind
         if is_etcd and (why := etcd_port.why_not_shown(prefix, kind)):
             raise ConfigError(why)

@@ -109,7 +109,8 @@ class _SentEvent(msgspec.Struct):
 
 
 def changes_in(data: bytes) -> SlotChanges:
-    """Decode the data of an event. Raises ``ValueError``."""
+    """Decode the changes of one slot from the JSON data of a server-sent event. Raises
+    ``ValueError`` if the data is malformed."""
     event = msgspec.json.decode(data, type=_SentEvent)
     changes = tuple(each.change() for each in event.changes)
     return SlotChanges(event.slot, changes, event.writer, event.caller)
@@ -154,7 +155,8 @@ async def http_news(
 
 
 async def _event(port: PortExchange) -> dict[bytes, bytes]:
-    """The fields of the next whole event. A comment has no name."""
+    """Read the next whole server-sent event, and return the fields by name. A comment has the empty
+    name."""
     fields = {}
     while line := await port.line():
         name, _, value = line.partition(b": ")

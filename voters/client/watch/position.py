@@ -58,7 +58,8 @@ class WatchPosition:
     def take(self, news: News) -> SlotChanges | Reset | Lagged | None:
         """Advance the position by what a listener's port has sent, and return what the watch's
         reader should get. None if there is nothing, as when a port that is behind repeats what
-        another port has sent. Raises :class:`CompactedError`."""
+        another port has sent. Raises :class:`CompactedError` if a new watch is to begin at a slot
+        whose next changes the port no longer has."""
         self.heard = max(self.heard, news.slot)
         if isinstance(news, WholeState):
             return self._jump(news)

@@ -188,7 +188,8 @@ def watch_of(
     progress: bool,
     deadline_s: float | None,
 ) -> PrefixWatch:
-    """A watch with the credentials of ``driver``. The watch ends when the driver is closed."""
+    """A watch with the credentials of ``driver``. The watch ends when the driver is closed. The
+    other arguments are those of :meth:`Client.watch`."""
     waits = (driver.deadline_s, OUTAGE_S) if deadline_s is None else (deadline_s, deadline_s)
     question = WatchQuestion(addresses_of(via), prefix, since, kind, progress, *waits)
     return PrefixWatch(PortFollower(question, credentials_of(driver)), lambda: until_closed(driver))

@@ -68,7 +68,8 @@ async def _read_owners(
     client: Client, key: str, ring: str, *, linearizable: bool
 ) -> tuple[int, list[Owner]]:
     """The ring token of ``key``, and the key's owners. A voter's answer has only the owners' ids,
-    so each member takes a further read.
+    so each member takes a further read. Starts again if an owner has left meanwhile, and exits
+    after ATTEMPTS tries.
     """
     from trex_paxos.core.metadata.owners import as_owner
     from trex_paxos.core.metadata.rings.places import place_of

@@ -60,8 +60,9 @@ async def run_plans(
     again: str,
 ) -> Rows:
     """Take the ring changes ``plans`` through all remaining steps, and return a row of output for
-    each. A string stands for the plan of the member with that id. ``again`` is the advice to print
-    if the deadline passes.
+    each. A string stands for the plan of the member with that id. Each step waits for the members
+    whose attributes or fields match ``where``. At the deadline (None: no limit), the command exits
+    and prints the advice ``again``.
     """
     import anyio
 

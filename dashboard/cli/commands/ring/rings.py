@@ -73,7 +73,8 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 
 
 def _evenness(view: NodeRing, ratio: float) -> str:
-    """A message that says how uneven the shares of a ring are, and how to even them out."""
+    """A message that says how uneven the shares of a ring are, and how to even them out. ``ratio``
+    is the largest share divided by the smallest, per unit of weight."""
     from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
     from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
     from trex_paxos.core.metadata.rings.specs import key_of
@@ -165,7 +166,8 @@ async def ring_may_stop(
 
 async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> str:
     """Ask whether ``members`` may stop until the answer is yes, for at most ``wait_s``. Returns the
-    last answer: the reason why they may not stop, or "" for yes.
+    last answer: the reason why they may not stop, or "" for yes. Raises Unavailable or
+    OutcomeUnknown if the last question got no answer.
     """
     import random
 
