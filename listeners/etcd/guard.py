@@ -29,9 +29,10 @@ def admitting(
     is_plain: bool = False,
     needs_certificate: bool = False,
 ) -> Admit:
-    """The function that admits or refuses each caller of the etcd endpoint, and returns the
-    caller's rights. Certificates that ``listener`` knows as revoked are refused. See
-    :class:`Guard`."""
+    """Make the function that admits each caller of the etcd endpoint and returns the caller's
+    rights, or refuses the caller by raising :class:`RpcError`. Certificates that ``listener`` knows
+    as revoked are refused. ``host`` is the address that is served, and ``is_local`` means that only
+    this machine can connect, without TLS. The other arguments are the fields of :class:`Guard`."""
     replica = replica_of(listener)
     guard = RecordingGuard(
         replica.cluster_id,

@@ -62,7 +62,8 @@ class CallCounts:
         self.refused: Final[Counter[str]] = Counter()
 
     def ended(self, path: str, status: RpcError, took_s: float) -> None:
-        """Count a call to the gRPC ``path``."""
+        """Count a call to the gRPC ``path`` that has ended with ``status``, which may be OK. The
+        duration is recorded only for calls that do not stream."""
         method = METHODS.get(path)
         name = "unknown" if method is None else path.rpartition("/")[2]
         self.calls[name, status.code] += 1

@@ -21,7 +21,7 @@ from trex_paxos.runtime.net.sockets import addresses_of, interfaces, way_to_vote
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:
     """The address at which clients reach the endpoint that is bound to ``ip`` and ``port``, and
-    which kind of clients can. The call may wait for DNS."""
+    which kind of clients can. The address is "" if none is found. The call may wait for DNS."""
     host = ip
     if ip in ANY_HOSTS:
         host = ""

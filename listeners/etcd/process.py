@@ -113,7 +113,8 @@ async def _keep_place(
 ) -> None:
     """Until ``over`` is set, keep ``members.place`` (the endpoint's address) and ``members.group``
     (a number that interchangeable endpoints share) up to date. Addresses, certificates and
-    credentials may all change."""
+    credentials may all change. ``find`` looks up the address, and runs in a thread every PLACE_S
+    seconds."""
     found_s = -math.inf
     while not over.is_set():
         if time.monotonic() - found_s > PLACE_S:
@@ -125,7 +126,9 @@ async def _keep_place(
 async def serve(
     setup: EtcdSetup, listener: Listener, over: asyncio.Event, on_start: Started
 ) -> None:
-    """Serve etcd's API from the state of ``listener``, until ``over`` is set."""
+    """Serve etcd's API from the state of ``listener``, until ``over`` is set. ``on_start`` is
+    called once the port serves, and returns the function that gets the endpoint's figures every
+    REPORT_S seconds."""
     # Each client needs a file descriptor, and the listener's limit on memory is meant for the
     # listener's SQL.
     for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_AS):

@@ -43,7 +43,8 @@ class RpcError(Exception):
 
 
 def etcd_error(code: Code, text: str, reason: str = "") -> RpcError:
-    """An error with the prefix that etcd gives to etcd's own errors."""
+    """An error with the prefix that etcd gives to etcd's own errors. ``reason`` is the label under
+    which the metrics count the refusal."""
     return RpcError(code, f"etcdserver: {text}", reason)
 
 
@@ -65,7 +66,8 @@ class RpcCaller(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Callers with the same name have one share of each limit. Local callers have ""."""
+        """The name in the caller's rights, or "" for a local caller. Callers with the same name
+        have one share of each limit."""
         return "" if self.grant is None else self.grant.name
 
 

@@ -14,8 +14,8 @@ from trex_paxos.runtime.http.logins import Logins
 
 
 def handlers(keyspace: Keyspace, users: Logins) -> Handlers:
-    """The handlers that replace the handlers of ``api.cluster``, which say that there are no
-    users."""
+    """The handlers of ``Authenticate`` and ``AuthStatus`` for an endpoint with ``users``, by gRPC
+    path. They replace the handlers of ``api.cluster``, which say that there are no users."""
 
     async def authenticate(request: Proto, caller: RpcCaller) -> bytes:
         address = address_of(cast("asyncio.BaseTransport", caller.connection))

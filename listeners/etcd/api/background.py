@@ -23,7 +23,9 @@ class BackgroundTasks:
         return len(self._tasks)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run ``work``. A call that needs the result awaits the task through ``asyncio.shield``."""
+        """Run ``work`` in a new task, and return the task. After :meth:`aclose`, the task is
+        cancelled at once. A call that needs the result awaits the task through
+        ``asyncio.shield``."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)

@@ -41,9 +41,10 @@ _INSTEAD: Final = {
 def handlers(
     keyspace: Keyspace, name: str, advertise: tuple[str, ...], version: str, members: Members
 ) -> Handlers:
-    """The handlers of these services, and a refusal for each call that no service has. ``name`` is
-    the member's name, and ``advertise`` has the member's URLs. Without URLs, ``members`` makes the
-    list."""
+    """The handlers of etcd's Cluster, Maintenance and Auth services, and a refusal for each call
+    that is not served, by gRPC path. ``name`` is the member's name, and ``advertise`` has the
+    member's URLs. Without URLs, ``members`` makes the list of members. ``Status`` reports
+    ``version``."""
     service = ClusterService(keyspace, name, advertise, version, members)
     return {
         **{
@@ -78,7 +79,8 @@ class ClusterService:
         self._advertise = advertise
 
     async def member_list(self, _request: Proto, caller: RpcCaller) -> bytes:
-        """MemberList."""
+        """Answer ``MemberList``: this endpoint alone if it has URLs to advertise, and else the
+        endpoints that ``caller`` can use."""
         listed = (
             {self._name: list(self._advertise)}
             if self._advertise
@@ -109,7 +111,8 @@ class ClusterService:
         )
 
     async def alarm(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Alarm. The list is always empty: no alarm can be set, and clearing does nothing."""
+        """Answer ``Alarm``. The list is always empty: a request to set an alarm is refused, and
+        clearing does nothing."""
         if request.action == request.ACTIVATE:
             raise _unserved("/etcdserverpb.Maintenance/Alarm")
         return await self.nothing(request, caller)

@@ -24,7 +24,8 @@ class KeyInbox:
         self._filled = asyncio.Event()
 
     def add(self, event: KeyEvent | None) -> None:
-        """Add an event, or None if some events are missing."""
+        """Add an event, or None if some events are missing. Beyond INBOX_EVENTS_MAX waiting events,
+        the inbox drops events, and holds one None in their place."""
         if len(self._events) <= INBOX_EVENTS_MAX:
             self._events.append(event if len(self._events) < INBOX_EVENTS_MAX else None)
         self._filled.set()
@@ -49,8 +50,8 @@ class KeyInboxes:
 
     @contextmanager
     def of(self, *keys: bytes) -> Iterator[KeyInbox]:
-        """An inbox for the events after ``history.state``. A key in ``keys`` that ends with a slash
-        stands for all keys that begin with that prefix."""
+        """A block with an inbox for the events of ``keys`` after ``history.state``. A key that ends
+        with a slash stands for all keys that begin with that prefix."""
         inbox = KeyInbox()
         for key in keys:
             self._open.setdefault(key, set()).add(inbox)

@@ -33,7 +33,7 @@ def short_cuts(keyspace: Keyspace) -> dict[str, AtOnce]:
 
 
 def handlers(keyspace: Keyspace) -> Handlers:
-    """The handlers of the service."""
+    """The handlers of etcd's KV service, by gRPC path."""
     service = _KvService(keyspace)
     return {
         "/etcdserverpb.KV/Range": service.range,
@@ -70,7 +70,7 @@ class _KvService:
         return None if state is None else self._small(state, key)
 
     def _small(self, state: MetadataState, key: bytes) -> bytes | None:
-        """The response to a get of one key; None if the value is large."""
+        """The encoded response to a get of one key; None if the value has more than SMALL_BYTES."""
         entry = state.config.get(config_key(key) or "")
         if entry is None:
             return self._header_at(state.revision)

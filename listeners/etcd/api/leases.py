@@ -64,7 +64,8 @@ class LeaseService:
         self._renewing = asyncio.Lock()
 
     async def grant(self, request: Proto, caller: RpcCaller) -> bytes:
-        """LeaseGrant."""
+        """Answer ``LeaseGrant``: create a lease. A time to live below TTL_S_MIN is raised to that
+        minimum, and one above TTL_S_MAX is refused with OUT_OF_RANGE."""
         if request.TTL > TTL_S_MAX:
             raise etcd_error(Code.OUT_OF_RANGE, "too large lease TTL")
         ttl_s = max(request.TTL, TTL_S_MIN)
@@ -73,7 +74,7 @@ class LeaseService:
         return _bytes(messages.LeaseGrantResponse(header=header, ID=done.lease, TTL=ttl_s))
 
     async def revoke(self, request: Proto, caller: RpcCaller) -> bytes:
-        """LeaseRevoke."""
+        """Answer ``LeaseRevoke``: end a lease, and delete the lease's keys."""
         done = await self._keyspace.write(KvRevoke(request.ID), caller)
         return _bytes(messages.LeaseRevokeResponse(header=self._keyspace.header(done.revision)))
 
@@ -94,7 +95,8 @@ class LeaseService:
         return await self._keyspace.slicer.step(caller, listed)
 
     async def time_to_live(self, request: Proto, caller: RpcCaller) -> bytes:
-        """LeaseTimeToLive."""
+        """Answer ``LeaseTimeToLive``: the whole seconds that a lease has left, or -1 if the lease
+        is gone. The lease's keys are listed on request, as far as the caller may read them."""
         keyspace = self._keyspace
         state = await keyspace.linearizable()
         response = messages.LeaseTimeToLiveResponse(
@@ -123,7 +125,9 @@ class LeaseService:
     # --- keeping alive ----------------------------------------------------------------------
 
     async def keep_alive(self, stream: RpcStream, caller: RpcCaller) -> None:
-        """LeaseKeepAlive. All requests that have come during one renewal share the next renewal."""
+        """Serve ``LeaseKeepAlive``: renew each lease that the client names, until the client ends
+        the stream. All requests that have come during one renewal share the next renewal. A caller
+        whose role cannot write gets "permission denied"."""
         if caller.grant is not None and caller.grant.role not in ("writer", "admin"):
             raise errors.denied()
         self._driver()
@@ -156,8 +160,8 @@ class LeaseService:
             stream.send(_bytes(messages.LeaseKeepAliveResponse(header=header, ID=each, TTL=ttl_s)))
 
     async def _renewed(self, ids: set[int]) -> dict[int, int]:
-        """Renew these leases, and return their times to live. Leases missing from the result are
-        surely gone."""
+        """Renew the leases with these etcd ids, and return their times to live in seconds, by id.
+        Leases missing from the result are surely gone."""
         ttls_s: dict[int, int] = {}
         known = _leases(self._keyspace.state, ids)
         while True:
@@ -174,8 +178,9 @@ class LeaseService:
                 await asyncio.sleep(EXPIRING_S)
 
     async def _renew(self, slots: Iterable[int]) -> frozenset[int]:
-        """Include these leases in the next renewal that is sent. Returns all leases that this
-        renewal found alive."""
+        """Include leases in the next renewal that is sent, and wait for the answer. ``slots`` are
+        TRex's own ids of the leases, not etcd's. Returns such ids of all leases that this renewal
+        found alive."""
         self._wanted.update(slots)
         if self._next is None:
             self._next = self._background.start(self._send())

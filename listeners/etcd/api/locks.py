@@ -77,24 +77,27 @@ class LockService:
         self._inboxes = KeyInboxes(keyspace.history)
 
     async def lock(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Lock."""
+        """Answer ``Lock``: wait until the caller holds the lock, and respond with the key that
+        stands for the lock. Raises "session is expired" if that key is deleted before."""
         place, _ = await self._acquire(request, b"", caller, "mutex: session is expired")
         return self._encoded(messages.LockResponse, None, key=place.key)
 
     async def unlock(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Unlock."""
+        """Answer ``Unlock``: release a lock by deleting the key that ``Lock`` has returned."""
         _check_key(request.key)
         done = await self._keyspace.write(KvDelete(request.key), caller)
         return self._encoded(messages.UnlockResponse, done.revision)
 
     async def campaign(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Campaign."""
+        """Answer ``Campaign``: wait until the caller leads the election, and respond with the
+        leader's key. Raises "not leader" if that key is deleted before."""
         place, created = await self._acquire(request, request.value, caller, "election: not leader")
         leader = messages.LeaderKey(name=place.name, key=place.key, rev=created, lease=place.lease)
         return self._encoded(messages.CampaignResponse, place.slot, leader=leader)
 
     async def proclaim(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Proclaim."""
+        """Answer ``Proclaim``: give the leader's key a new value. Raises "not leader" if the key is
+        no longer the key that the leader campaigned with."""
         leader = _leader_of(request)
         put = KvPut(leader.key, request.value, leader.lease, keeps_lease=not leader.lease)
         if leader.rev > 0:  # a missing key has the revision 0
@@ -105,13 +108,15 @@ class LockService:
         raise RpcError(Code.UNKNOWN, "election: not leader")
 
     async def resign(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Resign."""
+        """Answer ``Resign``: delete the leader's key. Succeeds without a change if the key is no
+        longer the key that the leader campaigned with."""
         leader = _leader_of(request)
         done = await self._keyspace.write(_if(leader, KvDelete(leader.key)), caller)
         return self._encoded(messages.ResignResponse, done.revision)
 
     async def leader(self, request: Proto, caller: RpcCaller) -> bytes:
-        """Leader."""
+        """Answer ``Leader``: the oldest key of the election, with its value. Raises "no leader" if
+        the election has no key."""
         _check_queue(request.name, caller)
         state = await self._keyspace.linearizable()
         if (first := await self._find(min, state, request.name, caller)) is None:
@@ -155,8 +160,10 @@ class LockService:
     async def _acquire(
         self, request: Proto, value: bytes, caller: RpcCaller, lost: str
     ) -> tuple[_QueuePlace, int]:
-        """Join a queue, and wait to be first in the queue. Returns the place and the revision that
-        created the place's key. If the key is deleted before, the error has the text ``lost``."""
+        """Join the queue of the lock or election that ``request`` names, by writing a key with
+        ``value``, and wait to be first in the queue. Returns the place and the revision that
+        created the place's key. If the key is deleted before, raises :class:`RpcError` with the
+        text ``lost``."""
         _check_queue(request.name, caller)
         lease, joined = request.lease, False
         while True:
@@ -239,7 +246,8 @@ class LockService:
         return found[0] if found else None
 
     async def _leave(self, joining: asyncio.Task[_QueuePlace], caller: RpcCaller) -> None:
-        """Delete the key of a call that has failed. Retries until the cluster has answered."""
+        """Delete the key of a call that has failed. ``joining`` is the task that writes that key.
+        Retries until the cluster has answered."""
         place, keyspace = await joining, self._keyspace
         while True:
             try:
@@ -255,7 +263,8 @@ class LockService:
 
 def _leaving(place: _QueuePlace, created: int) -> KvTxn:
     """The transaction that takes a call out of a lock's queue. It deletes the key of ``place``,
-    unless a later call has written the key, or an earlier call may hold the lock by that key."""
+    unless a later call has written the key, or an earlier call may hold the lock by that key.
+    ``created`` is the revision that created the key."""
     delete: KvDelete | KvTxn = KvDelete(place.key)
     if created < place.slot:
         is_first = KvCompare(*_range_of(place.name), "created", ">", created - 1)
@@ -278,8 +287,8 @@ def _entry(state: MetadataState, key: bytes) -> ConfigEntry | None:
 
 
 def _at(state: MetadataState, rank: _Rank) -> Proto | None:
-    """The ``KeyValue`` of a key in a queue; None if the key has been deleted, even if created
-    again."""
+    """The ``KeyValue`` of a key in a queue. ``rank`` is the revision that created the key, and the
+    key. None if the key has been deleted, even if created again."""
     created, key = rank
     entry = _entry(state, key)
     return key_value(state, key, entry) if entry is not None and entry.created == created else None

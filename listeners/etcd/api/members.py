@@ -76,7 +76,9 @@ class Members:
         self._news.set()
 
     async def urls(self, caller: RpcCaller) -> dict[str, list[str]]:
-        """The URLs for ``caller``, by the names of the members. Raises :class:`RpcError`."""
+        """The URLs of the endpoints that ``caller`` can use, by the names of the members. A new
+        endpoint first waits up to WAIT_S to hear of the others. Raises :class:`RpcError` if no
+        voter has reported the listeners, or the caller's way to this endpoint is unknown."""
         if not self._has_port:
             return {self._name: [caller.url]}
         caller = caller._replace(url=self._url_used_by(caller))
@@ -99,7 +101,8 @@ class Members:
         return listed or alone
 
     def _url_used_by(self, caller: RpcCaller) -> str:
-        """The URL at which ``caller`` can reach this endpoint again. Raises :class:`RpcError`.
+        """The URL at which ``caller`` can reach this endpoint again. Raises :class:`RpcError` if
+        the call has probably passed a proxy whose address is unknown.
 
         A gRPC client dials a host and a port. A name without a port comes from somewhere else, such
         as the name of an ``upstream`` block, which nginx sends in place of the name that the client
@@ -143,9 +146,9 @@ class Members:
         return dict(sorted(found.items(), key=lambda each: (each[0] < self._name, each[0])))
 
     def _listed(self, caller: RpcCaller, addresses: dict[str, str]) -> dict[str, list[str]]:
-        """The URLs of ``addresses``; none if the caller has come through a proxy, a mapped port or
-        another network. Go's client may name its first endpoint to all members, so the address of
-        any member counts."""
+        """The URLs of the members' ``addresses``, by name, for up to MEMBERS_MAX members; empty if
+        the caller has come through a proxy, a mapped port or another network. Go's client may name
+        its first endpoint to all members, so the address of any member counts."""
         scheme, _, asked = caller.url.partition("://")
         host, port = split_port(asked) or (urlsplit(caller.url).hostname or "", 0)
         ip = caller.connection.get_extra_info("sockname")[0]  # type: ignore[attr-defined]

@@ -25,7 +25,9 @@ HEALTH_S: Final = 1.0
 def handlers(
     keyspace: Keyspace, background: BackgroundTasks, version: str, knows_users: Callable[[], bool]
 ) -> Handlers:
-    """The handlers of the probes, and of ``/version``, which reports ``version``."""
+    """The handlers of the probes, and of ``/version``, which reports ``version``. While
+    ``knows_users`` returns false (the file of users cannot be used), the endpoint counts as not
+    serving."""
     probes = _Probes(keyspace, background, version, knows_users)
     return {
         "/version": probes.version,
@@ -82,8 +84,9 @@ class _Probes:
         return data
 
     async def _trouble(self, *, needs_leader: bool) -> str:
-        """Why the endpoint does not serve; "" if it does. Anybody may ask, so probes that overlap
-        share one question to the voters."""
+        """Why the endpoint does not serve; "" if it does. With ``needs_leader``, the lack of a
+        leader counts too. Anybody may ask, so probes that overlap share one question to the
+        voters."""
         if not self._knows_users():
             return "its file of users cannot be used"
         look = self._looks.get(needs_leader)

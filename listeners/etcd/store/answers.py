@@ -48,7 +48,9 @@ def answer_read(
     command: KvOperation,
     readable: Readable,
 ) -> Sliced[Parts]:
-    """The response in ``state`` to a request without writes, without the header."""
+    """The encoded response in ``state`` to a request without writes, without the header.
+    ``command`` is the request in the state machine's form, and ``readable`` has the key prefixes
+    that the caller may read. Raises :class:`RpcError` if the state machine rejects the command."""
     try:
         answer = _Answer(history, Allowance(), state.revision, state.revision)
         answer.begin(state, command, readable)
@@ -143,8 +145,8 @@ class _Answer:
         """The state before the command, and the last older state that was read, by revision."""
 
     def begin(self, state: MetadataState, command: KvOperation, readable: Readable) -> None:
-        """Run the comparisons of ``command`` in ``state``. The command's reads are cut to
-        ``readable``."""
+        """Run the comparisons of ``command`` in ``state``, to prepare for :meth:`to`. The command's
+        reads will see only the keys with a prefix in ``readable`` (None: all keys)."""
         self._readable = readable
         work = self._work = KvWork(state)
         self._steps = iter(work.steps_of(command))

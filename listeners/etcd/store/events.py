@@ -55,7 +55,8 @@ class Revision(msgspec.Struct, frozen=True, gc=False):
 def key_value(
     state: MetadataState, key: bytes, entry: ConfigEntry, keys_only: bool = False
 ) -> Proto:
-    """An ``entry`` of ``state`` as etcd's ``KeyValue``."""
+    """An ``entry`` of ``state`` as etcd's ``KeyValue``. With ``keys_only``, the value is left
+    empty."""
     return leased_key_value(
         key, entry, state.leases[entry.lease] if entry.lease else None, keys_only
     )

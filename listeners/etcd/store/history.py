@@ -103,13 +103,14 @@ class KeyHistory:
         return max(self.first, self.state.compacted)
 
     def since(self, revision: int) -> Iterator[Revision]:
-        """The kept revisions from ``revision`` on; check :attr:`first` before. The iterator is
-        valid until the next await or :meth:`refresh`."""
+        """The kept revisions from ``revision`` on. Revisions older than :attr:`first` are missing
+        without an error. The iterator is valid until the next await or :meth:`refresh`."""
         revisions = self._revisions
         return filter(None, map(revisions.__getitem__, range(self._at(revision), len(revisions))))
 
     def encoded(self, event: KeyEvent, prev_kv: bool) -> bytes:
-        """``event`` as an encoded ``Event``."""
+        """``event`` as an encoded ``Event``. With ``prev_kv``, the key's previous entry is
+        included, if there was one."""
         if event.new is None:
             data = event.deletion()
         else:
@@ -121,7 +122,8 @@ class KeyHistory:
     def encoded_entry(
         self, field: int, key: bytes, entry: ConfigEntry, lease: Lease | None
     ) -> bytes:
-        """A ``KeyValue`` as the ``field`` of a message. Gets and watchers share one encoding."""
+        """``entry`` as an encoded ``KeyValue``, in the field number ``field`` of a message. The
+        encoding is cached, so gets and watchers share it."""
         data = self._encoded.get((key, entry.slot))
         if data is None:
             if self._encoded_bytes > ENCODED_BYTES_MAX:
@@ -139,8 +141,9 @@ class KeyHistory:
         self, revision: int, spend: Callable[[int], bool] | None = None, *, keep: bool = True
     ) -> Sliced[MetadataState]:
         """The keys at ``revision``, found by undoing later events, even if a client has compacted
-        that revision. Raises "compacted" if the events are no longer kept. ``spend`` counts the
-        work. With ``keep``, the next read at this revision needs no work."""
+        that revision. Raises "compacted" if the events are no longer kept. ``spend`` gets the
+        amount of work in rows, and returns True when it is time to yield. With ``keep``, the next
+        read at this revision needs no work."""
         if not self.reaches(revision):
             raise compacted()
         if revision >= self.state.revision:
@@ -164,8 +167,10 @@ class KeyHistory:
 
     @contextmanager
     def pinned(self, oldest: int | None = None) -> Iterator[None]:
-        """A block during which the states from now on, or from the revision ``oldest`` on, stay
-        within reach, up to PINNED_BYTES_MAX."""
+        """A block during which the history keeps the events that :meth:`state_at` needs for the
+        states from now on, or from the revision ``oldest`` on. They are dropped all the same if the
+        history exceeds its limit of bytes by more than PINNED_BYTES_MAX, or has over twice its
+        limit of events."""
         pins, revision = self._pins, self.state.revision
         revision = min(revision, oldest or revision)
         pins[revision] += 1
@@ -211,7 +216,8 @@ class KeyHistory:
         return self._counted + events <= events_max and self.size_bytes + size_bytes <= bytes_max
 
     def prepend(self, after: int, older: Iterable[Revision]) -> None:
-        """Add ``older``: all revisions after the slot ``after``, up to :attr:`missing`."""
+        """Add ``older``: all revisions after the slot ``after``, up to :attr:`missing`. Does
+        nothing if the history already reaches back to that slot."""
         if after < self._first_state:
             revisions = [*older, *self.since(self._first_state + 1)]
             self._clear(after)
@@ -278,7 +284,8 @@ class KeyHistory:
     def _begin(self, start: int, deleted: tuple[str, ...] | None, later: list[Revision]) -> None:
         """Begin with the revision ``start``. Clients watch from the revision that they have read,
         so the events of ``start`` are rebuilt from the keys that this revision wrote, and from the
-        keys that it ``deleted``."""
+        keys that it ``deleted``. If ``deleted`` is None (not known), only the events after
+        ``start`` are kept. ``later`` has the revisions since ``start``."""
         self._clear(start if self._had_keys or deleted is None else 0)
         if deleted is None:  # the revision's state is known, but the events are not
             self.first = start + 1
@@ -315,7 +322,8 @@ class KeyHistory:
         self.size_bytes += revision.size_bytes
 
     def _trim(self) -> None:
-        """Drop the oldest revisions that exceed a limit. The newest always stays."""
+        """Drop the oldest revisions that exceed a limit. The newest always stays, and
+        :meth:`pinned` keeps more."""
         events_max, bytes_max = self._limits
         if self._counted <= events_max and self.size_bytes <= bytes_max:
             return
@@ -344,8 +352,9 @@ class KeyHistory:
 def revisions_of(
     slots: list[SlotChanges], after: MetadataState, previous: int, start: int
 ) -> list[Revision]:
-    """The revisions among ``slots``, which lead from the revision ``previous`` to the state
-    ``after``. The revision ``start`` may be missing among them."""
+    """The revisions with their events, one for each of ``slots`` that changed a key of etcd. The
+    slots lead from the revision ``previous`` to the state ``after``. ``start`` is the revision with
+    which the history begins, and may be missing among the slots."""
     leases, revisions = after.leases, []
     for slot in slots:
         for change in slot.changes:

@@ -96,7 +96,8 @@ class Keyspace:
 
     @property
     def driver(self) -> Driver | None:
-        """The driver with the endpoint's own credentials."""
+        """The client that writes to the voters with the endpoint's own credentials; None if the
+        endpoint only reads."""
         return self._driver
 
     @driver.setter
@@ -148,7 +149,9 @@ class Keyspace:
     # --- reads ------------------------------------------------------------------------------
 
     async def linearizable(self) -> MetadataState:
-        """A state with every write that any client could know of before this call."""
+        """A state with every write that any client could know of before this call. Raises
+        :class:`RpcError`: "request timed out" after ``request_s``, or another error if the cluster
+        cannot serve etcd's API."""
         try:
             await self.listener.barrier(self.request_s)
         except (DeadlineError, ListenerStoppedError):
@@ -157,7 +160,7 @@ class Keyspace:
 
     async def serializable(self) -> MetadataState:
         """A state with every write that this endpoint has answered. No voter is needed once the
-        endpoint has caught up."""
+        endpoint has caught up. Errors are as for :meth:`linearizable`."""
         if not self._is_usable:
             if not self._replica.ready.is_set() or self.state.level < ETCD_LEVEL:
                 return await self.linearizable()
@@ -169,7 +172,8 @@ class Keyspace:
         return self.state if self._is_usable and self.listener.applied >= self._written else None
 
     async def applied(self, slot: int, deadline_s: float) -> MetadataState:
-        """A state at ``slot`` or later."""
+        """Wait until ``slot`` is applied, and return the newest state. Raises "request timed out"
+        at the deadline, or if the listener has stopped."""
         if self.listener.applied < slot:
             try:
                 await self.listener.wait_applied(slot, deadline_s)
@@ -204,8 +208,10 @@ class Keyspace:
 
     async def write(self, command: Level4, caller: RpcCaller) -> KvDone:
         """Have the voters apply ``command``, if both the caller and the endpoint have the rights.
-        Returns when the leader has answered, so :attr:`state` may still be older. A ``KvRevoke``
-        (the end of a lease) is limited here to the key prefixes that both may write."""
+        Returns the result as soon as the leader has answered, so :attr:`state` may still be older.
+        Raises :class:`RpcError` if the command is denied, is rejected, or gets no answer. A
+        ``KvRevoke`` (the end of a lease) is limited here to the key prefixes that both may
+        write."""
         driver, left_s = self.driver, self.patience_s(command)
         if driver is None:
             raise etcd_error(Code.PERMISSION_DENIED, READ_ONLY)
@@ -239,7 +245,9 @@ def _deletes_range(command: object) -> bool:
 
 
 def error_of(error: TrexError) -> RpcError:
-    """The error for a request of the driver that has failed."""
+    """Etcd's error for a request to the voters that has failed with ``error``. Without an answer,
+    the error is "no leader" only if the request surely was not carried out, and else "request timed
+    out"."""
     if isinstance(error, Unauthorized):
         log_event(errors.LOG, logging.WARNING, "etcd.write.denied", {"why": str(error)})
         return errors.denied()

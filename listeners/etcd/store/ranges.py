@@ -77,8 +77,8 @@ def field_start(number: int, size_bytes: int) -> bytes:
 
 
 def joined(start: bytes, work: Sliced[Parts]) -> Sliced[bytes]:
-    """``start`` and the parts that ``work`` makes, in one piece. Even copying the parts takes
-    long."""
+    """``start`` and the parts that ``work`` makes, in one piece. Even copying the parts takes long,
+    so this generator yields between portions."""
     parts = yield from work
     if sum(map(len, parts)) < SLICE_ROWS * _ROW_BYTES:
         return b"".join([start, *parts])
@@ -95,7 +95,8 @@ def read_range(
     state: MetadataState, request: Proto, allowance: Allowance, readable: Readable
 ) -> Sliced[Parts]:
     """The ``RangeResponse`` to ``request``, without the header, as if ``state`` had only the keys
-    that are ``readable``."""
+    that are ``readable``. The response is encoded, in parts. ``allowance`` counts the work, and
+    raises :class:`RpcError` above the limits of one request."""
     spans, limit = parts_of(readable, request.key, request.range_end), max(0, request.limit)
     count = sum([count_in(state, *span) for span in spans])
     if allowance.spend(len(spans) + count // _ROW_COUNTED):
@@ -129,7 +130,9 @@ def key_values(
     allowance: Allowance,
     keys_only: bool = False,
 ) -> Sliced[Parts]:
-    """Entries of ``state``, encoded as the repeated ``field`` of a response."""
+    """The keys and entries ``found`` in ``state``, encoded in parts as the repeated field number
+    ``field`` of a response. With ``keys_only``, the values are left empty. ``allowance`` counts the
+    work, and raises :class:`RpcError` above the limits of one request."""
     parts: Parts = []
     some: Parts = []
     for key, entry in found:

@@ -14,7 +14,8 @@ from trex_paxos.listeners.writes.rights import shared_prefixes
 
 
 def readable_by(*grants: Grant | None) -> Readable:
-    """What all of ``grants`` may read."""
+    """The key prefixes that all of ``grants`` (the rights of certificates or users) may read; None
+    if no grant limits reading."""
     limits = [each.readable or () for each in grants if each is not None and each.read_prefixes]
     if not limits:
         return None
@@ -22,18 +23,21 @@ def readable_by(*grants: Grant | None) -> Readable:
 
 
 def is_readable(readable: Readable, key: bytes) -> bool:
-    """True if ``key``, and so every key that begins with ``key``, is within the limit."""
+    """True if ``key`` begins with a prefix in ``readable``, or ``readable`` is None (no limit).
+    Then every key that begins with ``key`` is readable too."""
     return readable is None or key.startswith(readable)
 
 
 def check_key(readable: Readable, key: bytes) -> None:
-    """Raise "permission denied" unless ``key`` is within the limit."""
+    """Raise "permission denied" unless ``key`` begins with a prefix in ``readable``, or
+    ``readable`` is None (no limit)."""
     if not is_readable(readable, key):
         raise denied()
 
 
 def parts_of(readable: Readable, key: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-    """The readable parts of a range, ascending."""
+    """The parts of the range from ``key`` up to ``end`` that have a prefix in ``readable`` (None:
+    no limit), ascending, each as its key and end. An empty ``end`` stands for the single key."""
     if readable is None or not end:
         return [(key, end)] if is_readable(readable, key) else []
     parts = []

@@ -45,7 +45,9 @@ GIVE_UP_S: Final = 60.0
 
 @asynccontextmanager
 async def refilling(history: KeyHistory, follower: ListenerReplica) -> AsyncIterator[None]:
-    """A block during which ``history`` is refilled, as soon as ``follower`` is ready."""
+    """A block during which a background task refills ``history``: once ``follower`` is ready, the
+    task adds older revisions from the voters' log. If no voter sends that log, a warning is logged,
+    and those revisions count as compacted."""
 
     async def refill(archives: Archives) -> None:
         try:
@@ -81,7 +83,9 @@ class _Refill:
         """All revisions after this one are in ``_found``."""
 
     async def run(self) -> None:
-        """Replay the old log, and prepend the revisions to the history. Raises ``TimeoutError``."""
+        """Replay the old log, and prepend the revisions to the history. Adds nothing if the history
+        no longer wants them, or the log is gone or longer than REPLAY_SLOTS_MAX. Raises
+        ``TimeoutError`` if no voter sends anything of use for GIVE_UP_S seconds."""
         while self._last and self._history.missing == self._last:
             if self._past.applied == self._last:
                 self._history.prepend(self._after, self._found)
@@ -96,8 +100,9 @@ class _Refill:
                 await anyio.sleep(time.monotonic() - began_s)
 
     async def _ask(self) -> CatchupEntries | None:
-        """The next entries. If no log has them, the refill goes on from the oldest snapshot; None
-        if that snapshot is too new."""
+        """Fetch the next log entries from any voter. If no log has them, the refill goes on from
+        the oldest snapshot; None if that snapshot is too new. Raises ``TimeoutError`` after
+        GIVE_UP_S seconds without progress."""
         ends_s = time.monotonic() + GIVE_UP_S
         while time.monotonic() < ends_s:
             offers = []

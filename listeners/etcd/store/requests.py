@@ -36,13 +36,14 @@ _TARGETS: Final[tuple[tuple[Literal["version", "created", "slot", "value", "leas
 
 
 def check_size(request: Proto) -> None:
-    """Refuse a write that is too large."""
+    """Raise "request is too large" if the write ``request`` has more than REQUEST_BYTES_MAX."""
     if request.ByteSize() > REQUEST_BYTES_MAX:
         raise invalid("request is too large", "request_bytes")
 
 
 def read_of(request: Proto) -> KvRead:
-    """Check a ``RangeRequest``, and return the operation for it. Raises :class:`RpcError`."""
+    """Check a ``RangeRequest``, and return the operation for it. Raises :class:`RpcError` for an
+    empty key or an unknown sort option."""
     _key_of(request)
     if request.sort_order not in SORT_ORDERS or not 0 <= request.sort_target < len(SORT_TARGETS):
         raise invalid("invalid sort option")
@@ -50,7 +51,8 @@ def read_of(request: Proto) -> KvRead:
 
 
 def put_of(request: Proto) -> KvPut:
-    """Check a ``PutRequest``, and return the command for it. Raises :class:`RpcError`."""
+    """Check a ``PutRequest``, and return the command for it. Raises :class:`RpcError` for an empty
+    key, or if the request gives a value or lease and also asks to keep the old one."""
     put = KvPut(
         _key_of(request), request.value, request.lease, request.ignore_value, request.ignore_lease
     )
@@ -62,7 +64,7 @@ def put_of(request: Proto) -> KvPut:
 
 
 def delete_of(request: Proto) -> KvDelete:
-    """Check a ``DeleteRangeRequest``, and return the command for it. Raises :class:`RpcError`."""
+    """The command for a ``DeleteRangeRequest``. Raises :class:`RpcError` for an empty key."""
     return KvDelete(_key_of(request), request.range_end)
 
 
@@ -134,8 +136,8 @@ def _compare_of(compare: Proto) -> KvCompare:
 
 
 def _writes_of(branch: tuple[KvOperation, ...]) -> tuple[set[bytes], list[KvDelete]]:
-    """The keys that ``branch`` may put, and the branch's deletions. Raises if a put meets another
-    write.
+    """The keys that ``branch`` may put, and the branch's deletions. Raises "duplicate key" if a put
+    has the same key as another write.
 
     The rule is etcd's: etcd takes a branch's deletions, then the transactions, then the puts, and
     compares each put with the writes taken before. The rule finds no key in a range without an

@@ -49,7 +49,7 @@ class EventBatch(NamedTuple):
     async def encoded(self, keyspace: Keyspace, pace: TurnBudget) -> list[bytes]:
         """The batch as a ``WatchResponse`` without the watch id, or as the fragments of such a
         response. The fields of a message may come in any order, so each watcher only appends its
-        id."""
+        id. ``pace`` spreads the work over iterations of the event loop."""
         head = messages.WatchResponse(header=keyspace.header(self.through)).SerializeToString()
         view, encoded = self.view, keyspace.history.encoded
         responses: list[bytes] = []
@@ -68,8 +68,8 @@ class EventBatch(NamedTuple):
 
 
 def batch_of(events: list[KeyEvent], start: int, through: int, view: WatchView) -> EventBatch:
-    """A batch of the ``events`` from the revision ``start`` on that pass the filters of
-    ``view``."""
+    """A batch of the ``events`` from the revision ``start`` on that pass the filters of ``view``.
+    ``through`` is the revision up to which ``events`` is complete."""
     if start > events[0].revision or not (view.puts and view.deletes):
         events = [
             event

@@ -99,14 +99,17 @@ class WatchHub:
         return self.shares.total
 
     def add(self, watcher: RangeWatcher) -> None:
-        """Serve ``watcher`` from the watcher's ``next`` revision on."""
+        """Serve ``watcher`` from the watcher's ``next`` revision on: with the new events if the hub
+        has not sent that revision yet, and else first from the history."""
         if watcher.next > self.taken:
             watcher.move(self.live)
         else:
             watcher.receiver.fall_behind(watcher)
 
     def note_changes(self) -> None:
-        """Queue the history's new revisions for the watchers, and wake the task that sends them."""
+        """Queue the history's new revisions for the watchers, and wake the task that sends them. If
+        revisions are missing, or the queue exceeds UNSENT_BYTES_MAX, nothing is queued, and the
+        watchers catch up from the history."""
         history = self.keyspace.history
         self._has_gap |= history.first > self._seen + 1 or self._unsent_bytes > UNSENT_BYTES_MAX
         if not self._has_gap:
@@ -207,7 +210,8 @@ class Receiver(abc.ABC):
 
     @abc.abstractmethod
     def deliver(self, watcher: RangeWatcher, responses: list[bytes]) -> None:
-        """Take the next events of ``watcher``. This method must neither wait nor raise."""
+        """Take the next events of ``watcher``, as encoded ``responses`` without the watch id. This
+        method must neither wait nor raise."""
 
     @abc.abstractmethod
     def lose(self, watcher: RangeWatcher) -> None:
@@ -273,8 +277,9 @@ class Receiver(abc.ABC):
 async def _events_by_range(
     index: RangeIndex[RangeWatcher], revisions: list[Revision], pace: TurnBudget
 ) -> dict[Bounds, list[KeyEvent]]:
-    """The events of each range of ``index`` that has any. The lists are complete only for the
-    ranges that stay in the index meanwhile."""
+    """The events of ``revisions``, for each range of ``index`` that has any. ``pace`` spreads the
+    work over iterations of the event loop, so the lists are complete only for the ranges that stay
+    in the index meanwhile."""
     found: dict[Bounds, list[KeyEvent]] = {}
     for revision in revisions if index.items else ():
         for event in revision.events:

@@ -23,7 +23,8 @@ class RangeIndex(Generic[T]):
         self._lengths: Counter[int] = Counter()
 
     def add(self, bounds: Bounds, item: T) -> None:
-        """File ``item`` under ``bounds``."""
+        """File ``item`` under the range ``bounds``: the first key and the end, which is empty for a
+        single key."""
         if bounds not in self.items:
             self.items[bounds] = {}
             if bounds[1]:

@@ -112,7 +112,8 @@ def too_large(size: int) -> RpcError:
 
 
 def seconds_of(timeout: str) -> float:
-    """The value of a header ``grpc-timeout``. Raises :class:`RpcError`."""
+    """The seconds that a header ``grpc-timeout`` stands for. Raises :class:`RpcError` if the header
+    is malformed."""
     if not _TIMEOUT.fullmatch(timeout):
         text = f"malformed grpc-timeout {timeout[:20]!r}: send digits and a unit, such as 500m"
         raise RpcError(Code.INTERNAL, text)
@@ -120,8 +121,8 @@ def seconds_of(timeout: str) -> float:
 
 
 def not_grpc(headers: dict[bytes, bytes]) -> tuple[HTTPStatus, str] | None:
-    """The status and the reason for a request of HTTP/2 that is no call of gRPC. The client of such
-    a request would take gRPC's usual 200 for success."""
+    """The status and the reason for a request of HTTP/2 that is no call of gRPC; None for a call of
+    gRPC. The client of such a request would take gRPC's usual 200 for success."""
     if not _GRPC_MEDIA.fullmatch(headers.get(b"content-type", b"")):
         return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "this path is for gRPC: send JSON below /v3/"
     if headers.get(b"content-encoding", b"identity") != b"identity":
@@ -164,7 +165,9 @@ class ByteBudget:
         self._held: dict[OpenCall, int] = {}
 
     def hold(self, call: OpenCall, size: int) -> None:
-        """Note that ``call`` now holds ``size`` bytes. That may end this call, or other calls."""
+        """Note that ``call`` now holds ``size`` bytes. If the total grows above the limit, calls
+        are ended with RESOURCE_EXHAUSTED, first those of the caller that holds most. That may be
+        this call."""
         more = size - self._held.pop(call, 0)
         self.total += more
         if size:
@@ -229,7 +232,8 @@ class Switchboard:
     ) -> bytes | None:
         """Answer ``request`` without starting a task, if ``method`` has a handler that needs no
         waiting. Returns the encoded response; None if the call must be handled in the normal way,
-        also after any error."""
+        also after any error. ``timeout`` is the header ``grpc-timeout``, and ``needs_leader`` means
+        that the client wants no answer while there is no leader."""
         short_cut = self.short_cuts.get(method.path)
         if short_cut is None or self.is_stopping or (needs_leader and not self.has_leader()):
             return None
@@ -246,7 +250,8 @@ class Switchboard:
         return response
 
     async def check_for_ever(self) -> None:
-        """End the calls that would no longer be admitted."""
+        """Every AGAIN_S seconds, end the calls that would no longer be admitted, that lack the
+        leader which they need, or whose request is late."""
         while True:
             await asyncio.sleep(AGAIN_S)
             verdicts: dict[tuple[CallerInfo, Grant | None], RpcError | None] = {}
@@ -266,7 +271,8 @@ class Switchboard:
         return None if is_same else etcd_error(Code.UNAVAILABLE, NEW_RIGHTS)
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls and end streams. Other calls get ``grace_s`` to finish."""
+        """Refuse new calls and end streams. Other calls get ``grace_s`` to finish, and are then
+        ended with "server stopped" too."""
         self.is_stopping = True
         stopped = etcd_error(Code.UNAVAILABLE, "server stopped")
         for call in tuple(self.open):
@@ -288,7 +294,8 @@ class Switchboard:
 
 
 def _as_status(error: Exception, where: str) -> RpcError:
-    """Convert ``error`` to the status that a client gets. An unexpected error is logged."""
+    """Convert ``error`` to the status that a client gets. An unexpected error is logged with
+    ``where``, the name of the call or step that failed, and becomes INTERNAL."""
     if isinstance(error, RpcError):
         return error
     fields: dict[str, object] = {"call": where, "why": repr(error)}
@@ -340,11 +347,13 @@ class OpenCall(abc.ABC):
 
     @abc.abstractmethod
     def cut(self) -> Proto | None:
-        """Remove a whole request from :attr:`inbox`, if there is one. Raises :class:`RpcError`."""
+        """Remove and return the first request of :attr:`inbox`; None if no request is whole yet.
+        Raises :class:`RpcError` if the request is malformed or too large."""
 
     @abc.abstractmethod
     def without_request(self) -> Proto:
-        """What counts as the request, if the client sent none. Raises :class:`RpcError`."""
+        """What counts as the request, if the client sent none. Raises :class:`RpcError` if the
+        protocol requires a request."""
 
     @abc.abstractmethod
     def queue(self, response: bytes) -> None:
@@ -371,8 +380,10 @@ class OpenCall(abc.ABC):
         return self._requests > 0
 
     def start(self, url: str, timeout: str | None, *, needs_leader: bool, is_exempt: bool) -> None:
-        """Run the handler, or refuse the call. ``timeout`` is the header ``grpc-timeout``. A call
-        that ``is_exempt`` runs however many calls are open."""
+        """Run the handler, or refuse the call. ``url`` is the endpoint as the client has addressed
+        it, and ``timeout`` is the header ``grpc-timeout``. A call that ``needs_leader`` may be
+        ended while there is no leader. A call that ``is_exempt`` runs however many calls are
+        open."""
         board, self._needs_leader = self._board, needs_leader
         try:
             grant = board.admit(self.visitor)
@@ -413,7 +424,7 @@ class OpenCall(abc.ABC):
 
     def overdue(self, late_s: float) -> RpcError | None:
         """Why the call cannot go on: the call needs a leader and there is none, or the call has
-        lacked a request since before ``late_s``."""
+        lacked a request since before ``late_s``. None if the call can go on."""
         if self.status is not None:
             return None
         # A write that is being handled may yet be done, and "no leader" says that the write was not
@@ -454,7 +465,8 @@ class OpenCall(abc.ABC):
             self._withheld = status, self._loop.call_later(REFUSAL_S, self.finish, status)
 
     def feed(self, data: bytes, *, is_last: bool = False) -> None:
-        """Take bytes of requests from the client."""
+        """Take bytes of requests from the client. ``is_last`` means that the client has closed its
+        half. The bytes are dropped if the call has ended."""
         self.is_half_closed |= is_last
         self._may_refuse = True
         if self._withheld is not None:
@@ -465,7 +477,8 @@ class OpenCall(abc.ABC):
             self._board.received.hold(self, len(self.inbox) + self._handled_bytes)
 
     async def receive(self) -> Proto | None:
-        """The next request; None once the client has closed its half."""
+        """Wait for the next request; None once the client has closed its half, or the call has
+        ended. Raises :class:`RpcError` if a request is malformed, too large or cut off."""
         if self._requests % REQUESTS_PER_TURN == REQUESTS_PER_TURN - 1:
             await asyncio.sleep(0)
         while self.status is None:
@@ -489,7 +502,8 @@ class OpenCall(abc.ABC):
         return None
 
     def send(self, response: bytes) -> None:
-        """Queue an encoded response. A stream gets nothing that is newer than the revocation of the
+        """Queue an encoded response, unless the call has ended. A stream whose caller is no longer
+        admitted is ended instead, so it gets nothing that is newer than the revocation of the
         caller's access."""
         if self.method.streaming and (error := self._board.refusal(self.visitor, self.grant)):
             self.end(error)
@@ -510,7 +524,7 @@ class OpenCall(abc.ABC):
             await self._drained.wait()
 
     def take(self, size: int) -> bytes:
-        """Remove up to ``size`` bytes from :attr:`outbox`, to send them."""
+        """Remove and return up to ``size`` bytes of :attr:`outbox`, to send them."""
         data = bytes(memoryview(self.outbox)[:size])
         del self.outbox[:size]
         self._board.queued.hold(self, len(self.outbox))
@@ -519,7 +533,8 @@ class OpenCall(abc.ABC):
         return data
 
     def finish(self, status: RpcError) -> None:
-        """End the call after the responses that are queued."""
+        """End the call with ``status``, after the responses that are queued. Does nothing if the
+        call has a status already."""
         if self.status is None:
             self.status = status
             self.inbox.clear()

@@ -158,7 +158,8 @@ class JsonCall(OpenCall):
         return _failure(error)
 
     def cut(self) -> Proto | None:
-        """Remove a whole JSON object from the inbox, if there is one."""
+        """Remove the first JSON object from the inbox, and return it as a request; None if no
+        object is whole yet. Raises :class:`RpcError` if the object is malformed or too large."""
         return self._cutter.cut(self.inbox, self.method.request)
 
     def without_request(self) -> Proto:

@@ -79,8 +79,9 @@ _NO_COMPRESSION: Final = "grpc: compression is not supported: switch it off in t
 
 
 def cut_message(inbox: bytearray, kind: Proto) -> Proto | None:
-    """Remove the first message from ``inbox``, if the message is whole. Raises
-    :class:`RpcError`."""
+    """Remove the first message from ``inbox``, and return it decoded as the type ``kind``; None if
+    the message is not whole yet. Raises :class:`RpcError` if the message is compressed, malformed,
+    or above MESSAGE_BYTES_MAX."""
     if len(inbox) < _MESSAGE_HEAD_BYTES:
         return None
     if inbox[0]:
@@ -280,7 +281,8 @@ class GrpcConnection(asyncio.Protocol):
         """The budget of frames that the client may send without getting a response."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the settings, and evict an idle connection if there are too many."""
+        """Send the settings. Above CONNECTIONS_MAX, close the least recently used other connection
+        that has no calls, or else the newest connection of the certificate that has the most."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES)
         session = transport.get_extra_info("ssl_object")
@@ -305,7 +307,8 @@ class GrpcConnection(asyncio.Protocol):
                 handle.cancel()
 
     def go_away(self, fault: Fault = Fault.NO_ERROR, why: str = "") -> None:
-        """Tell the client to make no more calls here."""
+        """Tell the client to make no more calls here. ``fault`` and ``why`` are the error code and
+        the text of the GOAWAY frame."""
         self._http2.go_away(fault, why)
         if not self._transport.is_closing():
             self._transport.write(self._http2.take())
@@ -408,7 +411,8 @@ class GrpcConnection(asyncio.Protocol):
         return route
 
     def _answer_at_once(self, event: Received) -> bool:
-        """Answer a small call that is whole, if neither the handler nor the response must wait."""
+        """Answer a small call that is whole, if neither the handler nor the response must wait.
+        Returns True if the call was answered, and False if it must be handled in the normal way."""
         if self._opened is None or not event.stream.is_half_closed:
             return False
         (stream, route), http2, data = self._opened, self._http2, event.data

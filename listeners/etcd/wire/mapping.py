@@ -43,8 +43,9 @@ class JsonCutter:
         self._in_text = False
 
     def cut(self, inbox: bytearray, kind: Proto) -> Proto | None:
-        """Remove the first request from ``inbox``, if the request is whole. Raises
-        :class:`RpcError`."""
+        """Remove the first JSON object from ``inbox``, and return it as a message of the type
+        ``kind``; None if the object is not whole yet. Raises :class:`RpcError` if the JSON is
+        malformed, does not fit ``kind``, or exceeds a limit."""
         if not self._at:
             del inbox[: _end_of(_SPACE, inbox, 0)]
             if inbox and not inbox.startswith(b"{"):
@@ -72,7 +73,7 @@ class JsonCutter:
 
     def _scan(self, inbox: bytearray) -> bool:
         """Scan on to the end of the request, or of ``inbox``. Returns True if the request has
-        ended."""
+        ended. Raises :class:`RpcError` above JSON_DEPTH_MAX or JSON_PARTS_MAX."""
         while True:
             if self._in_text:
                 self._at = _end_of(_TEXT, inbox, self._at)
@@ -106,7 +107,8 @@ def _fields_of(descriptor: Proto) -> dict[str, Proto]:
 
 
 def _fill(message: Proto, given: object) -> None:
-    """Set the fields of ``message`` that the JSON value ``given`` names."""
+    """Set the fields of ``message`` that the JSON value ``given`` names. Unknown names and nulls
+    are ignored. Raises :class:`RpcError` for a value of the wrong type."""
     if not isinstance(given, dict):
         raise _invalid(f"a {message.DESCRIPTOR.name} must be a JSON object")
     message.SetInParent()
@@ -145,7 +147,8 @@ def _set(message: Proto, field: Proto, value: object) -> None:
 
 
 def _scalar(field: Proto, value: object) -> object:
-    """``value`` in the form that protobuf takes for ``field``. Raises :class:`ValueError`."""
+    """``value`` in the form that protobuf takes for ``field``. Raises :class:`ValueError` if the
+    value does not fit the field's type."""
     if isinstance(value, bool):
         if field.type == field.TYPE_BOOL:
             return value

@@ -93,8 +93,10 @@ async def serving(
     short_cuts: Mapping[str, AtOnce] | None = None,
 ) -> AsyncIterator[Switchboard]:
     """Serve ``handlers`` on ``sock`` until the block ends. Without ``admit``, all who can connect
-    are local callers. ``has_leader`` is asked for calls with the metadata ``hasleader``. Yields
-    what metrics may read: the open calls, and the bytes that they hold."""
+    are local callers. ``has_leader`` is asked for calls with the metadata ``hasleader``. ``ended``
+    gets the path, status and duration of each call. ``short_cuts`` are handlers that may answer
+    without waiting, and are tried first for gRPC. Yields what metrics may read: the open calls, and
+    the bytes that they hold."""
     board = Switchboard(handlers, admit, has_leader, ended)
     board.short_cuts = short_cuts or {}
     connections: dict[GrpcConnection, None] = {}

@@ -24,8 +24,8 @@ _restorable: Final[WeakSet[Service]] = WeakSet()
 def new_instance(service: Service, run: Callable[[type], Any] = call) -> Any:  # noqa: ANN401
     """Create an instance with the state before the first command.
 
-    Raises :class:`ServiceError` if the state cannot be kept, with every reason that shows without
-    verifying a snapshot.
+    ``run`` gets the class, and calls it. Raises :class:`ServiceError` if the state cannot be kept,
+    with every reason that shows without verifying a snapshot.
     """
     title = service.cls.__name__
     with making(service.cls):
@@ -129,7 +129,8 @@ def as_query(
     """Wrap ``query`` so that the defaultdicts of ``instance`` stay unchanged.
 
     Reading a missing key adds the key, and only one replica runs a query, so the replicas would
-    differ.
+    differ. The wrapper removes the added keys again, and holds ``capturing`` meanwhile: the lock
+    under which a snapshot captures the state.
     """
     if not service.initial.has_defaultdicts:
         return query

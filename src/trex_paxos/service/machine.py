@@ -153,7 +153,10 @@ class ServiceMachine(BaseServiceMachine):
         return self._figures(size, self._pages.whole())
 
     def figures_page(self, size: tuple[int, int], now_s: float) -> ServiceFigures | None:
-        """The call counts of the next few methods, or None if the last were taken too recently."""
+        """The call counts of the next few methods, or None if the last were taken too recently.
+
+        ``size`` is as for :meth:`figures`.
+        """
         page = self._pages.next_page(now_s)
         return None if page is None else self._figures(size, page)
 
@@ -202,7 +205,11 @@ class ServiceMachine(BaseServiceMachine):
         )
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply a command of the service or of the metadata."""
+        """Apply a command of the service or of the metadata, and return the encoded result.
+
+        An exception of the user's method is a result too. Raises ``TooOld`` if this program or
+        class cannot run the command, and ``MemoryError`` if the method runs out of memory.
+        """
         if not is_service(command):
             return super().apply(slot, command)
         self.changes = ()
@@ -267,7 +274,11 @@ class ServiceMachine(BaseServiceMachine):
         return as_query(self.service, instance, self.writer.capturing, plain)
 
     def query(self, query: bytes) -> bytes:
-        """Answer a query of the service or of the metadata. A bad query gets an answer too."""
+        """Answer a query of the service or of the metadata.
+
+        A bad query of the service raises nothing: the encoded answer says why the query was
+        declined.
+        """
         if not is_service(query):
             return super().query(query)
         try:
@@ -294,7 +305,11 @@ class ServiceMachine(BaseServiceMachine):
         super().prepare_restore(self._loaded and self._loaded[2])
 
     def restore(self, data: bytes) -> None:
-        """Replace the state. After ``StateError`` or ``TooOld``, the state is unchanged."""
+        """Replace the state with the snapshot ``data``.
+
+        Raises ``StateError`` if the class cannot load the snapshot, and ``TooOld`` if the snapshot
+        needs newer code. The state is then unchanged.
+        """
         ready, self._loaded = self._loaded, None
         _, head, metadata, loaded, edits = ready if ready and ready[0] is data else self._load(data)
         with naming_versions(self.service, head.origin):
@@ -412,7 +427,12 @@ class ServiceMachine(BaseServiceMachine):
         return method
 
     def _method(self, call: ServiceCall, *, is_command: bool) -> Method:
-        """The method that ``call`` may run now. Raises ``TypeError``."""
+        """The method that ``call`` may run now.
+
+        Raises ``TypeError`` if the method is unknown, needs a higher service level, or is not of
+        the kind that ``is_command`` says, or if the call names a bucket and the class is not
+        sharded.
+        """
         if call.level > self.service_level:
             raise TypeError(self.why_not_reached(call.method, call.level))
         method = self.service.methods.get(call.method) or self._named(call.method)

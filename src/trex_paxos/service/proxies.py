@@ -102,7 +102,10 @@ def _opener(
     deadline_s: float,
     in_flight_max: int,
 ) -> Callable[[], AbstractAsyncContextManager[Driver | Router]]:
-    """Read the cluster files now, and return the function that opens a caller of ``service``."""
+    """Read the cluster files now, and return the function that opens a caller of ``service``.
+
+    Raises ConfigError if several groups are named for a class that is not sharded.
+    """
     found = find_groups(cluster, credentials)
     if len(found) > 1 and not service.keys:
         raise ConfigError(
@@ -170,7 +173,10 @@ def _blocking_proxy(
 def _proxy(
     service: Service, remote: Callable[[Method], Callable[..., Any]], resolve: Callable[..., Any]
 ) -> object:
-    """Create a proxy class with ``remote(method)`` for each method, and return an instance."""
+    """Create a proxy class with ``remote(method)`` for each method, and return an instance.
+
+    :func:`resolve_call` will call ``resolve`` with the error, the method and the deadline.
+    """
 
     def missing(_self: object, name: str) -> NoReturn:
         raise AttributeError(

@@ -144,8 +144,10 @@ class Http2:
         self._input, self._at = self._input[self._at :] + data, 0
 
     def events(self, cost_max: int) -> Iterator[Http2Event]:
-        """Read whole frames, until they have cost ``cost_max``. Each event must be handled before
-        the next is asked for. Raises :class:`Http2Error`: then call only :meth:`go_away`."""
+        """Read whole frames and yield their events, until the frames have cost ``cost_max``. A
+        frame costs 1, and unless it is DATA, 1 more for each 64 bytes. Each event must be handled
+        before the next is asked for. Raises :class:`Http2Error` if the client breaks the protocol
+        or a limit: then call only :meth:`go_away`."""
         data, self.cost = self._input, 0
         if self._preface:
             start = data[self._at : self._at + len(self._preface)]
@@ -202,7 +204,8 @@ class Http2:
         return None  # also for priorities (5.3.2) and unknown types (5.5)
 
     def _stream(self, stream_id: int) -> Http2Stream | None:
-        """An open stream; None for a closed stream. An idle stream is an error (5.1)."""
+        """An open stream; None for a closed stream. Raises :class:`Http2Error` for a stream that
+        was never opened (5.1)."""
         stream = self.streams.get(stream_id)
         if stream is None and (stream_id > self._highest or not stream_id % 2):
             raise Http2Error(f"stream {stream_id} was never opened")
@@ -301,7 +304,8 @@ class Http2:
 
     def _reset(self, stream_id: int, fault: Fault) -> Dropped | None:
         """Send a stream error (5.4.2). The error is sent only once: the client may have sent more
-        meanwhile."""
+        meanwhile. Returns the event that reports the stream's end; None if the stream was not
+        open."""
         if stream_id not in self._resets:
             self._output.append(frame(RST_STREAM, 0, stream_id, fault.to_bytes(4)))
             self._resets[stream_id] = None
@@ -332,7 +336,7 @@ class Http2:
         self._close(stream)
 
     def break_off(self, stream: Http2Stream) -> None:
-        """End a response that is not whole."""
+        """End a response that is not whole, by resetting the stream with INTERNAL_ERROR."""
         self._reset(stream.id, Fault.INTERNAL_ERROR)
 
     def _close(self, stream: Http2Stream) -> None:
@@ -378,7 +382,8 @@ class Http2:
 
 
 def _content(flags: int, body: bytes, skipped: int = 0) -> bytes:
-    """A frame's body without the padding, and without ``skipped`` bytes at the start (6.1, 6.2)."""
+    """A frame's body without the padding, and without ``skipped`` bytes at the start (6.1, 6.2).
+    Raises :class:`Http2Error` if the body is too short for them."""
     start = skipped + (1 if flags & PADDED else 0)
     if len(body) < start:  # 4.2
         raise Http2Error("a frame is too short for its flags", Fault.FRAME_SIZE_ERROR)

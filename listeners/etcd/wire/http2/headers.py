@@ -60,7 +60,8 @@ class Fields:
 
 
 def _is_allowed(name: bytes, value: bytes, values: dict[bytes, bytes]) -> bool:
-    """True if a field may follow the pseudo-headers. A further pseudo-header may not (8.3)."""
+    """True if a field may follow the pseudo-headers. A further pseudo-header may not (8.3).
+    ``values`` has the fields of the same block, by name."""
     if name == b"content-length":  # if the header is repeated, all values must be equal
         return value == values[name] and _LENGTH.fullmatch(value) is not None
     if name == b"te":  # 8.2.2
@@ -85,7 +86,8 @@ class HeaderReader:
         self._known: dict[bytes, Fields] = {}
 
     def read(self, block: bytes) -> Fields:
-        """Decode the next block. Raises :class:`Http2Error`."""
+        """Decode the connection's next block of headers. Raises :class:`Http2Error` if the block is
+        malformed, is above HEADER_BYTES_MAX, or resizes the table too often."""
         if (fields := self._known.get(block)) is not None:
             return fields
         if _RESIZING.match(block):

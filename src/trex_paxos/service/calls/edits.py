@@ -114,7 +114,10 @@ class Edits:
 def stored_classes(
     service: Service, instances: Collection[object], *, limit: int = sys.maxsize
 ) -> Counter[type]:
-    """The number of objects of each class in the state of ``instances``."""
+    """The number of objects of each class in the state of ``instances``.
+
+    The search stops after about ``limit`` objects.
+    """
     no_state = [getattr(each, name, None) for each in instances for name in service.not_state]
     return Counter(map(type, reached(instances, no_state, limit=limit).values()))
 

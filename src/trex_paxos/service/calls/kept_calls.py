@@ -79,7 +79,7 @@ class KeptCalls(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decode_kept(data: bytes) -> KeptCalls:
-    """Decode the bytes from :meth:`KeptCalls.encode`. Raises ``StateError``."""
+    """Decode the bytes from :meth:`KeptCalls.encode`. Raises ``StateError`` if they are damaged."""
     try:
         return msgspec.msgpack.decode(data, type=KeptCalls)
     except ValueError as error:

@@ -65,7 +65,8 @@ class RequestReader:
         """Decode the arguments of a call. If ``request`` has the arguments as JSON or as words of a
         command line, return the encoded call that they stand for.
 
-        ``data`` is the encoded ``request``, whose method must exist. Raises ``TypeError``.
+        ``data`` is the encoded ``request``, whose method must exist. ``level`` is the cluster's
+        feature level. Raises ``TypeError`` if the arguments do not fit the method.
         """
         if type(data) is ReadAhead:
             if data.fault:
@@ -116,7 +117,8 @@ class RequestReader:
     def read_ahead(self, data: bytes, level: int) -> ReadAhead:
         """Decode a slow request (see :meth:`is_long`) in advance. Any thread may call this.
 
-        Returns the same bytes, with the outcome or the error message attached.
+        ``level`` is the cluster's feature level. Returns the same bytes, with the outcome or the
+        error message attached.
         """
         ahead, (request, method) = ReadAhead(data), self._decoded(data)
         if request is None or method is None:
@@ -132,6 +134,9 @@ class RequestReader:
     def logged(self, slot: int, call: ServiceCall, level: int) -> _Arguments:
         """Decode the arguments of the committed ``call`` in ``slot``, without the limits that apply
         to a new request.
+
+        Returns the positional and the keyword arguments. ``level`` is the cluster's feature level.
+        Raises ``TypeError`` if the arguments do not fit the method.
         """
         if self._prepared:
             prepared, self._prepared = self._prepared, {}
@@ -144,7 +149,9 @@ class RequestReader:
 
     def preparation(self, slot: int, command: bytes, level: int) -> Callable[[], None] | None:
         """A function that decodes the arguments of ``command`` in advance, in any thread, for
-        :meth:`logged`. None unless the command is a large call.
+        :meth:`logged`.
+
+        None unless the command is a large call. ``level`` is the cluster's feature level.
         """
         if len(command) <= SMALL_BYTES:
             return None

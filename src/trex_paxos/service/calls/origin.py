@@ -74,6 +74,8 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     def encode(self, level: int = ORIGIN_LEVEL) -> bytes:
         """Encode this description for a snapshot's header, without the fields that the feature
         level ``level`` does not have yet.
+
+        Below ORIGIN_LEVEL, the result is empty.
         """
         if level >= CODE_PRINTS_LEVEL:
             return encode_unsorted(self)

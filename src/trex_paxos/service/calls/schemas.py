@@ -79,7 +79,10 @@ class ServiceSchemas:
         self._closed = {name: _closed(each) for name, each in self._components.items()}
 
     def call_of(self, method: Method, body: bytes) -> bytes:
-        """The request for a call whose arguments are a JSON object. Raises ``TypeError``."""
+        """The encoded call of ``method`` with the arguments in the JSON object ``body``.
+
+        Raises ``TypeError`` if the JSON is malformed, is too large, or does not fit the method.
+        """
         try:
             given = loose_json(body.strip() or b"{}")
             check = _JsonCheck(self._closed, self._result_models)
@@ -164,7 +167,7 @@ class ServiceSchemas:
         return {"anyOf": _ReadLastFirst(members)}
 
     def _named(self, kind: ObjectKind | TypedDictKind, *, is_input: bool) -> Schema:
-        """A ``$ref`` to the schema of a class.
+        """A ``$ref`` to the schema of a class, as an argument (``is_input``) or as a result.
 
         Each codec has a separate ``kind`` (description of a type) for the same class, so equal
         kinds share one schema.
@@ -297,7 +300,11 @@ class _JsonCheck:
         """
 
     def check(self, schema: Schema, value: Any, path: tuple[object, ...] = ()) -> None:  # noqa: ANN401
-        """Raise ``ValueError`` unless ``value`` fits."""
+        """Raise ``ValueError`` unless ``value`` fits ``schema``, and the limits on number and
+        depth.
+
+        ``path`` has the keys and indexes that lead to ``value`` in the whole JSON.
+        """
         self._left -= 1
         spend(steps_for(value) - 1)
         if self._left < 0 or len(path) > 2 * DEPTH_MAX:

@@ -19,7 +19,9 @@ def save_groups(call: Call, folder: Path, save: Callable[[Call, Path], None]) ->
     """Back up each group of a sharded service into ``folder``. ``save`` writes one group's file.
 
     A bucket's entry in a group's table only ever advances. So if the tables are the same before and
-    after, no bucket is missing from the backups or is served in two backups.
+    after, no bucket is missing from the backups or is served in two backups. If the tables differ,
+    the backups are deleted and taken again, up to SETS_MAX times in all. Exits with an error if
+    ``folder`` is not empty, or the backups may be incomplete.
     """
     found, files = read_groups(call), dict[str, Path]()
     for at, path in enumerate(call.groups, 1):

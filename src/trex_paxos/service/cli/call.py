@@ -197,7 +197,11 @@ async def _first_to_answer(groups: list[ShardGroup]) -> ShardGroup:
 async def _send(
     groups: list[ShardGroup], request: bytes, ends: float, *, is_command: bool
 ) -> Outcome | Answer | list[Answer]:
-    """Send a call to the only cluster or, if sharded, to the groups with the call's buckets."""
+    """Send a call to the only cluster or, if sharded, to the groups with the call's buckets.
+
+    Returns the reply, or each bucket's reply for a query without a shard key. ``ends`` is the
+    deadline on the event loop's clock.
+    """
     import anyio
 
     from trex_paxos.core.cluster import ConfigError

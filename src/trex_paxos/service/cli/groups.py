@@ -36,7 +36,10 @@ Work: TypeAlias = Callable[[Call], None]
 
 def read_groups(call: Call) -> list[GroupFile]:
     """The cluster file and credentials of each group of a sharded service (``--group``), or else of
-    the one cluster. Raises :class:`ConfigError`.
+    the one cluster.
+
+    Raises :class:`ConfigError` if a file cannot be used, a cluster is named twice, or the
+    credentials do not match the groups in number.
     """
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import is_stream
@@ -64,7 +67,11 @@ class GroupResults:
         self.failed: dict[str, int] = {}
 
     def run(self, work: Work, *, headings: bool = True) -> None:
-        """Call ``work`` for each group, with that group's credentials. Errors affect one group."""
+        """Call ``work`` for each group, with that group's credentials.
+
+        An error is printed and noted in ``failed``, and the next group follows. With ``headings``,
+        each group's name is printed first, unless the output is JSON.
+        """
         from trex_paxos.dashboard.fmt import visible
 
         for at, (name, _, folder) in enumerate(read_groups(self.call)):
@@ -89,7 +96,11 @@ class GroupResults:
             self.rows += [{"group": name} | row for row in rows]
 
     def finish(self, consequence: str = "") -> None:
-        """Print the JSON, and exit with the highest code of any group."""
+        """Print the groups' rows if JSON was asked for.
+
+        If a group has failed, exit with the highest code of any group, and a message that ends with
+        ``consequence``.
+        """
         if self.call.as_json:
             with reader_may_leave():
                 self.call.show(self.rows)

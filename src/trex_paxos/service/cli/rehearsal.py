@@ -136,7 +136,7 @@ class Rehearsal:
 
         ``commands`` are the commands that the backup's cluster reports, and are used if the backup
         does not describe any. Returns the backup that the new code would write, or b"" if the new
-        code would not start. Raises ``ServiceError``.
+        code would not start. Raises ``ServiceError`` if the class itself cannot work.
         """
         machine = machine_for(self._service.cls)
         try:
@@ -255,8 +255,9 @@ class Rehearsal:
     ) -> WayBack:
         """Judge whether the old code could load the new code's snapshot.
 
-        The old code is not available here. The only certainty is that the old code loads the bytes
-        that it has written itself.
+        ``old`` is the header of the old code's snapshot, ``changes`` is what loading has changed,
+        and ``is_same`` means that the new code writes the same state. The old code is not available
+        here. The only certainty is that the old code loads the bytes that it has written itself.
         """
         if old is None:
             return "unknown"
@@ -279,7 +280,11 @@ class Rehearsal:
 
 
 def _next_backup(seed: Seed, done: Replayed, machine: ServiceMachine) -> tuple[bytes, bytes]:
-    """A backup with the next snapshot, and that snapshot's state. Raises ``StateUnwritable``."""
+    """The backup ``seed`` as ``machine`` would write it after the replay ``done``, and the state in
+    that backup's snapshot.
+
+    Raises ``StateUnwritable`` if the state cannot be encoded.
+    """
     captured = done.replica.capture()
     state = b"".join(captured.machine)
     snapshot = msgspec.structs.replace(captured, machine=[state]).encode()

@@ -44,7 +44,10 @@ _SIDE_BY_SIDE: Final = (
 
 
 def show_rehearsal(service: str, found: Rehearsed, *, is_after_stop: bool) -> None:
-    """Print ``found``, the result of rehearsing the class named ``service``."""
+    """Print ``found``, the result of rehearsing the class named ``service``.
+
+    ``is_after_stop`` means that the user will stop the whole cluster for the upgrade.
+    """
     if not found.starts:
         _line(f"{service} would not start.")
     elif found.outdated:

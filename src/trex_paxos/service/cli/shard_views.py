@@ -73,7 +73,11 @@ class ShardSurvey:
         return any(not getattr(error, "retry_safe", False) for error in self.errors.values())
 
     def rows(self, *, as_json: bool, sizes: bool = True) -> Rows:
-        """A row for each group. JSON has an extra row, without a group, for each kind of fault."""
+        """A row for each group.
+
+        JSON has an extra row, without a group, for each kind of fault. Without ``sizes``, the
+        columns on sizes and problems are left out.
+        """
         rows = [self._row(group, as_json=as_json) for group in self.groups]
         for buckets, why in self._kinds_of_faults() if as_json else ():
             fault = {"buckets": len(buckets), "ranges": ranges_of(buckets), "problem": why}
@@ -131,7 +135,10 @@ class ShardSurvey:
 
 async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = True) -> ShardSurvey:
     """Ask the groups of a sharded service for their buckets and sizes, and skip the groups that do
-    not answer. Raises ConfigError.
+    not answer.
+
+    Without ``sizes``, only the buckets are asked for. Raises ConfigError if the groups do not
+    belong together.
     """
     async with open_groups(files, SERVICE_PREFIX, deadline_s) as groups:
         found, mover = ShardSurvey(groups), Mover(groups, deadline_s)
@@ -156,7 +163,11 @@ async def survey(files: Sequence[GroupFile], deadline_s: float, sizes: bool = Tr
 
 
 async def repair_plan(mover: Mover) -> list[str]:
-    """What ``mover.repair`` would do, and which data would be lost. Raises ConfigError."""
+    """Lines that say what ``mover.repair`` would do, and which data would be lost.
+
+    Raises ConfigError if a faulty bucket was never given out, or has moved to a group that is not
+    named.
+    """
     plan, names = defaultdict(list), {group.id: group.name for group in mover.groups}
     for bucket in await mover.faults():
         holder, place = newest(mover.groups, bucket)

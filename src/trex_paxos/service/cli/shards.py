@@ -210,9 +210,12 @@ def _run(
     *,
     needs_all: bool = True,
 ) -> None:
-    """Run ``work``, which returns a summary's template and the number of buckets to fill in.
+    """Run ``work`` on the groups ``found``, and print their table and a summary.
 
-    ``to_move`` computes how many buckets will move, from the number that each group serves.
+    ``work`` returns the summary's template and the number of buckets to fill in, or None to print
+    neither. ``to_move`` computes how many buckets will move, from the number that each group
+    serves. With ``needs_all``, every group must answer before the work begins. Exits if the work is
+    interrupted or not finished in time.
     """
     import asyncio
 

@@ -51,7 +51,11 @@ class CopyCheck:
     def before(
         self, machine: ServiceMachine, method: Method, slot: int, instance: object, command: bytes
     ) -> None:
-        """Keep the state of ``instance``, on which ``machine`` is about to run ``command``."""
+        """Keep the state of ``instance``, on which ``machine`` is about to run ``command``.
+
+        Does nothing if ``slot`` was seen already, or CALLS_MAX calls of ``method`` in a row have
+        used no clock or randomness.
+        """
         if slot <= self._slot or self._calls[method.name] >= CALLS_MAX:
             return
         self._slot = slot
@@ -98,7 +102,9 @@ def _set_levels(machine: ServiceMachine, level: int, service_level: int) -> None
 
 
 def _run_twice(service: Service, snapshot: bytes, command: bytes, slot: int, time_ms: int) -> str:
-    """What differs between two runs of ``command``: "results", "states", or nothing."""
+    """What differs between two runs of ``command`` from ``snapshot``: "results", "states", or "" if
+    nothing does.
+    """
     copy, results, starts, ends = ServiceMachine(service.cls), [], [], []
     copy.slot_time_ms = lambda: time_ms
     for _ in range(2):

@@ -41,7 +41,10 @@ class ServiceInDev(DevService):
         self.voter_module = "trex_paxos.service.dev.voter" if check_state else "trex_paxos.voters"
 
     def prepare(self, cluster: DevCluster) -> None:
-        """Assign the buckets if the class is sharded. Raises :class:`DevFailedError`."""
+        """Assign the buckets if the class is sharded.
+
+        Raises :class:`DevFailedError` if a request to the voters fails.
+        """
         if self._service.keys:
             asyncio.run(_take_buckets(cluster))
 

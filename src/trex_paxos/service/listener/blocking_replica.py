@@ -58,7 +58,7 @@ class _Turns:
     def guarded(self, query: Target, forked: Target) -> Target:
         """Wrap ``query`` to run under the lock, while the event loop applies no commands.
 
-        A forked child runs ``forked`` instead.
+        A forked child runs ``forked`` instead. After the replica has failed, the wrapper raises.
         """
         lock, gate, process = self._lock, self._gate, os.getpid()
 

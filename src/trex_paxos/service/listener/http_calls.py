@@ -120,7 +120,10 @@ class ServiceCalls:
         return await self._response([it.body for it in answers], max(it.slot for it in answers))
 
     async def _response(self, results: Sequence[bytes], slot: int) -> Response:
-        """The response for one encoded result, or for the results of all buckets."""
+        """The response for one encoded result, or for the results of all buckets.
+
+        If a method has raised or its result was lost, the status is 424.
+        """
         headers, values = {**PLAIN, "x-trex-slot": str(slot)}, []
         for result in map(_result_in, results):
             if isinstance(result, Returned):
@@ -156,6 +159,8 @@ class ServiceCalls:
         """Ask the voters for the methods' schemas, or to build a call from JSON. No method runs.
 
         A request to build a call is linearizable, because only the leader's class may build a call.
+        Returns the answer, decoded as ``kind``. Raises :class:`RefusedError` if the voters do not
+        answer by ``until_s``, or are too old for the request.
         """
         query, is_call = calls.encode_request(ask), kind is calls.ParsedCall
         answer = await self._ask(query, until_s, linearizable=is_call)

@@ -67,7 +67,8 @@ class LocalQueries:
 def answering(machine: ServiceMachine, query: Method, instance: object) -> Target:
     """A function that runs ``query`` on ``instance``.
 
-    A mutable result is copied, by the same encoding as for a client.
+    A mutable result is copied, by the same encoding as for a client. If the result does not fit its
+    annotation and so cannot be copied, the function raises ``TypeError``.
     """
     bound, codec = machine.bound(query, instance), query.result
     if codec.is_immutable:

@@ -70,7 +70,7 @@ class ShardGroup:
 
     async def ask(self, deadline_s: float | None = None) -> GroupReport:
         """Fetch the group's table of buckets and the description of its class, into ``table`` and
-        ``report``.
+        ``report``, and return the report.
 
         Raises ConfigError if the group runs no sharded version of the service, and the errors of a
         query.
@@ -90,7 +90,10 @@ class ShardGroup:
         self.table = self.table.with_place(bucket, place)
 
     def value_in(self, reply: Outcome | Answer, kind: type[_T]) -> _T:
-        """The value that a request about shards has returned. Raises Rejected."""
+        """The value that a request about shards has returned, decoded as ``kind``.
+
+        Raises Rejected if the reply has no value, or cannot be decoded.
+        """
         try:
             result = decode_call_result(reply.body)
             if isinstance(result, Returned):
@@ -113,7 +116,8 @@ def find_groups(
 ) -> list[GroupFile]:
     """Read the cluster file of each group of a sharded service, or of one cluster.
 
-    Raises ConfigError.
+    ``credentials`` has a folder for each group, or is None for the defaults. Raises ConfigError if
+    a file cannot be used, no cluster is named or one twice, or the number of folders is wrong.
     """
     is_pair = isinstance(clusters, tuple) and [type(each) for each in clusters[:1]] == [
         ClusterConfig
@@ -136,7 +140,11 @@ def find_groups(
 
 
 def _folders(given: Folders, groups: int) -> Sequence[Path | str | None]:
-    """The folder of credentials of each group. None stands for the group's default."""
+    """The folder of credentials of each group.
+
+    None stands for the group's default. Raises ConfigError unless there are as many folders as
+    ``groups``.
+    """
     how = "give one folder for each group, in the same order"
     if given is None and groups > 1 and (variable := os.environ.get("TREX_CREDENTIALS")):
         given = [each for each in variable.split(os.pathsep) if each]
@@ -182,7 +190,10 @@ async def open_groups(
 
 
 async def all_of(work: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
-    """Run all of ``work`` at once, and return the results. The first error ends the rest."""
+    """Run all of ``work`` at once, and return the results.
+
+    The first error cancels the rest, and is raised.
+    """
     tasks = [asyncio.create_task(each) for each in work]
     try:
         return await asyncio.gather(*tasks)
@@ -233,7 +244,8 @@ def newest(groups: Sequence[ShardGroup], bucket: int) -> tuple[ShardGroup, Bucke
     """The group that has held ``bucket`` at the highest epoch, and the bucket's status and epoch
     there.
 
-    Only a restore makes two epochs equal, and then the order of ``groups`` does not decide.
+    Only a restore makes two epochs equal, and then the order of ``groups`` does not decide. If no
+    group has held the bucket, the result is the first group, with the epoch 0.
     """
     found = groups[0], BucketPlace()
     for group in groups:

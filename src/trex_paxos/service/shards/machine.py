@@ -167,7 +167,9 @@ def _free_later(items: list[object]) -> None:
 
 def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int, Arriving]]:
     """Split a group's snapshot into the table, the state of each held bucket, and the arriving
-    buckets. Raises ``StateError``.
+    buckets.
+
+    Raises ``StateError`` if ``data`` is no state of a sharded service.
     """
     found: defaultdict[bytes, list[memoryview]] = defaultdict(list)
     pieces = pieces_in(data)
@@ -192,7 +194,12 @@ def split_holdings(data: bytes) -> tuple[GroupTable, dict[int, bytes], dict[int,
 def _tried(
     service: Service, parts: tuple[bytes, ...], part: BucketPart, level: int
 ) -> Loaded | Declined:
-    """Check, decode and test-restore a whole bucket. Any thread may call this."""
+    """Check, decode and test-restore a whole bucket, whose data is ``parts``. Any thread may call
+    this.
+
+    ``part`` gives the expected digest, and ``level`` is the feature level. Returns the decoded
+    state, or ``Declined`` if the digest differs or the class cannot load the data.
+    """
     hashed = data_hash()
     for data in parts:
         hashed.update(data)
@@ -260,7 +267,7 @@ class ShardedMachine(ServiceMachine):
         return ""
 
     def preparation(self, slot: int, command: bytes) -> Callable[[], None] | None:
-        """Return work to do ahead of ``apply``.
+        """Return work to do ahead of ``apply``, or None if there is none.
 
         A bucket whose parts have all arrived is checked and decoded in a thread.
         """
@@ -363,6 +370,10 @@ class ShardedMachine(ServiceMachine):
         """Receive a part of the data of a bucket that moves to this group.
 
         The last part installs the bucket, and a step without a part installs an empty bucket.
+        ``place`` is the bucket's status and epoch once it is installed. The result has the present
+        status and epoch and, while parts are missing, the bytes received; or is ``Declined`` if the
+        data cannot be used. Raises ``ClassTooOld`` if the leader's class could load the bucket, and
+        this class cannot.
         """
         held, bucket, part = self.instance, step.bucket, step.part
         if part is None:
@@ -395,7 +406,11 @@ class ShardedMachine(ServiceMachine):
         return self._result(bucket)
 
     def _loaded_from(self, parts: tuple[bytes, ...], part: BucketPart) -> Loaded | Declined:
-        """Check, decode and test-restore a bucket from ``parts``. The newest result is cached."""
+        """Check, decode and test-restore a bucket from ``parts``.
+
+        Returns the decoded state, or ``Declined`` if the digest is not that of ``part``, or the
+        class cannot load the data. The newest result is cached.
+        """
         trial, data = self._trial, (parts, part.digest, part.source.level_known, self.level)
         if trial is None or trial.data != data:
             trial = self._trial = _Trial(data, _tried(self.service, parts, part, self.level))
@@ -496,7 +511,10 @@ class ShardedMachine(ServiceMachine):
         return chunks()
 
     def _state_from(self, data: bytes, decode: Callable[[bytes], Any]) -> Holdings:
-        """Decode a group's table and buckets from a snapshot, without creating the instances."""
+        """Decode a group's table and buckets from a snapshot, without creating the instances.
+
+        ``decode`` gets the state of each bucket.
+        """
         table, stored, arriving = split_holdings(data)
         states = {at: decode(it) for at, it in stored.items()}
         return Holdings(table, states, arriving)

@@ -82,7 +82,10 @@ class Mover:
 
     @property
     def _left_s(self) -> float:
-        """The seconds left for the next request. So each loop ends by the mover's deadline."""
+        """The seconds left for the next request.
+
+        Raises ``Unavailable`` if none are left, so each loop ends by the mover's deadline.
+        """
         left_s = self._ends - asyncio.get_running_loop().time()
         if left_s <= 0:
             raise Unavailable("the deadline was over before the work was done")
@@ -91,7 +94,11 @@ class Mover:
     # --- looking ----------------------------------------------------------------------------
 
     async def look(self) -> None:
-        """Fetch each group's table of buckets again, and check that the groups fit together."""
+        """Fetch each group's table of buckets again.
+
+        Raises ConfigError unless the groups can serve one sharded class together, and the error of
+        a group that does not answer.
+        """
         await all_of(map(self._ask, self.groups))
         check_together(self.groups)
 
@@ -179,7 +186,12 @@ class Mover:
     # --- the commands of an admin -----------------------------------------------------------
 
     async def init(self) -> None:
-        """Give the buckets their first owners. A repeated call changes nothing."""
+        """Give the buckets their first owners.
+
+        A repeated call changes nothing. Raises ``Unauthorized`` without the role admin, and
+        ConfigError if a group got its buckets with other groups, or the groups' classes or service
+        levels differ.
+        """
         _check_admin(*self.groups)
         await self.look()
         founders = tuple(sorted(group.id for group in self.groups))
@@ -200,7 +212,10 @@ class Mover:
         return await self._spread(None)
 
     async def drain(self, group: ShardGroup) -> int:
-        """Move all buckets of ``group`` to the others. Returns how many were moved."""
+        """Move all buckets of ``group`` to the others.
+
+        Returns how many were moved. Raises ConfigError if there is no other group.
+        """
         if len(self.groups) < 2:
             raise ConfigError(f"name another group that can take the buckets of {group.name}")
         return await self._spread(group)
@@ -263,7 +278,11 @@ class Mover:
         return target.table.places[bucket]
 
     async def successor_of(self, lost: str) -> ShardGroup:
-        """The new group that would take the place of the group with the id ``lost``."""
+        """The new group that would take the place of the group with the id ``lost``.
+
+        Raises ConfigError unless that group is known but not named, and exactly one new group is
+        named.
+        """
         _check_admin(*self.groups)
         await self.look()
         tables = [group.table for group in self.groups]
@@ -279,7 +298,7 @@ class Mover:
         return new[0]
 
     async def replace(self, lost: str) -> None:
-        """Give the place of a group that is gone for good to a new group.
+        """Give the place of the group with the id ``lost``, which is gone for good, to a new group.
 
         The new group is then like the lost group restored from the time of joining, so
         :meth:`repair` must follow.
@@ -290,7 +309,10 @@ class Mover:
 
     async def repair(self) -> list[int]:
         """After a restore: keep only the newest copy of each bucket, and make an empty bucket where
-        no copy is left. What was written to another copy is lost. Returns the repaired buckets.
+        no copy is left.
+
+        What was written to another copy is lost. Returns the repaired buckets. Raises ConfigError
+        if a bucket was never given out, or a group that is not named may have a newer copy.
         """
         repaired: set[int] = set()
         while faulty := await self.faults():
@@ -368,7 +390,9 @@ class Mover:
     # --- one move ---------------------------------------------------------------------------
 
     async def freeze(self, source: ShardGroup, bucket: int, target: ShardGroup) -> None:
-        """Begin to move ``bucket``, if ``target`` can take it: stop serving at ``source`` (S1)."""
+        """Begin to move ``bucket``. Raises ConfigError if the class or service level of ``target``
+        cannot take the bucket, and ``Unauthorized`` without the role admin in both groups.
+        Otherwise ``source`` stops serving the bucket (S1)."""
         self._check_class(source, target)
         _check_admin(source, target)
         await self._join(target, source.table.founders)
@@ -406,7 +430,9 @@ class Mover:
     ) -> StepResult:
         """Send a part of a bucket's data to ``target``.
 
-        A refusal names the package versions of both groups, if they differ.
+        Returns the bucket's status and epoch there, and the bytes received so far. Raises Rejected
+        if ``target`` refuses the part. The error names the package versions of both groups, if they
+        differ.
         """
         assert source.report is not None
         assert target.report is not None

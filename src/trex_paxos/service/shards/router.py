@@ -162,7 +162,9 @@ class Router:
     async def _outcome_at_group(self, routed: _RoutedCommand, try_s: float, ends: float) -> Outcome:
         """Submit the command to its group, unless that has been done, and wait for the outcome.
 
-        A command that is still unsent after one try is given up.
+        ``try_s`` is the time for one try, and ``ends`` is the deadline on the event loop's clock.
+        Errors are as for ``Driver.submit``. A command that is still unsent after one try is given
+        up.
         """
         driver = routed.group.driver
         if routed.ticket is None:
@@ -208,7 +210,11 @@ class Router:
         return loop_time() + (self._deadline_s if deadline_s is None else deadline_s)
 
     async def _before_retry(self, group: ShardGroup, error: TrexError, ends: float) -> None:
-        """Begin to check whether buckets have moved. Raises ``error`` if no time is left."""
+        """Begin to check whether buckets have moved, and pause.
+
+        Raises ``error``, with the name of ``group``, if too little time is left before the deadline
+        ``ends``.
+        """
         check_usable(group.driver)
         self._ask_all()
         if ends - loop_time() <= PAUSE_S_MAX:
@@ -216,7 +222,12 @@ class Router:
         await asyncio.sleep(ASK_EVERY_S)
 
     async def _server_of(self, bucket: int, ends: float) -> ShardGroup:
-        """Wait until the group that serves ``bucket`` at the highest epoch is connected."""
+        """Wait until the group that serves ``bucket`` at the highest epoch is connected, and return
+        that group.
+
+        At the deadline ``ends``, or once waiting cannot help, raises an error that says why no
+        group serves the bucket. Raises ConfigError if the groups do not belong together.
+        """
         seen, began = None, loop_time()
         now = since = began
         while True:
@@ -290,7 +301,9 @@ class Router:
 
 
 def _time_for(try_s: float, ends: float) -> float:
-    """The seconds for one try. The last try gets all the time that is left."""
+    """The seconds for one try: ``try_s``, or all the time until the deadline ``ends`` if at most
+    two tries would fit.
+    """
     left_s = ends - loop_time()
     return try_s if left_s > 2 * try_s else left_s
 

@@ -25,7 +25,11 @@ class ListedCall(NamedTuple):
 
 
 def listed_calls(service: Service, calls: CallList) -> list[ListedCall]:
-    """Check and encode ``calls``. Raises ``TypeError``, or ``ValueError`` if there is none."""
+    """Check and encode ``calls``.
+
+    Raises ``TypeError`` for a call that does not fit the service, and ``ValueError`` if there is no
+    call.
+    """
     if not callable(calls) and (
         isinstance(calls, str | Mapping) or not isinstance(calls, Iterable)
     ):

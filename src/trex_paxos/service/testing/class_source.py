@@ -66,7 +66,10 @@ def source_of(cls: type) -> ClassSource:
 
 
 def load_class(source: ClassSource) -> type:
-    """Import the class, in a new process. Raises ``ServiceError``."""
+    """Import the class, in a new process.
+
+    Raises ``ServiceError`` if the module raises, or does not define the class.
+    """
     cannot = f"{source.name} cannot be imported by another process"
     sys.path[:], sys.argv[:] = source.path, source.argv
     try:
@@ -99,7 +102,9 @@ def _imported(source: ClassSource) -> ModuleType | None:
 
 
 def _executed(source: ClassSource) -> ModuleType:
-    """Run the module's top level, up to the statement at which the first process is."""
+    """Run the module's top level, up to the statement at which the first process is, and return the
+    module.
+    """
     module = ModuleType(_SCRIPT if source.module == "__main__" else source.module)
     module.__file__, module.__package__ = source.file, source.package
     sys.modules[module.__name__] = sys.modules[source.module] = module

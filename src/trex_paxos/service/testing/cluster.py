@@ -16,7 +16,10 @@ from trex_paxos.testing.cluster import DEADLINE_S, InProcessCluster, open_cluste
 
 
 def checked_level(service: type, level: int | None) -> int:
-    """``level``, or else the highest level of ``service``. Raises ``ValueError``."""
+    """``level``, or the highest service level of ``service`` if ``level`` is None.
+
+    Raises ``ValueError`` for a level that the class does not have.
+    """
     known = service_of(service).level_known
     if level is not None and not (type(level) is int and 1 <= level <= known):
         raise ValueError(f"level must be from 1 to {known} for {service.__name__}, not {level!r}")
@@ -73,7 +76,7 @@ async def open_shards(
 
 
 def check_shards(service: type, groups: int) -> None:
-    """Raise ``ValueError`` unless ``service`` can run on this many groups."""
+    """Raise ``ValueError`` unless ``service`` is sharded, and ``groups`` is a number from 1."""
     if type(groups) is not int or groups < 1:
         raise ValueError(f"groups must be a number from 1, not {groups!r}")
     if not service_of(service).keys:

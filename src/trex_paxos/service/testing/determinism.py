@@ -107,7 +107,8 @@ class _Comparison:
     def run(self, variants: Sequence[int]) -> list[_Replayed]:
         """Run the calls in one process for each of ``variants``, side by side.
 
-        A variant's number chooses the hash seed, clock and random seed of the process.
+        A variant's number chooses the hash seed, clock and random seed of the process. Returns each
+        process's steps and exit code, which is None if the deadline came first.
         """
         outs = [self._job_file.with_name(f"{variant}.out") for variant in variants]
         codes: list[int | None] = []
@@ -146,7 +147,10 @@ class _Comparison:
                 child.wait()
 
     def compare(self, first: _Replayed, second: _Replayed) -> None:
-        """Raise for the first step at which the two processes differ, or one has failed."""
+        """Raise for the first step at which the two processes differ (:class:`NotDeterministic`),
+        or one has failed (``ServiceError``), crashed (``ChildProcessError``) or run out of time
+        (``TimeoutError``).
+        """
         __tracebackhide__ = True
         for number, title in enumerate(self._titles):
             steps = [each.steps[number] for each in (first, second) if number < len(each.steps)]

@@ -106,7 +106,7 @@ def contrast(one: str, other: str) -> tuple[str, str]:
 
 
 def clipped(text: str, start: int = 0) -> str:
-    """At most SHOWN_CHARS of a text."""
+    """At most SHOWN_CHARS of a text, from the index ``start`` on, with "…" at each cut."""
     end = start + SHOWN_CHARS
     return "…" * bool(start) + text[start:end] + "…" * (len(text) > end)
 

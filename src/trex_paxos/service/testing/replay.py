@@ -104,7 +104,10 @@ class _Replayer:
         self._previous: ServiceMachine | None = None
 
     def start(self) -> ReplayStep:
-        """Run ``__init__``, and raise TRex and the service to the highest levels that they know."""
+        """Run ``__init__``, and raise TRex and the service to the highest levels that they know.
+
+        Returns the record of this step, to compare with another process's.
+        """
         with self._surroundings.watching() as used:
             self._machine = self._new_machine()
         self._machine.apply(1, self._machine.level_command(self._machine.level_known))
@@ -116,7 +119,11 @@ class _Replayer:
         self._slot, self._time_ms = calls + 1, self._time_ms + 1001 * (calls + 1 - self._slot)
 
     def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
-        """Run one call."""
+        """Run one encoded call, and return the record of its result and of the state after it.
+
+        Raises ``ServiceError`` if the method raises ``NameError``: this process may lack a part of
+        the module.
+        """
         self._slot, self._time_ms = self._slot + 1, self._time_ms + 1001
         with self._surroundings.watching() as used:
             # A restart resets global variables, and a restore does not. Running the call on the
@@ -234,7 +241,10 @@ class _BucketsReplayer:
         return self._buckets[None].start()
 
     def call(self, request: bytes, *, is_command: bool) -> ReplayStep:
-        """Run one call in the call's bucket, or a query without a key in each bucket."""
+        """Run one call in the call's bucket, or a query without a key in each bucket.
+
+        Returns the buckets' records of result and state, joined into one.
+        """
         call, steps = decode_request(request), []
         assert isinstance(call, ServiceCall)
         if call.bucket not in self._buckets:

@@ -84,7 +84,10 @@ def _facts(view: View, service: ServiceView, width: int) -> Iterator[tuple[str, 
 
 
 def method_cells(method: MethodView, *, is_current: bool) -> tuple[Cell, ...]:
-    """The row of ``method``, with a cell for each column of the tab. Old rates are left out."""
+    """The row of ``method``, with a cell for each column of the tab.
+
+    The rates are left out unless the figures are recent (``is_current``).
+    """
     it, rates = method.figures, method.rates if is_current else None
     tone = "" if it.calls else "dim"
     failing = "warn" if rates and rates[1] else tone

@@ -40,7 +40,11 @@ class WatchCutoff:
         """True if a watch has begun since the cutoff's thread last woke."""
 
     def begin(self) -> None:
-        """Note that this thread is about to set its profile function."""
+        """Note that this thread is about to set its profile function, so that profiling is cut off
+        after WATCHED_S_MAX of processor time.
+
+        Does nothing from Python 3.12 on.
+        """
         if sys.version_info >= (3, 12):
             return
         with self._lock:

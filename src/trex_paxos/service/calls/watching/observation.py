@@ -131,7 +131,11 @@ class CallObservation:
             self._note(frame, sources.native_source(function))
 
     def _begin_trace(self, owner: Any) -> None:  # noqa: ANN401 - a cursor or connection, perhaps
-        """Have SQLite show the statement, unless that would replace a callback of the user's."""
+        """Have SQLite show the statements on the connection of ``owner``, unless that would replace
+        a callback of the user's.
+
+        Does nothing unless ``owner`` is a cursor or a connection.
+        """
         sqlite3 = sys.modules.get("sqlite3")
         if sqlite3 is None or self._traced is not None:
             return

@@ -72,7 +72,8 @@ def commands_stack(frame: FrameType) -> list[FrameType] | None:
 def use_at(frame: FrameType, source: ValueSource, package: str) -> SourceUse | None:
     """Find the user's line that has led ``frame`` to use ``source``, a clock or randomness.
 
-    None if the use is TRex's own, or is exempt from warnings, as logging is.
+    ``package`` is the service's package. None if the use is TRex's own, or is exempt from warnings,
+    as logging is.
     """
     if frame.f_globals.get("__name__") in _TIMING_ITSELF or _is_seed_to_replace(frame):
         return None

@@ -55,7 +55,10 @@ def uses_in(code: CodeType, names: dict[str, Any], *, is_cut: bool) -> Iterator[
 
 
 def _mentioned(code: CodeType, known: Mapping[str, Any]) -> list[Any]:
-    """All that the names in ``code`` may stand for, also as members of modules."""
+    """All that the names in ``code`` may stand for, also as members of modules.
+
+    ``known`` has the values of the variables, by name.
+    """
     found: list[Any] = [known.get(name) for name in (*code.co_names, "cls")]
     modules: list[ModuleType] = []
     for each in found:  # the list grows meanwhile
@@ -78,7 +81,8 @@ def _calls_in(text: str) -> list[ast.Call]:
 def _resolved(node: ast.expr, known: Mapping[str, Any]) -> tuple[Any, list[str]]:
     """The value of a dotted name, and the parts of the name that remain unresolved.
 
-    Only modules are looked into, because an attribute of another object might run the user's code.
+    ``known`` has the variables by name; the value is None for any other name. Only modules are
+    looked into, because an attribute of another object might run the user's code.
     """
     if isinstance(node, ast.Name):
         return known.get(node.id), []
@@ -112,7 +116,9 @@ def _plain_source(call: ast.Call, known: Mapping[str, Any]) -> ValueSource | Non
 
 
 def _source_of(function: Any, arguments: int = 0) -> ValueSource | None:  # noqa: ANN401
-    """The clock or randomness that a call of ``function`` reads without running Python code."""
+    """The clock or randomness that a call of ``function`` with this number of ``arguments`` reads
+    without running Python code, or None.
+    """
     kind = type(function)
     if kind is partial:
         return _source_of(function.func, arguments + len(function.args))
@@ -136,6 +142,8 @@ def _is_of_numpy(function: Any) -> bool:  # noqa: ANN401
 def _default_of(cls: type, call: ast.Call | None) -> ValueSource | None:
     """The clock or randomness that a default factory of ``cls`` reads, for a field to which the
     constructor ``call`` gives no value.
+
+    None if there is no such field. A ``call`` of None gives no values.
     """
     if (cls.__module__, cls.__name__) == ("numpy.random.mtrand", "RandomState"):
         has_seed = call is not None and (call.args or call.keywords)

@@ -90,8 +90,11 @@ class CommandWatch:
             )
 
     def run(self, method: str, work: Callable[..., _T], *args: object) -> _T:
-        """Call ``work(*args)``, which runs ``method``, and warn of each use of a clock or
-        randomness. While the program has a profiler in this thread, nothing is watched.
+        """Return ``work(*args)``, which runs ``method``, and warn of each use of a clock or
+        randomness.
+
+        While the program has a profiler in this thread, or after WATCHES_MAX calls, nothing is
+        watched.
         """
         self.newest = []
         began_ns, number, observation = perf_counter_ns(), next(_watches), None
