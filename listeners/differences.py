@@ -58,7 +58,8 @@ class Differences:
         self._conclude()
 
     def hear(self, agreed: Fingerprints | None) -> None:
-        """Compare the replica with the hashes of a heartbeat. May read the machine's state."""
+        """Compare the replica with ``agreed``, the voters' hashes in a heartbeat. May capture the
+        machine's state, for :meth:`run` to hash."""
         replica = self._replica
         if not self._states and self._compared == (agreed, replica.applied):
             return  # an idle cluster repeats the same hashes in each heartbeat

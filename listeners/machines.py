@@ -40,7 +40,8 @@ class MetadataOnly(MetadataMachine):
             self.followed = self.followed or name
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply a command of the metadata, and skip the commands of the cluster's own machine."""
+        """Apply a command of the metadata, and skip the commands of the cluster's own machine.
+        Returns the encoded result, which is empty for a skipped command."""
         if is_service(command):
             self.hear(SOME_SERVICE)
         else:
@@ -74,8 +75,9 @@ def is_more_than_metadata(name: str) -> bool:
 
 def metadata_in(data: bytes, name: str = "") -> tuple[MetadataState, str]:
     """The metadata in a machine's snapshot, and the name of the machine if that machine is a
-    service. ``name`` is the cluster's machine, if that is known. Raises :class:`SnapshotError`, or
-    ``TooOld``."""
+    service (else ""). ``name`` is the cluster's machine, if that is known. Raises
+    :class:`SnapshotError` if the metadata cannot be decoded, or ``TooOld`` if that needs a newer
+    TRex. For a user's own machine, the result is an empty state instead."""
     try:
         head, metadata, _ = split_state(data)
         return state_from(metadata), "" if head is None else service_machine(head.name)

@@ -100,7 +100,8 @@ class StoreLimits(NamedTuple):
 
 
 def store_limits(options: ListenerOptions) -> StoreLimits:
-    """The limits that ``options`` give. Raises :class:`ConfigError`."""
+    """The limits on the store's history and memory that ``options`` give. Raises
+    :class:`ConfigError` if a limit is malformed or too small."""
     history, slots, history_bytes = str(options.history), None, None
     if history == "none":
         slots = 0

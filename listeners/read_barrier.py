@@ -85,7 +85,8 @@ class _Question:
         """The cancel scope of the wait for :attr:`slot`."""
 
     def end(self) -> None:
-        """Wake the callers."""
+        """End this round of requests to the voters: wake the readers that wait for it, whether or
+        not it has succeeded."""
         if self.hedge is not None:
             self.hedge.cancel()
         for wakeup in self.waiting:
@@ -266,7 +267,8 @@ class ReadBarrier:
                     self._askers[voter].set()
 
     def _lacks(self, questions: list[_Question], voter: int) -> bool:
-        """True if one of ``questions`` needs an answer of ``voter``."""
+        """True if one of ``questions`` (rounds of requests to the voters) still needs an answer of
+        ``voter``."""
         return self._era is not None and any(
             (seat.id, seat.incarnation) not in question.heard
             for seat in self._era.seats
@@ -307,7 +309,9 @@ class ReadBarrier:
     async def _ask_once(
         self, questions: list[_Question], voter: int, connection: CatchupConnection
     ) -> str:
-        """Ask ``voter``. Returns the reason why the answer does not count, or ""."""
+        """Ask ``voter`` for its highest accepted slot, and record the answer in each of
+        ``questions`` (the unfinished rounds of requests). Returns "" on success, and else why there
+        is no answer that counts."""
         try:
             frame, answer = await connection.hear(voter, AcceptedRequest())
         except CatchupError as error:

@@ -164,7 +164,7 @@ class _Jump(msgspec.Struct, frozen=True):
     """The state from which ``changes`` was computed."""
     changes: tuple[Change, ...]
     helper: int
-    """The voter or listener that offered the snapshot."""
+    """The voter or listener that was to be asked. Another node may have offered the snapshot."""
     skips: bool
     """True if the snapshot replaces slots that could also have been fetched."""
     service: str
@@ -351,7 +351,8 @@ class ListenerReplica:
         return self._news.commit_wait_ms
 
     def ring(self, name: str) -> Ring:
-        """A ring of :attr:`state`; "" is the default ring. Raises ``KeyError``."""
+        """A ring of :attr:`state`; "" is the default ring. Raises ``KeyError`` for an unknown
+        name."""
         return self._replica.machine.ring_named(name)
 
     @property
@@ -360,7 +361,8 @@ class ListenerReplica:
         return self._plans.of(self.state)
 
     def node_ring(self, name: str) -> NodeRing:
-        """A ring of :attr:`state` with its nodes and their plans. Raises ``KeyError``."""
+        """A ring of :attr:`state` with its nodes and their plans. Raises ``KeyError`` for an
+        unknown name."""
         return self._views.of(self.state, name, self.ring(name), self.plans)
 
     def has_nodes_without_stamps(self, member: str) -> bool:
@@ -688,8 +690,8 @@ class ListenerReplica:
 
     def _install(self, jump: _Jump) -> None:
         """Replace the state with a snapshot in one step, unless the stream has overtaken the
-        snapshot.
-        """
+        snapshot. The snapshot is also dropped, as a failed catch-up, if it skips slots that could
+        be fetched and whose changes are wanted by now."""
         now_ms = self.now_ms()
         if jump.skips and not self._may_skip:  # this may have changed during the download
             self._learn(HelperFailed(jump.helper, now_ms))
@@ -761,7 +763,8 @@ class ListenerReplica:
             self._catching_up.log_trouble(self.kept.applied)
 
     def _barrier_connection(self) -> CatchupConnection:
-        """A connection for :class:`ReadBarrier`."""
+        """A new connection on which a linearizable read asks a voter for its highest accepted
+        slot."""
         assert isinstance(self._network, Asked), "barrier() looked"
         return self._network.conversation(self.counters, self.revoked)
 
@@ -771,7 +774,8 @@ class ListenerReplica:
             await self._slots.wait(slot)
 
     async def _serve_listeners(self) -> None:
-        """Serve other listeners."""
+        """Serve catch-up and the stream to other listeners, if that is enabled, and receive the
+        stream by unicast when needed, until cancelled."""
         await self._network.help(self.revoked)
 
     @property
@@ -801,8 +805,8 @@ class ListenerReplica:
 
     def _on_entries(self, helper: int, sender: int, answer: CatchupEntries) -> LearnerEvent:
         """The learner's event for the entries that ``sender`` gave. ``helper`` is the voter or
-        listener that the learner wanted to ask.
-        """
+        listener that the learner wanted to ask. The event reports a failure if this replica may not
+        apply slots yet, because the cluster's state machine is not confirmed."""
         if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
             self._on_machine(answer.machine)
         if not self.may_apply:
@@ -814,7 +818,9 @@ class ListenerReplica:
     async def _prepare_jump(
         self, helper: int, offer: SnapshotOffer, data: bytes, *, skips: bool
     ) -> _Jump:
-        """Decode a snapshot in a thread, so that the main loop only has to swap the state."""
+        """Decode a snapshot in a thread, so that the main loop only has to swap the state. Returns
+        the decoded state with its changes. ``helper`` is the node that was asked, and ``skips``
+        says that the snapshot replaces slots that could also have been fetched."""
         decode = partial(_decode_jump, machine=self.machine, helper=helper, skips=skips)
         jump = await self._workers.run(decode, offer, data, self.state)
         if self.service is not None:
@@ -960,7 +966,7 @@ async def open_listener_replica(
 @contextmanager
 def _alone_in(directory: Path) -> Iterator[None]:
     """Keep other listeners out of ``directory``, with the lock that a store takes. Raises
-    ``OSError``."""
+    ``OSError``, without waiting, if another listener has the lock."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = directory / f"{STORE_FILE}.lock"
     path.touch(0o600)
@@ -1011,7 +1017,9 @@ def _decode_jump(
     helper: int,
     skips: bool,
 ) -> _Jump:
-    """Decode a snapshot of ``machine``, in a thread. Raises :class:`SnapshotError`."""
+    """Decode the snapshot ``data`` of the cluster's ``machine``, in a thread. Returns its state
+    with the changes from ``base``; ``helper`` and ``skips`` are only copied into the result. Raises
+    :class:`SnapshotError` if ``data`` is damaged or does not match ``offer``."""
     snapshot = decode_snapshot(data)
     if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
         raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")

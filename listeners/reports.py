@@ -102,7 +102,8 @@ class Reports:
         """Report early if somebody may wait for the report, or if the member of this listener's
         name is on a new lease of this process. This is checked after each pass of the replica's
         main loop, because a client may begin to renew a lease after the slot that put the member on
-        that lease."""
+        that lease. ``plans_changed`` says that a newly applied slot concerns a planned change of a
+        ring, or the nodes of a data store."""
         if plans_changed and self._is_awaited():
             self.soon()
         member = self._replica.state.members.get(self._name)

@@ -25,8 +25,7 @@ class RecordingGuard(Guard):
 
     def admit(self, shown: Presented) -> Admitted:
         """Admit the caller of a request, and record the caller's certificate. Raises
-        :class:`RefusedError`.
-        """
+        :class:`RefusedError` if what the caller has ``shown`` does not allow access."""
         caller = super().admit(shown)
         if shown.session is not None and (until_s := _end_of(shown.session)):
             name = caller.grant.name if caller.grant else "unnamed"
@@ -43,8 +42,8 @@ def _end_of(session: ssl.SSLObject) -> int:
 
 
 def first_caller_to_end() -> tuple[int, str]:
-    """The expiry and the shortened name of the caller's certificate that expires first, if that
-    certificate is due for renewal; otherwise 0 and ""."""
+    """The expiry (in seconds since 1970) and the shortened name of the caller's certificate that
+    expires first, if that certificate is due for renewal; otherwise 0 and ""."""
     now_ms = time.time_ns() // 1_000_000
     _USES.forget(now_ms)
     ending = _USES.ending("caller", now_ms)

@@ -35,8 +35,9 @@ listeners and sends no reports, and so does not count as a listener."""
 
 @asynccontextmanager
 async def open_follower(cluster: ClusterConfig, folder: Path, name: str) -> AsyncIterator[Listener]:
-    """Open the child's own copy of the state. The copy knows the voters that the parent listener
-    knew when starting the child, and is not ready below the slot that the parent had then."""
+    """Open the child's own copy of the state, with the credentials in ``folder``. The copy knows
+    the voters that the parent listener knew when starting the child, and is not ready below the
+    slot that the parent had then."""
     handover = decode_setup(sys.argv[2], Handover) if sys.argv[2:] else NO_HANDOVER
     async with (
         replica_for(cluster, folder, name=name, options=FOLLOWER, handover=handover) as replica,
@@ -68,7 +69,8 @@ def started() -> None:
 
 
 def run_child(process: str, name: str, serve: Callable[[], Awaitable[None]]) -> int:
-    """Run ``serve`` as the child ``process`` of the listener ``name``. Returns the exit code."""
+    """Run ``serve`` as the child ``process`` of the listener ``name``. Returns the exit code: 0, or
+    REFUSED after logging a bad configuration or a stream that cannot be opened."""
     log_to_stderr(logging.getLogger(), logging.WARNING, name=name, process=process)
     logging.getLogger("trex.listener").setLevel(logging.WARNING)  # the parent logs the progress
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as the listener does

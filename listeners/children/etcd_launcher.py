@@ -88,7 +88,7 @@ class EtcdChild:
         )
 
     def take(self, vitals: EtcdVitals) -> None:
-        """Take a report of an endpoint that runs in this process."""
+        """Keep ``vitals`` as the newest report of an etcd endpoint that runs in this process."""
         self.vitals = vitals
 
     def _hear(self, line: bytes) -> None:
@@ -99,8 +99,9 @@ class EtcdChild:
 
 @contextmanager
 def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
-    """Listen on ``address`` during the block. Bad options are refused here, once, and not at each
-    start of the child. Raises :class:`ConfigError`."""
+    """Listen on ``address`` during the block, and yield the handle of the etcd endpoint, which the
+    caller must run. Bad options raise :class:`ConfigError` here, once, and not at each start of the
+    child."""
     try:
         require_add_on("listeners.etcd")
     except AddOnMissingError as error:
@@ -129,7 +130,8 @@ def check_writer(folder: Path, cluster: ClusterConfig) -> None:
 
 def etcd_tls(setup: EtcdSetup, sock: socket.socket) -> Tls | None:
     """The TLS settings for serving on ``sock``; None if no certificate was named, and only this
-    machine can reach the socket or plain text is allowed. Raises :class:`ConfigError`."""
+    machine can reach the socket or plain text is allowed. Raises :class:`ConfigError` if TLS is
+    needed and there is no usable certificate."""
     if setup.certificate is None and (is_local(sock) or setup.callers.is_insecure):
         return None
     given, option, client_ca = setup.certificate, "--etcd-certificate", setup.callers.client_ca

@@ -56,7 +56,8 @@ def service(
     options: HttpOptions, setup: HttpSetup, hear: Callable[[bytes], None] | None = None
 ) -> Iterator[Supervisor]:
     """Bind the sockets of ``options``, and yield the supervisor of the HTTP service, which the
-    caller must run. ``hear`` gets the service's reports. Raises :class:`ConfigError`."""
+    caller must run. ``hear`` gets the service's reports. Raises :class:`ConfigError` if an option
+    is bad or an address cannot be bound."""
     with bound(options, setup.cluster, setup.credentials) as site:
         setup = msgspec.structs.replace(setup, site=site, reports_expiry=True, reports_callers=True)
         arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
@@ -65,9 +66,8 @@ def service(
 
 
 async def keep_running(child: Supervisor, listener: Listener) -> None:
-    """Run ``child`` until cancelled. At each start the child is handed what ``listener`` knows
-    then.
-    """
+    """Run ``child`` until cancelled. At each start the child is handed the slot that ``listener``
+    has applied and the voters that ``listener`` knows then."""
     await child.run(lambda: [encode_setup(Handover(listener.applied, replica_of(listener).seats))])
 
 

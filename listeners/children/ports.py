@@ -178,7 +178,8 @@ class PortTls(NamedTuple):
 
 
 def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:
-    """Raise :class:`ConfigError` unless every port can do what ``--client-cert-auth`` asks for."""
+    """Raise :class:`ConfigError` unless every open port can check its clients' certificates, as
+    ``--client-cert-auth`` demands. That needs TLS, and the authorities in ``client_ca``."""
     if client_ca is None:
         raise ConfigError(
             "--client-cert-auth needs the authorities of the clients' certificates. Add --client-ca"
@@ -193,8 +194,9 @@ def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:
 
 
 def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path | None) -> bool:
-    """Refuse options that would protect nothing, and warn of plain text. Returns True if a warning
-    was logged. Raises :class:`ConfigError`."""
+    """Raise :class:`ConfigError` for options that contradict each other or would protect nothing,
+    and for a bad file of ``users``. Log a warning if a port serves plain text to other machines,
+    and return True in that case."""
     has_tls, is_plain = any(each.has_tls for each in ports), False
     for option, address, certificate, is_insecure in ports:
         if is_insecure and certificate:
@@ -223,7 +225,9 @@ def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path 
 
 
 def writer_folder(base: Path, given: Path | None) -> Path:
-    """The folder of the credentials for writes. Only the default folder may be missing."""
+    """The folder of the credentials for writes: ``given``, or else the default folder under
+    ``base``. Only the default folder may be missing: raises :class:`ConfigError` if ``given``
+    cannot be read."""
     try:
         if given is not None:
             next(given.iterdir(), None)

@@ -51,16 +51,19 @@ class CatchingUp:
         return wanted
 
     async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
-        """Ask ``helper`` (a voter or another listener) for the slots from ``first``. Without
-        ``skip``, a snapshot is taken only if no other voter's log has the slots, because a snapshot
-        loses the individual changes."""
+        """Ask ``helper`` (a voter or another listener) for the slots from ``first``. With ``skip``,
+        ask for a newer snapshot instead. Without ``skip``, a snapshot is taken only if no other
+        voter's log has the slots, because a snapshot loses the individual changes. Returns the
+        answer and its sender, which may be another node. Raises :class:`CatchupError` if no answer
+        comes."""
         found = await self.detours.ask(helper, first, skip=skip)
         if isinstance(found.answer, SnapshotOffer) and not skip:
             found = await self.detours.from_a_log(found, first)
         return found
 
     async def download(self, archives: Archives, sender: int, offer: SnapshotOffer) -> bytes:
-        """Download the snapshot that ``sender`` has offered through ``archives``."""
+        """Download the snapshot that ``sender`` has offered through the client ``archives``, and
+        return its bytes. Raises :class:`CatchupError` if the download fails."""
         log(
             logging.INFO,
             "listener.snapshot.offered",

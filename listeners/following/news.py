@@ -30,9 +30,8 @@ class ClusterNews:
         return min(self._led_until_s, time.monotonic())
 
     def hear(self, heartbeat: StreamTip) -> None:
-        """Take the figures of a voter's heartbeat. A follower's heartbeat says when a leader was
-        last heard.
-        """
+        """Record what the leader's heartbeat says about the listeners and the wait for commits, and
+        that there is a leader. A follower's heartbeat says when a leader was last heard."""
         digest = heartbeat.digest
         if heartbeat.leading:
             self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)

@@ -34,9 +34,8 @@ class Readiness:
         self.asking.cancel()
 
     def reached(self, applied: int) -> bool:
-        """Set :attr:`event` if ``applied`` is far enough. Returns True if this call set the
-        event.
-        """
+        """Set :attr:`event` if the slot ``applied`` has reached the slot noted by :meth:`require`.
+        Returns True if this call set the event."""
         if self.slot is None or applied < self.slot or self.event.is_set():
             return False
         self.event.set()
@@ -64,7 +63,8 @@ class Lateness:
         self._since_ms = now_ms() if applied < tip else None
 
     def ms(self, now_ms: int) -> int:
-        """The lateness at ``now_ms``, in milliseconds."""
+        """For how many milliseconds the listener has known of a committed slot that it has still
+        not applied; 0 if the listener is not behind."""
         return 0 if self._since_ms is None else max(0, now_ms - self._since_ms)
 
 

@@ -142,7 +142,8 @@ async def _refused(_request: Request, error: Exception) -> Response:
 
 
 async def _unserved(can_write: bool, request: Request, error: Exception) -> Response:
-    """The response to an unknown path or method, which Starlette rejects."""
+    """The response to an unknown path or method, which Starlette rejects. Without ``can_write``, a
+    request to write gets 405 with advice on how to allow writes."""
     assert isinstance(error, HTTPException)
     if not can_write and _WRITE.fullmatch(f"{request.method} {request.scope['path']}"):
         why = "This service only reads. To write, start `trex-listener run` with --http-write"

@@ -122,8 +122,7 @@ async def _following(
 
 def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | None]:
     """A subscription from as near to ``since`` as memory allows, and the gap between ``since`` and
-    the subscription's start.
-    """
+    the subscription's start (None if there is no gap)."""
     try:
         return listener.changes(since), None
     except CompactedError as error:
@@ -133,8 +132,9 @@ def _resumed(listener: Listener, since: int) -> tuple[Subscription, Lagged | Non
 def event(
     name: str, slot: int, changes: Iterable[responses.ChangeShown], names: Sequence[str | None] = ()
 ) -> Iterator[bytes]:
-    """One event, in pieces, with the ``names`` of the writer and the caller. The JSON has no line
-    breaks, so no string in the JSON can end the event."""
+    """The server-sent event ``name`` with the ``changes`` of ``slot``, in pieces. ``names`` are
+    those of the writer (the client that sent the command) and of the caller for whom the writer
+    acted, if known. The JSON has no line breaks, so no string in the JSON can end the event."""
     named = zip((b',"writer":', b',"caller":'), names, strict=False)
     who = b"".join(field + responses.encode(each) for field, each in named if each)
     head = b'event: %s\nid: %d\ndata: {"slot":%d,"changes":[' % (name.encode(), slot, slot)
@@ -151,7 +151,8 @@ def _in_one_line(piece: bytes) -> bytes:
 def _whole(
     state: MetadataState, kind: str | None, prefix: str, access: ReadAccess
 ) -> Iterator[Change]:
-    """All rows of ``state`` that are readable with ``access``, as insertions."""
+    """All rows of ``state`` that are readable with ``access`` and match ``kind`` (None: any) and
+    ``prefix``, as insertions."""
     keys, ids = access.names(state.keys, prefix), access.names(state.ids, prefix)
     rows: tuple[tuple[RowKind, Callable[[], Iterable[tuple[str, Row]]]], ...] = (
         ("config", lambda: ((key, state.config[key]) for key in keys)),

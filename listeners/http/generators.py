@@ -18,8 +18,8 @@ _SIMPLE: Final = ("boolean", "integer", "number", "string")
 
 
 def for_generators(document: dict[str, Any]) -> dict[str, Any]:
-    """A copy of ``document`` that generators can read. A generator names classes by titles, so only
-    named schemas have a title, and no two titles are alike."""
+    """A copy of the OpenAPI ``document`` that generators of client code can read. A generator names
+    classes by titles, so only named schemas have a title, and no two titles are alike."""
     schemas: dict[str, Any] = {}
     named = document["components"]["schemas"]
     taken = {  # a field's own enum or object gets a class too, named after schema and field

@@ -68,7 +68,8 @@ class StoredChanges:
     async def pages(self, gap: Lagged, about: Since, access: ReadAccess) -> AsyncIterator[Page]:
         """The changes in the slots of ``gap``, read page by page from the listener's DuckDB file.
         Only those that match ``about`` and are readable with ``access`` are included. Raises
-        :class:`NotStoredError`, possibly after some pages."""
+        :class:`NotStoredError`, possibly after some pages, if the gap is too long, the file lacks
+        these slots, or a query fails."""
         first, last = gap.from_slot, gap.to_slot
         if last - first >= GAP_SLOTS_MAX:
             raise NotStoredError

@@ -58,7 +58,7 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
     @property
     def wait_s(self) -> float:
-        """``wait`` in seconds."""
+        """``wait`` in seconds, at most WAIT_S_MAX."""
         number = self.wait.rstrip("ms")
         return min(WAIT_S_MAX, int(number) * _UNITS_S[self.wait[len(number) :]])
 
@@ -150,7 +150,7 @@ class OfStep(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def wait_s(self) -> float:
-        """``wait`` in seconds."""
+        """``wait`` in seconds, at most WAIT_S_MAX."""
         return Level(wait=self.wait.strip()).wait_s
 
 
@@ -184,7 +184,8 @@ class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def asked(request: Request, question: type[_Q]) -> _Q:
-    """The parameters of ``request``, as a ``question``. Raises :class:`RefusedError`."""
+    """The path and query parameters of ``request``, as a struct of the type ``question``. Raises
+    :class:`RefusedError` (400) if a parameter is invalid or given twice."""
     try:
         unquote_to_bytes(request.scope.get("raw_path") or b"").decode()
         query = parse_qsl(
@@ -204,7 +205,8 @@ def asked(request: Request, question: type[_Q]) -> _Q:
 
 
 def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
-    """Convert parameters from strings to a ``question``. Raises :class:`RefusedError`."""
+    """Convert parameters from strings to a struct of the type ``question``. Raises
+    :class:`RefusedError` (400) if they do not fit that type."""
     try:
         return msgspec.convert(given, question, strict=False)
     except msgspec.ValidationError as error:
@@ -215,7 +217,8 @@ def converted(given: Mapping[str, str], question: type[_Q]) -> _Q:
 
 
 def json_of(body: bytes, kind: type[_Q]) -> _Q:
-    """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError`."""
+    """Decode a JSON body. An empty body counts as ``{}``. Raises :class:`RefusedError` (400) if the
+    body is no valid ``kind``."""
     try:
         text = body.decode("utf-8-sig")
         check_depth(text)
@@ -225,7 +228,7 @@ def json_of(body: bytes, kind: type[_Q]) -> _Q:
 
 
 def select_of(body: bytes) -> Select:
-    """Decode the body of a SQL request. Raises :class:`RefusedError`."""
+    """Decode the body of a SQL request. Raises :class:`RefusedError` (400) if it is invalid."""
     try:
         return msgspec.json.decode(body, type=Select)
     except (ValueError, RecursionError) as error:

@@ -110,8 +110,9 @@ class SqlSocketClient:
             raise RefusedError(status, reason, str(error)) from error
 
     async def rows(self, listener: Listener, sql: str, level: Level) -> list[list[Any]]:
-        """The rows of one of the service's own queries, with JSON values decoded. If ``listener``
-        has a store itself, no socket is needed. Raises :class:`SqlError`."""
+        """The rows of one of the service's own queries, with JSON values decoded. ``level`` says
+        how fresh the rows must be, and how long to wait. If ``listener`` has a store itself, no
+        socket is needed. Raises :class:`SqlError`."""
         rows: Iterable[Sequence[Any]]
         if listener.stored is None:
             found = _decoded(await self._run(sql, level))
@@ -128,7 +129,9 @@ class SqlSocketClient:
         ]
 
     async def _run(self, sql: str, level: Level, caller: str = "") -> bytes:
-        """Run the query, and return the socket's encoded reply."""
+        """Run the query, and return the socket's encoded reply. ``caller`` names the HTTP client;
+        "" is the service itself. Raises :class:`SqlBusyError` if too many queries wait already, of
+        that client or in all, and :class:`SqlDeadlineError` when the wait of ``level`` is over."""
         if self._path is None:
             raise SqlUnavailableError("this listener keeps no store")
         if caller and self._waiting[caller] >= CLIENT_WAITING_MAX:
@@ -183,7 +186,8 @@ def _caller(request: Request) -> str:
 
 
 def _decoded(message: bytes) -> _Rows:
-    """The rows in a reply of the socket. Raises :class:`SqlError`."""
+    """The rows in a reply of the socket. Raises :class:`SqlError` if the reply reports a failure or
+    cannot be decoded."""
     try:
         found = _answer.decode(message)
     except (ValueError, RecursionError) as error:

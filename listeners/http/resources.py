@@ -111,7 +111,8 @@ def _ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Content:
 
 
 def ring_asked(listener: Listener, about: OfRing) -> Ring:
-    """The ring that a request names. Raises :class:`RefusedError`."""
+    """The ring that a request names. Raises :class:`RefusedError` (404) if there is no such
+    ring."""
     found = listener.rings.get(about.name)
     if found is None:
         raise _missing(f"ring {about.ring!r}. GET /v1/rings lists the rings", listener)
@@ -170,7 +171,8 @@ def _of_members(_listener: Listener, _about: ReadParameters, access: ReadAccess)
 
 
 def _ring_set_by(change: Change) -> str | None:
-    """The name of the ring whose prefix or setting is changed; None for any other change."""
+    """The name of the ring whose prefix or setting is changed ("" for the default ring); None for
+    any other change."""
     if change.kind != "config" or not change.key.startswith(SETTING_PREFIX):
         return None
     parts = parts_of(change.key)
@@ -245,7 +247,8 @@ def _of_route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Tou
 
 
 def _place(row: Row | None) -> object:
-    """The fields of a member that the ring depends on."""
+    """The fields of a member that the ring depends on; None if ``row`` is no member in a state that
+    owns ranges."""
     if not isinstance(row, Member) or row.state not in _OWNING_STATES:
         return None
     return row.zone, row.weight, row.tokens
@@ -305,7 +308,10 @@ RESOURCES: Final = (
 
 
 async def read(resource: Resource, watch: Watch, request: Request) -> Response:
-    """Answer a request for ``resource``."""
+    """Answer a request for ``resource``, once the state is as fresh as the request demands. With
+    the parameter ``after``, first wait for a change of the resource after that slot, until the
+    request's wait is over. The status is 304 if ``If-None-Match`` shows that the client's copy is
+    still valid."""
     listener, access = watch.listener, ReadAccess(request.scope)
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s

@@ -285,7 +285,7 @@ def entry(row: ConfigEntry) -> Entry:
 
 
 def entry_answer(row: ConfigEntry, as_of: int) -> EntryAnswer:
-    """The response for one configuration key."""
+    """The response for one configuration key, read at the slot ``as_of``."""
     return EntryAnswer(**_entry_fields(row), as_of=as_of)
 
 
@@ -305,7 +305,7 @@ def member(row: Member) -> MemberRow:
 
 
 def member_answer(row: Member, as_of: int) -> MemberAnswer:
-    """The response for one member."""
+    """The response for one member, read at the slot ``as_of``."""
     return MemberAnswer(**_member_fields(row), as_of=as_of)
 
 
@@ -368,7 +368,8 @@ def change(of: Change) -> ChangeShown:
 def stored_change(
     kind: str, key: str, old: dict[str, Any] | None, new: dict[str, Any] | None
 ) -> ChangeShown:
-    """The JSON form of a row of the table ``history``. Raises ``msgspec.ValidationError``."""
+    """The JSON form of a row of the table ``history``. Raises ``msgspec.ValidationError`` if
+    ``old`` or ``new`` is no row of that ``kind``."""
     for row in (old, new):
         if row is not None and row.get("tokens") is not None:
             row["tokens"] = list(map(str, row["tokens"]))

@@ -56,7 +56,8 @@ async def guarded(
     users: Logins | None = None,
 ) -> AsyncIterator[None]:
     """Serve the API of ``listener`` and the health of ``monitor`` on ``sock``, with access control,
-    until the block ends."""
+    until the block ends. Callers may prove who they are by one of ``tokens``, or as one of
+    ``users``. Without ``writes``, the API only reads."""
     watch = Watch(listener)
     api = application_with(writes or Writes(watch), setup.sql)
     health = (monitor or Monitor()).application(status=True)
@@ -139,7 +140,8 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
 
 
 def main(open_writes: OpenWrites | None = None) -> int:
-    """Serve until standard input ends. Returns the exit code."""
+    """Serve until standard input ends. Returns the exit code. ``open_writes`` adds the routes that
+    send to the voters; without it, the service only reads."""
     setup = decode_setup(sys.argv[1], HttpSetup)
     return run_child("http", setup.name, lambda: _run(setup, open_writes))
 

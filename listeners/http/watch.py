@@ -42,7 +42,8 @@ class Watch:
         self._looking: asyncio.Task[None] | None = None
 
     async def ready(self, wait_s: float = READY_S) -> None:
-        """Wait for a listener that has just started. Raises :class:`RefusedError`."""
+        """Wait until a listener that has just started has caught up. Raises :class:`RefusedError`
+        (503) after ``wait_s`` seconds, or after READY_S if that is less."""
         try:
             await self.listener.wait_ready(min(wait_s, READY_S))
         except DeadlineError as error:
@@ -58,7 +59,8 @@ class Watch:
 
     async def reach(self, level: Level, until_s: float) -> None:
         """Wait until the state is as fresh as ``level`` requires. ``until_s`` is the deadline on
-        the loop's clock. Raises :class:`RefusedError`."""
+        the loop's clock. Raises :class:`RefusedError` (503) if the state is not that fresh in time.
+        """
         await self.ready(level.wait_s)
         slot = level.at_least
         try:

@@ -60,7 +60,8 @@ class NodeAnswers:
 
     async def begin(self, node: NodeCaller, report: BeginReport) -> BeginAnswer:
         """Check that ``node`` may serve the request in ``report``, before the node touches its
-        data. The result has the ticket that the node must pass to :meth:`end`."""
+        data. The result has the ticket that the node must pass to :meth:`end`. Raises
+        :class:`RefusedError` (409) if the node must refuse the request."""
         await node.sender.watch.ready()
         if not report.stamp and report.named_lease:
             return await _begin_without_stamp(node, report)
@@ -80,7 +81,8 @@ class NodeAnswers:
     async def end(self, node: NodeCaller, report: EndReport) -> EndAnswer:
         """Check that ``node`` may still answer, after the node has stored or read. The result has
         the stamp (the version of the node's view of the ring) to send with the answer; "" if the
-        request had none."""
+        request had none. Raises :class:`RefusedError`: 409 if the node must refuse the request, and
+        400 for a bad ticket."""
         ticket = ticket_in(report.ticket, AnswerTicket)
         if ticket.name != node.name:
             raise bad_ticket("The ticket is of another node")
@@ -112,7 +114,9 @@ class NodeAnswers:
 async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAnswer:
     """Check that ``node`` may serve a request without a stamp (the version of the sender's view of
     the ring). The sender can neither say how new its view is, nor wait for this node to catch up.
-    So the listener asks the voters for the newest view."""
+    So the listener asks the voters for the newest view. Returns the ticket for the check after the
+    request. Raises :class:`RefusedError` if the node must refuse the request, or the voters do not
+    answer."""
     await node.ask_voters()
     view, ticket = node.view(), AnswerTicket(node.name, report.lease)
     with _refusing():
@@ -127,7 +131,7 @@ async def _begin_without_stamp(node: NodeCaller, report: BeginReport) -> BeginAn
 def _read(me: NodeProcess, view: NodeRing, token: int) -> tuple[int, int]:
     """Check that the node ``me`` may serve a read at ``token`` of the ring, in a ``view`` that the
     voters have just confirmed. Returns the token and the node's epoch (the slot in which the node
-    last began to copy)."""
+    last began to copy). Raises :class:`RefusalError` if the node may not serve the read."""
     me.begin_reading(view, token, sure_lease=me.lease)
     return token, state_of_node(view.members[me.name]).epoch
 

@@ -59,7 +59,8 @@ class NodeCaller:
         self._step_s = step_s
 
     def view(self) -> NodeRing:
-        """The current view of the node's ring. The caller must be able to read the whole ring."""
+        """The current view of the node's ring. Raises :class:`RefusedError` unless the HTTP caller
+        may read the whole ring."""
         ring = ring_name_of(self.listener.state.rings, self.name)
         prefix, _ = ring_needs(self.listener, OfRing(ring=ring))
         self._access.need(prefix, f"the whole ring of {self.name!r}")
@@ -67,7 +68,8 @@ class NodeCaller:
 
     def new_process(self, *, carries_stamps: bool) -> NodeProcess:
         """A new ``NodeProcess`` (the state of the process that runs this node), without a lease
-        yet."""
+        yet. ``carries_stamps`` says that the node's program sends the version of its view of the
+        ring with its requests and answers."""
         cluster = replica_of(self.listener).cluster_id
         return NodeProcess(self.name, cluster, secrets.token_hex(8), carries_stamps)
 
@@ -99,13 +101,14 @@ class NodeCaller:
         return not row.node.listens and row.lease == lease
 
     async def ask_voters(self) -> None:
-        """Wait until the listener has all that the voters have committed."""
+        """Wait until the listener has all that the voters have committed. Raises
+        :class:`RefusedError` (503) if that takes too long."""
         await self._reach(Level(read="linearizable"))
 
     async def send(self, command: Command) -> Sent:
         """Send ``command`` with the caller's rights, and wait until the listener has the command's
-        slot.
-        """
+        slot. Returns that slot, and whether the command's conditions held. Any other failure raises
+        :class:`RefusedError`."""
         order = Order(command, unmet="The ring has changed" if isinstance(command, Txn) else "")
         receipt = await self.sender.send(order, self._grant, self._step_s, has_key=False)
         if receipt.status not in (200, _NOT_HELD):

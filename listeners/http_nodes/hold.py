@@ -29,7 +29,8 @@ the state, or a report that the node is failing, changes meanwhile."""
 async def hold(node: NodeCaller, new: NodeFields) -> HoldAnswer:
     """Attach the node to the lease of ``new``, unless the node is already on that lease. Returns a
     slot by which that was done, and the label: a text that the program must store with its data.
-    Raises :class:`RefusedError`."""
+    Raises :class:`RefusedError` if ``new`` is invalid or the node cannot be attached, with
+    ``Retry-After`` if a later attempt may succeed."""
     _check(node.name, new)
     await node.ask_voters()
     if new.label is not None and (level := node.listener.state.level) < STAMPS_LEVEL:
@@ -61,9 +62,10 @@ def _check(name: str, new: NodeFields) -> None:
 
 
 def _decided(node: NodeCaller, view: NodeRing, new: NodeFields) -> Send:
-    """The action that sends the transaction which attaches the node to the lease of ``new``. The
-    state machine ``Holding`` decides on it. The actions that ``Holding`` asks for first (asking the
-    voters, loading the disk's label, granting the lease) are already done."""
+    """The action that sends the transaction which attaches the node to the lease of ``new``. Raises
+    :class:`RefusedError` if ``view`` does not allow that, with ``Retry-After`` if the node only has
+    to wait. The earlier steps (asking the voters, loading the disk's label, granting the lease)
+    must be done already."""
     me = node.new_process(carries_stamps=new.label is not None)
     has_data = new.has_data is not False and not new.restored
     listens = False  # so nobody waits for this node, and the node relies on no lease

@@ -53,7 +53,9 @@ async def key_nodes(watch: Watch, request: Request) -> Response:
 
 
 def nodes_asked(listener: Listener, name: str, key: str, access: ReadAccess) -> NodeRing:
-    """The ring that a request names, in which nodes own ``key``. Raises :class:`RefusedError`."""
+    """The view of the ring ``name``, with its nodes. Raises :class:`RefusedError` if ``access``
+    does not allow reading the ring, the ring does not exist, or an owner of ``key`` is not a node
+    of a data store."""
     ring = OfRing(ring=name)
     access.need(*ring_needs(listener, ring))
     owners = ring_asked(listener, ring).replicas(key)

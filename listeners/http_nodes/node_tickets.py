@@ -63,7 +63,8 @@ class WorkTicket(msgspec.Struct, omit_defaults=True):
 
 def ticket_of(name: str, report: WorkReport) -> WorkTicket:
     """Decode the state of work that the program of the node ``name`` has sent back in ``report``,
-    or make a new state if the program has sent none. Raises :class:`RefusedError`."""
+    or make a new state if the program has sent none. Raises :class:`RefusedError` if that state is
+    invalid, or belongs to another node or lease."""
     if not report.ticket:
         return WorkTicket(name, report.lease)
     ticket = ticket_in(report.ticket, WorkTicket)
@@ -87,8 +88,8 @@ def check_sources(ticket: WorkTicket, view: NodeRing) -> None:
 
 def copies_in(report: WorkReport, ticket: WorkTicket) -> Copied:
     """Which of the copies of ranges that ``ticket`` asked for have succeeded and which have failed,
-    according to ``report``. A copy that is not reported has failed. Raises
-    :class:`RefusedError`."""
+    according to ``report``. A copy that is not reported has failed. Raises :class:`RefusedError` if
+    ``report`` names a copy that was not asked for."""
     offered = [each.source for each in ticket.progress.offered]
     if not {*report.copied, *(each.id for each in report.answers)}.issubset(offered):
         raise bad_ticket("A report may only have ids from the `copies` that came with this ticket")

@@ -159,7 +159,8 @@ def _now_ms() -> int:
 
 def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
     """The state machine of a write or a read, decoded from the ticket ``text`` that the program has
-    sent back; a new machine if ``text`` is empty. Raises :class:`RefusedError`."""
+    sent back; a new machine if ``text`` is empty. Raises :class:`RefusedError` if the ticket is
+    invalid, or is for another kind of operation, key, ring or ``cluster`` (the cluster's id)."""
     key, kind = about.key.encode(), Write if about.do == "write" else Read
     if not text:
         ends_ms = _now_ms() + int(1000 * about.wait_s)
@@ -182,7 +183,8 @@ def _machine_of(about: OfStep, text: str, cluster: bytes) -> Write | Read:
 
 
 def _take(machine: Write | Read, result: CallResult) -> None:
-    """Give ``machine`` the outcome of a call. Raises :class:`RefusedError`."""
+    """Give ``machine`` the outcome of a call that the program has made to a node. Raises
+    :class:`RefusedError` if ``result`` has a version that is not in TRex's format."""
     if result.call == machine.voters.id:
         return  # the listener makes this call, not the program
     if result.error:

@@ -79,7 +79,9 @@ class NodeRoutes:
         ]
 
     def _admitted(self, request: Request) -> MemberWrite:
-        """The parameters of a caller that may write the node. Raises :class:`RefusedError`."""
+        """The parameters of ``request``. Raises :class:`RefusedError` if they or the headers are
+        invalid, the caller may not write the node, or the service has no credentials to write with.
+        """
         caller = grant_in(request.scope)
         check_role(caller)
         about = asked(request, MemberWrite)

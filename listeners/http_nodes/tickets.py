@@ -20,7 +20,7 @@ _UNREADABLE: Final = "The ticket cannot be read. Send it as it came"
 
 def ticket_text(ticket: msgspec.Struct) -> str:
     """Encode ``ticket``, the state that a program must send back with its next request, as text.
-    Raises :class:`RefusedError`."""
+    Raises :class:`RefusedError` if a number in the ticket is too large to encode."""
     try:
         return base64.b64encode(msgspec.msgpack.encode(ticket)).decode()
     except OverflowError as error:  # a counter in the ticket came with the highest value
@@ -29,7 +29,7 @@ def ticket_text(ticket: msgspec.Struct) -> str:
 
 def ticket_in(text: str, kind: type[_T]) -> _T:
     """Decode the ticket ``text``, the state that a program has sent back, as a ``kind``. Raises
-    :class:`RefusedError`."""
+    :class:`RefusedError` if the text is no such ticket."""
     try:
         data = base64.b64decode(text, validate=True)
         # This pass allocates nothing, and finds a list that claims more items than are there.

@@ -69,7 +69,9 @@ class WorkRequest:
 
     async def answer(self, copied: actions.Copied) -> WorkAnswer:
         """Record the outcome of the last copies of ranges. Then run the node's state machines in
-        turn until the node's program has work or a new status, or the wait is over."""
+        turn until the node's program has work or a new status, or the wait is over. Returns that
+        work and status. Raises :class:`RefusedError` if the node is no longer on its lease, or if
+        the voters are needed and do not answer."""
         node, ticket = self._node, self._ticket
         try:
             await node.ask_voters()

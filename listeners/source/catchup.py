@@ -156,9 +156,8 @@ def _why_ignored(
 
 
 def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
-    """Why the certificate of ``holder`` is not acceptable for ``helper``; "" if it is
-    acceptable.
-    """
+    """Why the certificate of ``holder`` is not acceptable for ``helper`` (the id of a voter, or
+    above VOTER_ID_MAX of a listener); "" if it is acceptable."""
     if holder.serial in revoked():
         return f"the certificate of {holder.grant.name!r} was revoked"
     if helper <= VOTER_ID_MAX:
@@ -182,8 +181,9 @@ class CatchupConnection:
         revoked: Revoked,
         voters: Callable[[], Voters] | None = None,
     ) -> None:
-        """``voters`` returns the voters according to the log; the default is the voters of
-        ``cluster``."""
+        """``addresses`` has the hosts and ports of other listeners, by id. ``revoked`` returns the
+        serials of revoked certificates. ``voters`` returns the voters according to the log; the
+        default is the voters of ``cluster``."""
         self._voters = voters or (lambda: Voters(cluster))
         self._addresses = addresses
         self._revoked = revoked
@@ -195,7 +195,9 @@ class CatchupConnection:
         self._helper = 0
 
     async def ask(self, helper: int, request: CatchupMessage) -> CatchupMessage:
-        """Send ``request`` to ``helper`` and return the answer. Raises :class:`CatchupError`."""
+        """Send ``request`` to ``helper`` (a voter or a listener) and return the answer. Raises
+        :class:`CatchupError` if the helper cannot be reached, is too slow, or sends no valid
+        message."""
         return (await self.hear(helper, request))[1]
 
     async def hear(self, helper: int, request: CatchupMessage) -> tuple[Frame, CatchupMessage]:
@@ -238,7 +240,8 @@ class CatchupConnection:
         return self._link
 
     def _places(self, helper: int) -> tuple[tuple[str, int], ...]:
-        """The possible hosts and ports of ``helper``; at least one."""
+        """The possible hosts and ports of ``helper``; at least one. Raises :class:`ConfigError` if
+        none is known."""
         if helper > VOTER_ID_MAX:
             if helper not in self._addresses:
                 raise ConfigError("it no longer offers catch-up")
@@ -276,7 +279,9 @@ class CatchupClient(CatchupConnection):
         revoked: Revoked = frozenset,
         past: bool = False,
     ) -> None:
-        """With ``past``, requests are for history, and archives give them the lowest priority."""
+        """``name`` is the listener's name, ``directory`` the folder for downloads (if any), and
+        ``trust`` checks the voters' signatures. With ``past``, requests are for history, and
+        archives give them the lowest priority."""
         super().__init__(cluster, credentials, counters, addresses, revoked, lambda: trust.voters)
         self._trust = trust
         self._name = name
@@ -387,7 +392,7 @@ class CatchupClient(CatchupConnection):
         When one of ``voters`` fails, the download continues at the next voter, from the same
         offset. The download is given up when all voters have failed in a row. An unfinished
         download is kept, and resumes when the same snapshot is offered again. Raises
-        :class:`CatchupError`.
+        :class:`CatchupError` when giving up, or if the digest is wrong.
         """
         held = self._download
         if held is None or held.offer.slot != offer.slot or held.offer.digest != offer.digest:

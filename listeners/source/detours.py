@@ -56,7 +56,8 @@ class Detours:
 
     async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
         """Ask ``helper`` for the entries from ``first``; with ``skip``, for a newer snapshot. The
-        answer may be another node's. Raises :class:`CatchupError`."""
+        answer may be another node's, and names its sender. Raises :class:`CatchupError` if
+        ``helper`` fails and no other node answers in its place."""
         taken, self._taken = self._taken, None
         if taken is not None and _continues(taken, first) and not skip:
             with suppress(CatchupError):
@@ -75,7 +76,8 @@ class Detours:
         return found
 
     async def from_a_log(self, offered: Answered, first: int) -> Answered:
-        """The entries from ``first``, if another voter's log has them; otherwise ``offered``."""
+        """The entries from ``first``, if another voter's log has them; otherwise ``offered``, the
+        answer in which one voter offered a snapshot."""
         for voter in self._voters().ids:
             failed_s = self._failures[voter][0] if voter in self._failures else -math.inf
             if voter != offered.helper and time.monotonic() - failed_s > AVOIDED_S:
@@ -108,9 +110,10 @@ class Detours:
             self.tip = max(self.tip, error.tip)
 
     async def _by_files(self, first: int) -> Answered | None:
-        """If no known voter answers, ask a voter of the cluster file, a different voter at each
-        call. An answer without new entries or a snapshot does not count, because a voter that was
-        removed may still run."""
+        """If no known voter answers, ask a voter of the cluster file for the slots from ``first``,
+        a different voter at each call. An answer without new entries or a snapshot does not count,
+        because a voter that was removed may still run. Returns the answer; None if nobody was asked
+        or no answer counts."""
         errors, voters = self._errors(), self._voters()
         if not errors or not isinstance(self._archives, Rereading):
             return None

@@ -66,8 +66,9 @@ class ReportEcho:
         self._missing += 1
 
     def is_missing(self, tip: StreamTip, now_s: float) -> bool:
-        """Take a heartbeat of the leader. Returns True if the heartbeat completes the evidence that
-        the leader does not hear this listener. Counting then begins again."""
+        """Check whether the leader's heartbeat ``tip`` repeats a recent report of this listener.
+        Returns True if the heartbeat completes the evidence that the leader does not hear this
+        listener. Counting then begins again."""
         listeners = tip.digest.listeners
         leader = (tip.signer, tip.digest.boot)
         was_listening = leader == self._leader and now_s - self._tip_s < LOST_S

@@ -47,7 +47,8 @@ STREAM, REPAIR, CARRIED = range(3)
 
 
 def _group_socket(group: str, port: int) -> socket.socket:
-    """A socket bound to the multicast ``group`` at ``port``. Raises ``OSError``."""
+    """A socket bound to the multicast ``group`` at ``port``. Raises ``OSError`` if it cannot be
+    bound."""
     opened = socket_for(group)
     try:
         opened.setblocking(False)
@@ -86,7 +87,8 @@ class Port:
         self._batching = ReadBatching()
 
     def read(self, now_s: float, most: int) -> list[bytes]:
-        """Read up to ``most`` datagrams from the readable socket."""
+        """Read up to ``most`` datagrams from the readable socket. Fewer may be read, or none: an
+        error of the socket is only counted."""
         datagrams = []
         try:
             for _ in range(self._batching.limit(now_s, most)):
@@ -199,7 +201,8 @@ class MulticastGroup:
 
     def own_address(self) -> str:
         """The address at which others reach this listener: the address of the stream's interface
-        or, if there is none, of the route to the voters. Raises ``OSError``."""
+        or, if there is none, of the route to the voters. Raises ``OSError`` if there is no such
+        route either."""
         if self._ports and self.joined:
             return self._interface
         try:

@@ -123,15 +123,17 @@ class Network(Protocol):
     revoked certificates."""
 
     def stream(self, counters: Counter[str]) -> Stream:
-        """Open the stream. Raises :class:`SourceError`."""
+        """Open the stream. Raises :class:`SourceError` if it cannot be received."""
         ...
 
     def archives(self, counters: Counter[str], revoked: Revoked) -> Archives:
-        """Create the catch-up client."""
+        """Create the catch-up client, which refuses the certificates whose serials ``revoked``
+        returns."""
         ...
 
     async def help(self, revoked: Revoked) -> None:
-        """Serve other listeners until cancelled. An implementation may serve none."""
+        """Serve other listeners until cancelled, except those whose certificates' serials
+        ``revoked`` returns. An implementation may serve none."""
         ...
 
 

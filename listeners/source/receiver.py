@@ -171,7 +171,8 @@ class Sockets:
         self._source: Source | None = None
 
     def stream(self, counters: Counter[str]) -> Source:
-        """Open the stream and join the multicast group. Raises :class:`SourceError`."""
+        """Open the stream and join the multicast group. Raises :class:`SourceError` if the group
+        cannot be joined and ``[stream] mode`` is "multicast"."""
         self._source = Source(
             self._cluster,
             self.credentials,
@@ -185,7 +186,8 @@ class Sockets:
     def archives(
         self, counters: Counter[str], revoked: Revoked, *, past: bool = False
     ) -> CatchupClient:
-        """Create a catch-up client, which connects at the first request."""
+        """Create a catch-up client, which connects at the first request. With ``past``, its
+        requests are for history, and have the lowest priority."""
         assert self._source is not None, "stream() comes first"
         return CatchupClient(
             self._cluster,
@@ -254,7 +256,8 @@ def _sane(message: StreamBody) -> bool:
 
 
 def _belongs_to(origin: int, message: StreamBody) -> bool:
-    """True if ``message`` may arrive from ``origin``."""
+    """True if ``message`` may arrive from ``origin``: STREAM (the stream's port), REPAIR (the
+    repair port) or CARRIED (a unicast connection)."""
     match message:
         case RepairRequest():
             return True
@@ -297,8 +300,9 @@ class Source:
         keep: Keep | None = None,
         helps: bool = False,
     ) -> None:
-        """Raises :class:`SourceError` if the group cannot be joined and ``[stream] mode`` is
-        "multicast". In mode "auto", joining is retried periodically."""
+        """``keep`` is a filter with which tests drop datagrams. With ``helps``, this listener
+        serves other listeners. Raises :class:`SourceError` if the group cannot be joined and
+        ``[stream] mode`` is "multicast". In mode "auto", joining is retried periodically."""
         self.counters = counters
         self.trust = Trust(cluster, credentials, counters)
         self.addresses: dict[int, tuple[str, int]] = {}
@@ -460,9 +464,8 @@ class Source:
             self._group.pause()
 
     def _take_carried(self, datagrams: Sequence[bytes]) -> bool:
-        """Queue datagrams that came by unicast. Returns True if all earlier datagrams had been
-        taken.
-        """
+        """Queue datagrams that came by unicast, and forward them to this listener's followers.
+        Returns True if all earlier datagrams had been taken."""
         taken = not self._inbox
         self.counters["carried"] += len(datagrams)
         if self._fanout.followers:
@@ -478,8 +481,8 @@ class Source:
         return False
 
     def _hold(self, origin: int, datagrams: Sequence[bytes]) -> None:
-        """Queue datagrams until they are taken. Any excess is dropped, and fetched later by
-        catch-up."""
+        """Queue datagrams, with their ``origin`` (which port, or unicast), until they are taken.
+        Those beyond CARRIED_MAX are dropped, and fetched later by catch-up."""
         inbox = self._inbox
         for data in datagrams:
             if len(inbox) >= CARRIED_MAX:
@@ -538,7 +541,8 @@ class Source:
 
     def take(self) -> Heard | None:
         """The next decoded and checked message; None if there is none now. Committed slots are
-        proven by a voter's signature. Raises ``ContradictionError``."""
+        proven by a voter's signature. Raises ``ContradictionError`` if voters have signed
+        conflicting logs."""
         if not self._believed and self._inbox:
             self._take_inbox()
         return self._believed.popleft() if self._believed else None
@@ -549,7 +553,8 @@ class Source:
         self._joiner.done(slot)
 
     def begin(self, slot: int, chain: bytes) -> None:
-        """Record that the listener already has everything up to ``slot``."""
+        """Record that the listener already has everything up to ``slot``, where the log's running
+        hash is ``chain``."""
         self.trust.proof.begin(slot, chain)
 
     def delivered(self, run: FixedRun) -> None:
@@ -676,7 +681,9 @@ class Source:
 
     def _is_new_heartbeat(self, sender: int, message: StreamTip, body: bytes, origin: int) -> bool:
         """True if a heartbeat is new. The same heartbeat may arrive by both multicast and unicast.
-        Also records that the path by which the heartbeat came works."""
+        Also records that the path by which the heartbeat came works. ``body`` is the encoded
+        ``message``. Raises :class:`FrameError` for a replay, or if the signature is not verified.
+        """
         digest = message.digest
         newest = self._newest.get((sender, digest.incarnation), _NEVER)
         again = digest.boot == newest.boot and message.words in newest.words
@@ -726,10 +733,12 @@ class Source:
             self._following.heard(leader=tip.leading or not led)
 
     def _verify_heartbeat(self, sender: int, message: StreamTip, body: bytes) -> None:
-        """Verify the signature over a whole heartbeat, and reject replays: a duplicate, or a
-        heartbeat from an earlier second. Replays must neither hide a silent stream nor cost a
-        signature check each. A heartbeat from an earlier boot is passed on, because a disk may have
-        been rolled back, but counts against the limit for forgeries."""
+        """Verify the signature over a whole heartbeat, encoded in ``body``. Raises
+        :class:`FrameError` if the signature is wrong, if too many forgeries have come to check it,
+        and for a replay: a duplicate, or a heartbeat from an earlier second. Replays must neither
+        hide a silent stream nor cost a signature check each. A heartbeat from an earlier boot is
+        passed on, because a disk may have been rolled back, but counts against the limit for
+        forgeries."""
         boot, second = message.digest.boot, message.digest.uptime_s
         disk = (sender, message.digest.incarnation)
         newest = self._newest.get(disk, _NEVER)

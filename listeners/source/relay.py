@@ -85,9 +85,9 @@ Revoked = Callable[[], frozenset[str]]
 
 
 def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
-    """The listener's answer to ``message``. Raises :class:`FrameError` if ``message`` is not a
-    request.
-    """
+    """The listener's answer to the catch-up request ``message``: entries from the cache in
+    ``trust``, or ``AskOther`` if the listener cannot serve the request. Raises :class:`FrameError`
+    if ``message`` is not a request."""
     match message:
         case SnapshotRequest():
             return AskOther(0, "listeners serve no snapshots: ask a voter")
@@ -130,7 +130,8 @@ class Relay:
         interface: str,
         fanout: Fanout,
     ) -> None:
-        """Bind the port. Raises ``OSError``."""
+        """Bind a free TCP port at the address ``interface``. ``fanout`` forwards the stream to
+        followers. Raises ``OSError`` if the port cannot be bound."""
         self._cluster_id = cluster.cluster_id_bytes
         self._identity = Identity(self._cluster_id)
         self._credentials = credentials
@@ -176,8 +177,8 @@ class Relay:
     # --- CatchupService ---------------------------------------------------------------------
 
     async def admit(self, session: CatchupPeer) -> bool:
-        """Register a session, or send a refusal if the relay is full. A client that is not
-        permitted is refused at the first request."""
+        """Register a session, and return True. If the relay is full, send a refusal and return
+        False. A client that is not permitted is refused at the first request."""
         if _helped(session.holder, self._revoked):
             self._served.add(session)
             if len(self._served) > CONNECTIONS_MAX:
@@ -192,7 +193,9 @@ class Relay:
         return IDLE_S if _helped(session.holder, self._revoked) else DENIED_S
 
     async def answer(self, session: CatchupPeer, request: CatchupMessage) -> bool:
-        """Answer a request, or serve a follower until the follower leaves."""
+        """Answer a request, or serve a follower until the follower leaves. Returns True if the
+        connection stays open for another request; False after a follower has left, or after
+        refusing a client that is not permitted."""
         writer, holder, revoked = session.writer, session.holder, self._revoked
         if not _helped(holder, revoked):
             self.count("denied")

@@ -174,7 +174,8 @@ class Trust:
         return False
 
     def spend(self) -> None:
-        """Record a failed signature check."""
+        """Record a failed signature check, which counts against the limit that :meth:`may_verify`
+        applies."""
         if not self._forged:
             self._forged_s = time.monotonic()
             self._failures.refill(self._forged_s)
@@ -197,7 +198,8 @@ class Trust:
         return good
 
     def words(self, voter: int, signed: bytes, signature: bytes) -> bool:
-        """True if ``voter`` signed this heartbeat."""
+        """True if ``signature`` is that of ``voter`` over ``signed``, the bytes of a heartbeat. A
+        failure counts against the limit for forgeries."""
         good = len(signature) == SIGNATURE_BYTES and self._verifier.words(voter, signed, signature)
         if not good:
             self.spend()
@@ -214,7 +216,8 @@ class Trust:
         return replace(answer, tip=answer.end)
 
     def entries(self, answer: CatchupEntries) -> bool:
-        """True if voters' signatures prove the answer. Raises ``ContradictionError``."""
+        """True if voters' signatures prove the answer. Raises ``ContradictionError`` if the signed
+        answer contradicts what is already proven."""
         end, tip = answer.end, answer.tip
         chain = answer.chain_before
         if len(chain) != CHAIN_BYTES or tip.slot < end.slot:
@@ -233,7 +236,8 @@ class Trust:
         return True
 
     def offer(self, offer: SnapshotOffer) -> bool:
-        """True if a voter signed the offer. Raises ``ContradictionError``."""
+        """True if a voter signed the offer. Raises ``ContradictionError`` if the signed offer
+        contradicts what is already proven."""
         if not self._verifier.offer(offer):
             return False
         tip = SignedTip(offer.slot, offer.chain, NO_BALLOT, offer.signer, offer.signature)

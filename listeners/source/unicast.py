@@ -122,7 +122,8 @@ class UnicastSubscriber:
         return self._choice.place
 
     def heard(self, *, leader: bool) -> None:
-        """Record a multicast from a voter; see :meth:`ModeSelector.heard`."""
+        """Record a multicast from a voter. ``leader`` is true if that voter leads or knows of no
+        leader. Only then does the multicast count as evidence that the stream arrives."""
         self._mode.heard(self._loop.time(), leader=leader)
         if not self._mode.unicast:
             self._waker.postpone(self._mode.lost_s)
@@ -178,8 +179,8 @@ class UnicastSubscriber:
             log_event(LOG, level, "listener.stream.changed", {"way": self._logged_way})
 
     async def _receive(self, feed: FollowerFeed) -> bool:
-        """Receive from ``feed`` for as long as unicast is chosen. Returns True if the feed
-        delivered a voter's heartbeat."""
+        """Receive from ``feed`` for as long as unicast is chosen and the feed works, then close the
+        feed. Returns True if the feed delivered a voter's heartbeat."""
         self.feed = feed
         self._trouble = ""
         self._announce_way()
@@ -199,8 +200,9 @@ class UnicastSubscriber:
         return self._fed_s > since_s
 
     async def _find_upstream(self, revoked: Revoked) -> FollowerFeed | None:
-        """Find an upstream node; None if all that were tried refuse or fail. While a node is slow
-        to answer, the next node is tried in parallel."""
+        """Find a node that forwards the stream, and return the open feed from it; None if all that
+        were tried refuse or fail. While a node is slow to answer, the next node is tried in
+        parallel."""
         choice, voters = self._choice, self._voters()
         archives = [Upstream(each, *at) for each in voters.ids for at in voters.archives(each)]
         choice.begin(archives, self._loop.time(), turns_ms(self.crowd, len(voters.ids)) / 1000)

@@ -98,7 +98,8 @@ class UpstreamChoice:
         return place
 
     def refused(self, place: Upstream, addresses: Iterable[str]) -> None:
-        """Record that ``place`` has refused or failed, and named ``addresses`` instead."""
+        """Record that ``place`` has refused or failed, and named ``addresses`` instead. The new
+        ones among these addresses are added to the search."""
         named = [Upstream(0, *each) for each in map(helper_address, addresses) if each is not None]
         if place.voter and named:
             self._named = named[:NAMED_MAX]

@@ -36,8 +36,7 @@ class Unlisted(NamedTuple):
 
 def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlisted | None:
     """The first part of a parsed query that is not allowed, at any depth; None if all parts are
-    allowed.
-    """
+    allowed. ``functions`` are the names of the allowed functions."""
     nodes = list(_nodes(tree))
     after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
     own = {each["key"].lower() for node in nodes for each in node.get("cte_map", {}).get("map", ())}
@@ -69,7 +68,8 @@ def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlis
 
 
 def distances_in(tree: object) -> frozenset[str]:
-    """The DISTANCES that a parsed query calls."""
+    """The names of the functions for the distance between texts (DISTANCES) that a parsed query
+    calls."""
     return DISTANCES & {node.get("function_name", "").lower() for node in _nodes(tree)}
 
 

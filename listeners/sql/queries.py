@@ -189,7 +189,8 @@ def run_select(
 
     The transaction is read-only, sees the state at exactly one stored slot, and is rolled back.
     ``interrupt()`` on the connection from another thread ends the query with
-    :class:`SqlDeadlineError`. Raises :class:`SqlError`.
+    :class:`SqlDeadlineError`. Raises :class:`SqlError` if the query is not allowed or fails, or if
+    its result has more than ``rows_max`` rows or ``bytes_max`` bytes.
     """
     import duckdb
 
@@ -261,7 +262,8 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
 
 
 def _limited_distance(name: str) -> str:
-    """The SQL of a macro that hides the function ``name`` in one connection."""
+    """The SQL of a macro that replaces the text distance function ``name`` in one connection. The
+    macro fails if the product of the lengths of the two texts is above DISTANCE_MAX."""
     why = f"{name}: the product of the lengths of the texts is over {DISTANCE_MAX}. Use left()"
     first = f"CASE WHEN strlen(a) * strlen(b) > {DISTANCE_MAX} THEN error('{why}') ELSE a END"
     forms = (f"(a, b{more}) AS system.main.{name}({first}, b{more})" for more in ("", ", cutoff"))
@@ -423,8 +425,10 @@ class Queries:
     ) -> QueryResult:
         """Run one SELECT. Raises :class:`SqlError`. Cancelling the call interrupts the query.
 
-        The call returns at the deadline even if DuckDB is in a call that cannot be interrupted.
-        ``caller`` names who asks; local callers have "".
+        At the deadline the call raises :class:`SqlDeadlineError`, even if DuckDB is in a call that
+        cannot be interrupted, or :class:`SqlBusyError` if the query still waits for its turn. A
+        result above ``rows_max`` or ``bytes_max`` is an error too. ``caller`` names who asks; local
+        callers have "".
         """
         self._check_admitted(sql, caller)
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
@@ -496,9 +500,9 @@ class Queries:
             )
 
     def _started(self, sql: str, caller: str, rows_max: int, bytes_max: int) -> _Running:
-        """Start a query. The caller has acquired the semaphore, which is released when the query
-        ends.
-        """
+        """Start a query in a thread, and return its handle. The caller has acquired the semaphore,
+        which is released when the query ends. If the query cannot start, the semaphore is released
+        at once and the error is raised."""
         try:
             self._check_admitted(sql, caller)
             if self._running:  # otherwise this query can reuse what the allocators have mapped
@@ -557,7 +561,8 @@ class _Running:
 
     def interrupt(self, *, for_the_store: bool = False) -> None:
         """Interrupt the query. DuckDB ignores an interrupt between two statements, so the interrupt
-        is repeated until the query's thread has finished."""
+        is repeated until the query's thread has finished. With ``for_the_store``, the store needs
+        the query's memory, and the query fails with :class:`SqlMemoryError`."""
         self._for_the_store = self._for_the_store or for_the_store
         if not self._interrupted.is_set():
             self._interrupted.set()
@@ -589,7 +594,8 @@ class _Running:
                 tell(self._loop, functools.partial(self._queries.found_stuck, self))
 
     def run(self) -> None:
-        """Run the query in the calling thread. Never raises."""
+        """Run the query in the calling thread. Never raises: the outcome is left in ``result`` or
+        ``error``."""
         self._thread = threading.current_thread()
         try:
             with self._queries.connect() as connection:

@@ -141,7 +141,8 @@ def _plain(value: object, levels: int = NESTING_MAX) -> object:
 
 
 def _encoded_answer(result: QueryResult, read: ReadLevel) -> bytes:
-    """The message that answers with ``result``. Raises :class:`SqlError`."""
+    """The message that answers with ``result``. Raises :class:`SqlError` if the result is nested
+    too deeply or needs too much memory."""
     try:
         rows = tuple(tuple(_plain(value) for value in row) for row in result.rows)
         return _framed(RowsReply(result.columns, result.types, rows, result.slot, result.lag, read))
@@ -274,7 +275,7 @@ class _Connection:
 
     async def _next_request(self) -> Request | None:
         """The next request; None if the client disconnected or was too slow. Raises
-        ``msgspec.DecodeError`` and similar errors."""
+        ``msgspec.DecodeError`` and similar errors if the request is malformed or too long."""
         head = b""
         with anyio.move_on_after(IDLE_S):
             head = await self._reader.read(1)
@@ -321,7 +322,8 @@ class _Connection:
         return await self._send(_framed(failure))
 
     async def _send(self, message: bytes) -> bool:
-        """Send a reply. Returns True if the client read the reply in time."""
+        """Send a reply. Returns True if the client read the reply in time. Otherwise the connection
+        is aborted."""
         try:
             with anyio.fail_after(REQUEST_S):
                 self._writer.write(message)
@@ -334,7 +336,8 @@ class _Connection:
 
 
 def _listening(path: Path) -> tuple[socket.socket, int]:
-    """Our socket at ``path``, and the inode of the socket's file."""
+    """Listen at ``path``, in place of any socket that is there. Returns the new socket and the
+    inode of its file."""
     _check_place(path)
     if path.is_socket():
         path.unlink()  # also if the previous listener has not ended yet
@@ -424,7 +427,8 @@ async def query_socket_async(
 
 async def answer_from(path: Path, request: Request) -> bytes:
     """Send ``request`` to the listener at ``path``, and return the encoded :data:`Response`.
-    Cancelling the call interrupts the query. Raises :class:`SqlError`."""
+    Cancelling the call interrupts the query. Raises :class:`SqlError` if no listener answers in
+    time. A failure of the query itself is in the response."""
     writer: asyncio.StreamWriter | None = None
     try:
         with anyio.fail_after(request.deadline_ms / 1000 + 2):

@@ -295,7 +295,8 @@ def _bridge(before: Stored, after: Stored) -> Bridge | None:
 
 
 def _stored_in(data: bytes, machine: str) -> Stored:
-    """The state in a snapshot of the cluster's ``machine``. Raises :class:`SnapshotError`."""
+    """The state in a snapshot of the cluster's ``machine``. Raises :class:`SnapshotError` if
+    ``data`` cannot be decoded."""
     snapshot = decode_snapshot(data)
     state, _ = metadata_in(snapshot.machine, machine)
     return Stored(

@@ -32,7 +32,8 @@ def state_bytes(metadata: MetadataState) -> int:
 
 
 def memory_for(state_bytes: int, unsaved_bytes: int) -> int:
-    """DuckDB's limit, in bytes, if the user has set none."""
+    """DuckDB's memory limit, in bytes, if the user has set none. ``unsaved_bytes`` is how much was
+    written since the last checkpoint."""
     return MEMORY_BYTES + _in_steps(STATE_FACTOR * state_bytes + UNSAVED_FACTOR * unsaved_bytes)
 
 

@@ -444,7 +444,9 @@ class Store:
         tip: int = 0,
     ) -> None:
         """Replace the stored state with the state of a snapshot at ``slot``, in one transaction.
-        Without ``eras``, the voters are those of ``genesis``.
+        Without ``eras``, the voters are those of ``genesis``. ``chain`` is the log's running hash
+        at ``slot``, ``machine`` the name of the cluster's state machine, and ``tip`` the newest
+        committed slot.
 
         Without a backfill, ``commits`` and ``history`` go on at ``slot + 1``, after a gap.
         Raises ``ValueError`` if ``slot`` is below the stored slot.
@@ -525,8 +527,8 @@ class Store:
 
     def tidy(self) -> None:
         """Remove the history that is beyond the limits, and do one step of making the file smaller.
-        Nothing depends on that, so a failure only ends the attempt. Raises
-        :class:`StoreMovedError`."""
+        Nothing depends on that, so a failure only ends the attempt. Raises :class:`StoreMovedError`
+        if the file had to be reopened and turned out to be at another slot."""
         file, space = self._file, self._space
         if file.needs_opening():
             return  # the next transaction opens the file
@@ -558,7 +560,9 @@ class Store:
             self._file.checkpoint()
 
     def _make_room(self) -> None:
-        """Prepare a transaction. Raises :class:`StoreDiskError` if the store must not grow."""
+        """Before a transaction, remove the history that is beyond the limits. Raises
+        :class:`StoreDiskError` if the disk has so little free space that the store must not grow.
+        """
         self.tidy()
         self._space.check_reserve(is_bounded=not self.keeps_history)
 
@@ -690,7 +694,8 @@ class Store:
         return 1 if self._history_slots is None else max(1, slot - self._history_slots + 1)
 
     def _is_surplus(self, oldest: int) -> bool:
-        """True if the rows of slots below ``oldest`` are worth removing."""
+        """True if the rows of slots below ``oldest`` are worth removing: history is limited to a
+        number of slots, and enough slots are beyond that limit."""
         surplus = oldest - self.held.oldest_slot
         if self._history_slots is None:
             return False
@@ -699,7 +704,9 @@ class Store:
         )
 
     def _remember(self, slots: Sequence[AppliedSlot]) -> None:
-        """Keep ``slots``, which were stored but not added to ``commits`` and ``history``."""
+        """Keep ``slots``, which were stored but not added to ``commits`` and ``history``. They are
+        added when the missing slots before them have been fetched. Only the newest are kept, within
+        limits on count and size."""
         recent = self._recent
         recent.extend(slots)
         self._recent_bytes += sum(slot.size_bytes for slot in slots)
@@ -811,9 +818,10 @@ class Store:
         *,
         whole: bool = False,
     ) -> None:
-        """Run ``statements`` in one transaction, and retry if memory runs out. They store up to
-        ``slot`` and fill up to ``filled``. ``whole`` means that they replace the whole state.
-        Each attempt iterates ``statements`` again."""
+        """Run ``statements`` in one transaction, and retry if memory runs out. Afterwards the
+        stored slot is ``slot``, and the history is filled up to the slot ``filled`` (None:
+        completely). ``whole`` means that the whole state is replaced. Each attempt iterates
+        ``statements`` again. Errors are those of :meth:`write`."""
         try:
             self._commit_in_attempts(statements, slot, filled, whole=whole)
         finally:

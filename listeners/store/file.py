@@ -269,8 +269,9 @@ class StoreFile:
 
     def _opens_without_log(self, read: Callable[[], None], why: str) -> bool:
         """Try the file as of the last checkpoint, without the write-ahead log. That keeps the older
-        history, and shows whose store the file is. If the file cannot be used, the log is put back.
-        """
+        history, and shows whose store the file is. Returns True if the file has opened, and then
+        logs the damage ``why``. Returns False if there is no log or the file is damaged too. If the
+        file cannot be used, the log is put back. ``read`` is as in :meth:`open`."""
         if not self._wal.exists():
             return False
         self._shut()
@@ -288,7 +289,8 @@ class StoreFile:
         return True
 
     def _set_aside(self, why: str) -> None:
-        """Rename the file and its write-ahead log, so that a new store is created."""
+        """Rename the file and its write-ahead log, so that a new store is created. ``why``
+        describes the damage, for the log message."""
         self._shut()
         self._lock.take()
         aside = _free_name_aside(self.path)
@@ -394,9 +396,8 @@ class StoreFile:
                 trial.unlink(missing_ok=True)
 
     def _attach(self, *options: str) -> Connection:
-        """Attach the file, with enough memory to replay the write-ahead log and to load any
-        state.
-        """
+        """Attach the file, with enough memory to replay the write-ahead log and to load any state.
+        ``options`` are those of DuckDB's ATTACH. Returns the connection."""
         state_bytes = max(self.state_bytes, STATE_BYTES_MAX)
         self._limit_bytes = self._limit_for(state_bytes, _size_of(self._wal))
         allow_more(address_space_for(state_bytes, self._limit_bytes))
@@ -536,7 +537,9 @@ def voters_changed(eras: Eras | None) -> bool:
 
 
 def format_number(held: int, eras: Eras | None) -> int:
-    """The format number to write into a complete file whose tables have format ``held``."""
+    """The format number to write into a complete file whose tables have format ``held``. That is
+    ``held``, except that FORMAT is written as FIRST_FORMAT as long as ``eras`` show no change of
+    the voters."""
     return FIRST_FORMAT if held == FORMAT and not voters_changed(eras) else held
 
 

@@ -83,7 +83,8 @@ def stale_gaps(file: StoreFile, held: Held) -> Iterator[Statement]:
 
 
 def forget(held: Held, oldest: int, level: int) -> Iterator[Statement]:
-    """Statements that remove the slots before ``oldest``."""
+    """Statements that remove the slots before ``oldest`` from ``commits`` and ``history``. ``held``
+    says which slots these tables have, and ``level`` is the file's feature level."""
     yield Statement(_RAISE_FIRST, (oldest,))
     for table in log_tables(level):
         yield Statement(f"DELETE FROM {table.name} WHERE slot < $1", (oldest,))  # noqa: S608

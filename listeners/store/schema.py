@@ -325,7 +325,8 @@ were stored earlier. Adding a column to a table takes up to 256 bytes of memory 
 
 
 def log_tables(level: int) -> tuple[_Table, ...]:
-    """The tables that hold ``commits`` and ``history``. New rows go to the last two."""
+    """The tables that hold ``commits`` and ``history`` at the feature level ``level``. New rows go
+    to the last two."""
     return (*_EARLIER_LOG, *_NAMED_LOG) if level >= NAMES_LEVEL else LOG_TABLES
 
 
@@ -401,9 +402,10 @@ _CHANGES: Final = """(SELECT slot, kind, key, old, new FROM main.history
 
 
 def _at(name: str, table: _Table, kind: str) -> str:
-    """The macro ``name``, which returns ``table`` as it was at a slot. Rows that have not changed
-    since come from the table, and the others from ``old`` of their first change after the slot. The
-    first branch has no rows, but makes a bad slot an error even if everything else is empty."""
+    """The macro ``name``, which returns ``table`` as it was at a slot. ``kind`` is the kind of that
+    table's changes in ``history``. Rows that have not changed since come from the table, and the
+    others from ``old`` of their first change after the slot. The first branch has no rows, but
+    makes a bad slot an error even if everything else is empty."""
     return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
     WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
     changed AS (
@@ -782,7 +784,7 @@ def ring_json(row: Range, ring: str = "") -> bytes:
 
 
 def settings_json(name: str, prefix: str, settings: RingSettings) -> bytes:
-    """A line of ``rings``."""
+    """A ring's name, prefix and settings as a row of the table ``rings``, in JSON."""
     return _json.encode({"name": name, "prefix": prefix, **msgspec.structs.asdict(settings)})
 
 
@@ -863,7 +865,8 @@ def _insert(table: _Table, lines: list[bytes]) -> Statement:
 
 
 def inserts(table: _Table, lines: Iterable[bytes]) -> Iterator[Statement]:
-    """Add ``lines`` to ``table``, in statements of about STATEMENT_BYTES_MAX."""
+    """Statements of about STATEMENT_BYTES_MAX each that add ``lines`` (one row each, as JSON) to
+    ``table``."""
     part: list[bytes] = []
     size_bytes = 0
     for line in lines:
@@ -877,13 +880,14 @@ def inserts(table: _Table, lines: Iterable[bytes]) -> Iterator[Statement]:
 
 
 def deletes(table: _Table, keys: Sequence[str] | Sequence[int]) -> Iterator[Statement]:
-    """Remove the rows with ``keys`` from ``table``."""
+    """Statements that remove the rows with ``keys`` from ``table``."""
     if keys:
         yield Statement(table.delete, (_json.encode(keys).decode(),))
 
 
 def range_deletes(ring: str, ends: Sequence[int]) -> Iterator[Statement]:
-    """Remove the ranges of the ring named ``ring`` that end at ``ends``."""
+    """Statements that remove the ranges that end at the tokens ``ends`` from the ring named
+    ``ring`` ("" for the default ring)."""
     if not ring:
         yield from deletes(RING, ends)
     elif ends:
@@ -913,7 +917,7 @@ class _Edits:
 
 
 def logged(slots: Sequence[AppliedSlot], level: int) -> Iterator[Statement]:
-    """Add ``slots`` to ``commits`` and ``history`` of feature level ``level``."""
+    """Statements that add ``slots`` to ``commits`` and ``history`` of feature level ``level``."""
     commits, history = log_tables(level)[-2:]
     yield from inserts(commits, map(_commit_json, slots))
     yield from inserts(
@@ -929,7 +933,8 @@ def logged(slots: Sequence[AppliedSlot], level: int) -> Iterator[Statement]:
 def change_json(
     slot: int, change: Change, writer: str | None = None, caller: str | None = None
 ) -> bytes:
-    """A line of ``history``."""
+    """``change`` as a row of the table ``history``, in JSON. ``writer`` names the client that sent
+    the command, and ``caller`` for whom that client acted; None if not recorded."""
     old = _shown(change.old) if change.old is not None else None
     new = _shown(change.new) if change.new is not None else None
     if old is None:

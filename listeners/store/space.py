@@ -87,7 +87,9 @@ class Space:
         self._has_warned = False
 
     def disk(self) -> Disk | None:
-        """The state of the disk; None if that is not known. Any thread may call this."""
+        """The free space on the store's disk, and how much of it to reserve for a voter that may
+        share the disk; None if the disk's size or the voter's settings are not known. Any thread
+        may call this."""
         try:
             usage = shutil.disk_usage(self._file.path.parent)
         except OSError:
@@ -104,9 +106,9 @@ class Space:
         return Disk(usage.free, min(voter_bytes, usage.total // 2))
 
     def check_reserve(self, *, is_bounded: bool) -> None:
-        """Raise :class:`StoreDiskError` if the store must not grow. ``is_bounded`` says that the
-        store keeps no history. A store that cannot grow much stops only when a voter would soon
-        stop for lack of space."""
+        """Raise :class:`StoreDiskError` if the store must not grow, because a voter on the same
+        disk may need the free space. ``is_bounded`` says that the store keeps no history. A store
+        that cannot grow much stops only when a voter would soon stop for lack of space."""
         disk = self.disk()
         if disk is None or self._journal is None:
             return
@@ -224,7 +226,8 @@ def _slot_moves(
     table: str, groups: Iterable[tuple[int, int, list[int]]], blocks_max: int
 ) -> Iterator[_Move]:
     """Moves for row ``groups``, each given as first slot, last slot and blocks. A slot is always
-    moved whole, so that the slot's changes keep their order."""
+    moved whole, so that the slot's changes keep their order. A move covers adjacent groups, and
+    takes no further group once it has ``blocks_max`` blocks."""
     first = last = 0
     blocks: set[int] = set()
     for group_first, group_last, group_blocks in groups:

@@ -258,8 +258,9 @@ class StoreWriter:
         return fits
 
     def reset(self, whole: Stored, tip: int = 0) -> None:
-        """Replace the stored state with ``whole``; batches added later follow that state. Pending
-        batches are dropped, because ``whole`` includes them."""
+        """Queue a replacement of the stored state by ``whole``; batches added later follow that
+        state. ``tip`` is the newest committed slot. Pending batches are dropped, because ``whole``
+        includes them."""
         self._pending.clear()
         self._pending_slots = self._pending_bytes = 0
         self._note = None
@@ -298,7 +299,9 @@ class StoreWriter:
             await self._wake.wait(self._due_s())
 
     async def _store_next(self) -> None:
-        """One transaction: the whole state if there is one, else the next batch."""
+        """Write one transaction: the whole state if :meth:`reset` has queued one, else the next
+        batch. If that batch begins after a gap, write nothing, and note that the whole state is
+        needed."""
         whole, note = self._whole, self._note
         began_s = anyio.current_time()
         newest = self._pending[-1].slots[-1].slot if self._pending else 0

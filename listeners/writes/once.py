@@ -86,7 +86,9 @@ class OnceOnly:
 
     async def do(self, request: KeyedRequest, attempt: Attempt, wait_s: float) -> Receipt:
         """The response to ``request``. A new request is carried out by ``attempt``. A repeated
-        request waits up to ``wait_s`` seconds for the original. Raises :class:`RefusedError`."""
+        request waits up to ``wait_s`` seconds for the original. Raises :class:`RefusedError` if the
+        Idempotency-Key was used for another request or cannot be recorded, and
+        :class:`UnknownOutcomeError` if the outcome is not known in time."""
         with self._file() as receipts:
             found = receipts.find(request.name)
             if found is None and request.name not in self._running and not receipts.note(request):
@@ -122,7 +124,9 @@ class OnceOnly:
         return task
 
     async def _settle(self, request: KeyedRequest, attempt: Attempt) -> Receipt:
-        """Make an attempt, and record the outcome."""
+        """Make an attempt, and record and return its response. After a refusal, the request's key
+        is free again. After an unknown outcome, the error is raised, and the search for the outcome
+        goes on in the background if that is possible."""
         try:
             try:
                 receipt = await attempt()

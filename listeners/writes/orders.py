@@ -78,7 +78,9 @@ class Order(NamedTuple):
     unmet: str = ""
 
     def receipt(self, data: bytes, slot: int) -> Receipt:
-        """The response for ``data``, the encoded result of ``slot``."""
+        """The response for ``data``, the encoded result of ``slot``. A rejected command gives an
+        error status. So does a failed comparison (412), if this order has a text ``unmet`` for it.
+        """
         result = decode_result(data)
         if isinstance(result, RejectedResult):
             if result.reason == Reason.DENIED:
@@ -164,7 +166,8 @@ def revoke(about: LeaseWrite, _headers: OnceHeaders, _body: bytes) -> Order:
 
 
 def check_name(what: str, name: str, bytes_max: int) -> None:
-    """Raise :class:`RefusedError` if ``name`` is too long."""
+    """Raise :class:`RefusedError` if ``name`` has more than ``bytes_max`` bytes. ``what`` is the
+    word for the name in the message, such as "key"."""
     if text_bytes(name) > bytes_max:
         raise RefusedError(400, "invalid", f"The {what} has over {bytes_max} bytes. Shorten it")
 
@@ -175,7 +178,8 @@ def _if(
     name: str,
     write: Operation,
 ) -> Order | None:
-    """``write`` on the conditions of ``headers``, in one slot; None if there are none."""
+    """``write`` on the conditions of ``headers``, in one slot; None if there are none. ``compare``
+    is the type of comparison for ``name``, a key or a member's id."""
     only = name, name + "\0"
     conditions, unmet = [], []
     if headers.match:

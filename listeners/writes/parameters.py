@@ -46,7 +46,7 @@ class AnyWrite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def wait_s(self) -> float:
-        """``wait`` in seconds."""
+        """``wait`` in seconds, at most WAIT_S_MAX."""
         return Level(wait=self.wait.strip()).wait_s
 
 
@@ -273,8 +273,9 @@ class CallFailure(Failure, frozen=True, omit_defaults=True):
 
 
 def headers_of(request: Request, kind: type[_T]) -> _T:
-    """The headers of ``request``. A condition that ``kind`` lacks is refused, because ignoring the
-    condition would write what the caller wanted to prevent. Raises :class:`RefusedError`."""
+    """The conditions and the Idempotency-Key in the headers of ``request``, as a ``kind``. Raises
+    :class:`RefusedError` for a malformed header. So does a condition that ``kind`` lacks, because
+    ignoring the condition would write what the caller wanted to prevent."""
     given = {
         name: ",".join(values)
         for name in IfHeaders.__struct_encode_fields__

@@ -70,7 +70,8 @@ class Receipts:
         self._db.close()
 
     def find(self, name: bytes) -> tuple[bytes, Receipt | None] | None:
-        """The content of a request, and the response if that is known; None for a new request."""
+        """The digest of what a request asked for, and the response if that is known; None for a new
+        request. ``name`` is the digest of the caller and the Idempotency-Key."""
         sql = "SELECT content, status, body, slot FROM requests WHERE name = ?"
         row = self._db.execute(sql, (name,)).fetchone()
         if row is None:

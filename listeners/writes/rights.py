@@ -28,7 +28,8 @@ def shared_prefixes(*limits: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def check_role(caller: Grant | None) -> None:
-    """Raise :class:`RefusedError` if the role of ``caller`` allows no write."""
+    """Raise :class:`RefusedError` if the role of ``caller`` allows no write. None, a caller without
+    a role, is not refused."""
     if caller is not None and caller.role == "voter":
         why = (
             f"{caller.name!r} has the role voter, which only reads at a listener. To write here, "
@@ -50,7 +51,8 @@ def check_caller(scope: Scope) -> None:
 
 def command_for(caller: Grant | None, command: bytes) -> bytes:
     """``command`` as a voter would propose it for ``caller``, with the reads restricted to the
-    caller's limit on reading. Raises :class:`RefusedError`."""
+    caller's limit on reading. Without a caller, ``command`` is unchanged. Raises
+    :class:`RefusedError` (403) if the caller may not send the command."""
     if caller is None:
         return command
     request = Submit(0, Kind.COMMAND, 0, 0, 0, command)

@@ -182,7 +182,8 @@ class _OwnReader:
         self._starting = anyio.Lock()
 
     async def opened(self) -> Driver:
-        """The client's driver, started if necessary. Raises :class:`RefusedError`."""
+        """The client's driver, started if necessary. Raises :class:`RefusedError` (503) if the
+        listener cannot read its credentials."""
         async with self._starting:
             if tasks := self._tasks:
                 self._tasks = None
@@ -195,8 +196,9 @@ class _OwnReader:
 
 @asynccontextmanager
 async def open_writes(listener: Listener, setup: HttpSetup) -> AsyncIterator[Writes]:
-    """What the service of ``listener`` does as a client, while the block lasts: calls, and writes
-    if ``setup`` has a writer."""
+    """Yield the HTTP routes that send to the voters as a client, valid while the block lasts: calls
+    of the cluster's service if that add-on is installed, and writes if ``setup`` has a folder of
+    credentials for them."""
     sender, once = WriteSender(listener), None
     writes = Writes(sender.watch)
     async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:

@@ -65,7 +65,7 @@ class WrittenWatch(Watch):
         self.written = max(self.written, slot)
 
     async def reach(self, level: Level, until_s: float) -> None:
-        """As :meth:`Watch.reach`."""
+        """As :meth:`Watch.reach`, but also wait for the newest slot given to :meth:`include`."""
         at_least = max(level.at_least, self.written)
         await super().reach(msgspec.structs.replace(level, at_least=at_least), until_s)
 
@@ -83,8 +83,10 @@ class WriteSender:
     async def send(
         self, order: Order, caller: Grant | None, wait_s: float, *, has_key: bool
     ) -> Receipt:
-        """Have the command of ``order`` applied. Of the errors, only :class:`UnknownOutcomeError`
-        means that the command may have been applied."""
+        """Have the command of ``order`` applied with the rights of ``caller``, and return the HTTP
+        response, also for a command that the state machine rejects. ``has_key`` says that the
+        request has an Idempotency-Key, so an unknown outcome can still be found out later. Of the
+        errors, only :class:`UnknownOutcomeError` means that the command may have been applied."""
         until_s = anyio.current_time() + wait_s
         command, own = order.command, grant_held_by(await self._ready(wait_s))
         limits = (grant.prefixes for grant in (caller, own) if grant and grant.prefixes)
@@ -114,16 +116,16 @@ class WriteSender:
         return await settled(call, goes_on=has_key)
 
     def check(self, command: Command, caller: Grant | None) -> None:
-        """Refuse a ``caller`` that may not send ``command``, and refuse every caller while the
-        service has no credentials to write with.
-        """
+        """Raise :class:`RefusedError` (403) for a ``caller`` that may not send ``command``, and for
+        every caller while the service has no credentials to write with."""
         command_for(caller, _encoded(command))
         self._driver()
 
     async def behind(self, slot: int, members: Iterable[Member], wait_s: float) -> tuple[str, ...]:
         """The names of those ``members`` that a change of the ring must wait for, and that are not
         known to have applied ``slot`` within ``wait_s``. Each call asks another voter, since a
-        single voter may miss reports."""
+        single voter may miss reports. If that voter is unavailable, all awaited members count as
+        behind."""
         asked, driver = awaited(members), self._driver()
         if not asked.names:
             return ()
@@ -138,7 +140,8 @@ class WriteSender:
             raise _refusal(error) from None
 
     async def renew(self, lease_id: int, wait_s: float) -> Lease:
-        """Have the leader renew a lease, and return the lease."""
+        """Have the leader renew a lease, and return the lease. Raises :class:`RefusedError`: 404 if
+        the lease has ended, and other statuses if the renewal could not be made."""
         until_s = anyio.current_time() + wait_s
         await self._ready(wait_s)
         lease = await self._lease(lease_id, until_s)
@@ -156,7 +159,9 @@ class WriteSender:
         return self.driver
 
     async def _ready(self, wait_s: float) -> Driver:
-        """The driver, once the cluster is known to have keys and members."""
+        """The driver, once the cluster is known to have keys and members. Raises
+        :class:`RefusedError` if there are no credentials to write with, the listener is not ready
+        in time or has stopped, or the cluster runs a user's own machine."""
         self._driver()
         try:
             await self.watch.ready(wait_s)
@@ -167,9 +172,9 @@ class WriteSender:
         return self._driver()
 
     async def _lease(self, lease_id: int, until_s: float) -> Lease:
-        """The lease ``lease_id`` in the listener's state. The lease may have ended since. Raises
-        the error for a missing lease only if the lease is surely gone.
-        """
+        """The lease ``lease_id`` in the listener's state. The lease may have ended since. A missing
+        lease is checked with the voters. Raises :class:`RefusedError`: 404 if the lease is surely
+        gone, and 503 if the voters do not answer by ``until_s``."""
         listener = self.watch.listener
         if lease_id not in listener.state.leases:
             try:

@@ -29,8 +29,8 @@ class SnapshotGoneError(Exception):
 
 async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, Status, int]:
     """Have ``voter`` (0: the leader) write a snapshot with every write that was acknowledged before
-    this call. Returns that voter, the voter's status and the snapshot's slot. Raises ``TrexError``.
-    """
+    this call. Returns that voter, the voter's status and the snapshot's slot. Raises
+    ``Unavailable`` if the voter stays behind, and any other ``TrexError`` of the requests."""
     least = await driver.settled_slot(deadline_s)
     leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
     voter = voter or leader.voter
@@ -49,9 +49,10 @@ async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, S
 async def pieces(
     driver: Driver, credentials: Credentials, which: tuple[int, Status, int], deadline_s: float
 ) -> AsyncGenerator[bytes]:
-    """The bytes of a snapshot that was :func:`written`, unverified. For each piece, waits up to
-    ``deadline_s`` for the voter's archive, which starts a little after the voter, and hangs up on
-    slow readers. Raises :class:`SnapshotGoneError` and ``Unavailable``."""
+    """The bytes of a snapshot, unverified. ``which`` is the result of :func:`written`. For each
+    piece, waits up to ``deadline_s`` for the voter's archive, which starts a little after the
+    voter, and hangs up on slow readers. Raises :class:`SnapshotGoneError` if the voter no longer
+    offers the snapshot, and ``Unavailable`` if the archive gives no usable answer in time."""
     voter, status, slot = which
     # A voter that is in no era has no seat.
     places = Voters(driver.cluster, () if status.seat is None else (status.seat,))

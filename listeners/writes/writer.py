@@ -75,9 +75,8 @@ class FolderWriter:
     async def run(
         self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
     ) -> None:
-        """Follow the folder until :meth:`stop`. The task counts as started after the first
-        check.
-        """
+        """Watch the folder of credentials, and run a client of the voters with the newest usable
+        ones, until :meth:`stop`. The task counts as started after the first check."""
         async with anyio.create_task_group() as drivers:
             await self._look(drivers)
             task_status.started()
