@@ -44,7 +44,9 @@ def is_loopback(text: str) -> bool:
 
 
 def is_group(text: str) -> bool:
-    """True if ``text`` is a multicast address that the stream can use."""
+    """True if ``text`` is a multicast address that the stream can use: any of IPv4, or one of IPv6
+    whose scope is in ``_SCOPES``.
+    """
     address = _address(text)
     if address is None or not address.is_multicast:
         return False
@@ -67,7 +69,7 @@ def kept(host: str) -> str:
 
 
 def with_port(host: str, port: int) -> str:
-    """``HOST:PORT``, for people and for :func:`split_port`."""
+    """``HOST:PORT``, for people and for :func:`split_port`. An IPv6 address gets brackets."""
     return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
 
 

@@ -63,7 +63,7 @@ def genesis_of(values: tuple[bytes, ...], known: Genesis | None) -> Genesis | No
     """The genesis (the record of the cluster's initial voters) after ``values`` are committed.
 
     That is ``known``, or else the content of the first value if that value is the cluster's first
-    (in slot 1, or right after the initial data of a restored cluster).
+    (in slot 1, or right after the initial data of a restored cluster). Otherwise None.
     """
     if known is None and values and value_kind(values[0]) == Kind.GENESIS:
         return msgspec.msgpack.decode(decode_value(values[0]).command, type=Genesis)

@@ -66,7 +66,8 @@ def eras_after(
     eras: Eras | None, genesis: Genesis | None, first: int, values: tuple[bytes, ...]
 ) -> Eras | None:
     """The current and the coming era (a range of slots with one set of voters) after ``values`` are
-    committed from slot ``first`` (E1, E2). None until Genesis is committed.
+    committed from slot ``first`` (E1, E2). ``eras`` are those before ``values``, if any. Returns
+    None while there is no ``genesis``, the record of the initial voters.
     """
     if genesis is None:
         return None

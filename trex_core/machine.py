@@ -152,7 +152,12 @@ class GuardedMachine:
             self._renew(b"".join(machine.snapshot()))
 
     def apply(self, slot: int, command: bytes) -> tuple[int, bytes]:
-        """Apply; return (``OutcomeStatus.APPLIED``, result) or (``FAILED``, class name)."""
+        """Apply ``command``. Returns (``OutcomeStatus.APPLIED``, result), or (``FAILED``, the
+        error's class name) if the machine raises or returns an invalid result.
+
+        With ``undo=False``, a line break and the error's message follow the class name. ``TooOld``
+        and ``MemoryError`` are not caught.
+        """
         if self._total:
             return OutcomeStatus.APPLIED, self.machine.apply(slot, command)
         message = ""
@@ -191,7 +196,7 @@ class GuardedMachine:
         return self.machine.snapshot()
 
     def restore(self, data: bytes) -> None:
-        """Replace the state."""
+        """Replace the state with the snapshot ``data``."""
         self.machine.restore(data)
         if self._undoes:
             self._renew(data)
@@ -216,7 +221,9 @@ class GuardedMachine:
 
 
 def message_of(error: BaseException) -> str:
-    """The message of a user's exception, as text that can be sent."""
+    """The message of a user's exception, as text that can be sent: at most MESSAGE_CHARS_MAX
+    characters, and "" if the exception's ``__str__`` fails.
+    """
     try:
         return str(error)[:MESSAGE_CHARS_MAX].encode("utf-8", "replace").decode()
     except Exception:  # noqa: BLE001 - the exception's __str__ is the user's code too

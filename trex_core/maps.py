@@ -101,7 +101,8 @@ class Map(Mapping[K, V]):
 
 
 def _split(leaf: dict[Any, Any], depth: int) -> Node:
-    """Split ``leaf`` into a node if the leaf is too large.
+    """``leaf`` split into a node if the leaf is too large and hash bits are left; otherwise
+    ``leaf`` itself.
 
     ``depth`` is the number of hash bits that the levels above have used.
     """

@@ -50,11 +50,11 @@ class Leveled(Protocol):
 
     @property
     def level_known(self) -> int:
-        """The highest level that this program knows."""
+        """The highest feature level that this program knows."""
 
     @property
     def level(self) -> int:
-        """The level that the state has reached, 1 at first. The level is a part of the state."""
+        """The feature level that the state has reached, 1 at first. The state stores the level."""
 
     def level_command(self, level: int) -> bytes:
         """The command that raises the state to ``level``, and does nothing if that level is
@@ -262,6 +262,10 @@ class MachineReplica(Generic[_M]):
         """The writer and the caller of the slot that :meth:`apply` has just yielded with ``data``.
 
         The writer owns the slot's session: the leader lets no other certificate use that session.
+
+        The caller is the client for which a listener has written the slot; None if the value names
+        no caller. Both are None for a slot without a client's session, for a user's own
+        ``Machine``, and below feature level NAMES_LEVEL.
         """
         machine = self.machine
         if not isinstance(machine, MetadataMachine) or machine.level < NAMES_LEVEL:
@@ -281,7 +285,7 @@ class MachineReplica(Generic[_M]):
         )
 
     def query(self, query: bytes) -> bytes:
-        """Run a query on the machine. Raises ``QueryFailed``."""
+        """The machine's reply to ``query``. Raises ``QueryFailed`` if the machine raises."""
         return self._guard.query(query)
 
     def why_not_owner(self, session: int, owner: bytes) -> str:

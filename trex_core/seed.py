@@ -136,7 +136,8 @@ def encode_seed(snapshot: Iterable[bytes], tail: SeedTail) -> Iterator[bytes]:
 
 def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
     """Split a seed (a file to restore a cluster from) into the snapshot bytes, unverified, and the
-    verified tail, which has the values after the snapshot. Raises :class:`SnapshotError`.
+    verified tail, which has the values after the snapshot. A plain snapshot has an empty tail.
+    Raises :class:`SnapshotError` if the seed is damaged or of an unknown version.
     """
     snapshot, tail = unframed(data)
     try:
@@ -146,8 +147,9 @@ def split_seed(data: bytes) -> tuple[bytes, SeedTail]:
 
 
 def decode_seed(name: str, data: bytes) -> Seed:
-    """Decode a seed (a file to restore a cluster from) or a plain snapshot. Raises only
-    :class:`SnapshotError`, which names the problem.
+    """Decode a seed (a file to restore a cluster from) or a plain snapshot. ``name`` stands for the
+    seed in later messages. For invalid data, raises only :class:`SnapshotError`, which names the
+    problem.
     """
     snapshot, tail = split_seed(data)
     return Seed(name, decode_snapshot(snapshot), tail)
@@ -173,7 +175,8 @@ def machine_in(snapshot: Snapshot) -> str:
 
 
 def name_to_record(machine: str, snapshot: Snapshot) -> str:
-    """The name of the state machine to record in a backup (``SeedTail.machine``).
+    """The name to record in a backup (``SeedTail.machine``) for the state machine named
+    ``machine``: normally that name itself.
 
     A backup of a user's ``Machine`` records "", and so has the bytes that older versions write,
     unless the snapshot would be mistaken for another machine's.
@@ -195,7 +198,7 @@ def commands_in(values: Iterable[bytes]) -> list[bytes]:
 
 
 def machine_of(snapshot: Snapshot, values: Iterable[bytes]) -> str:
-    """The machine of a cluster that has recorded no machine name.
+    """The name of the state machine of a cluster that has recorded no machine name.
 
     This is the machine that wrote ``snapshot``. If there is no state yet, the machine is inferred
     from the commands in ``values``, which follow the snapshot.
@@ -291,7 +294,9 @@ def _check_chains(seeds: Sequence[Seed]) -> None:
 
 
 def _accepted(seeds: Sequence[Seed]) -> dict[int, tuple[Ballot, bytes, str]]:
-    """For each slot: the highest ballot, the value accepted at that ballot, and the seed's name."""
+    """For each slot: the highest ballot, the value accepted at that ballot, and the seed's name.
+    Raises :class:`SeedError` on finding two values for one slot and ballot.
+    """
     found: dict[int, tuple[Ballot, bytes, str]] = {}
     for seed in seeds:
         for run in seed.tail.accepted:

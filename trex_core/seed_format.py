@@ -51,7 +51,8 @@ def _after_snapshot(digest: hashlib.blake2b, tail: bytes, version: int) -> bytes
 
 def unframed(data: bytes) -> tuple[bytes, bytes | None]:
     """Split a seed, a file to restore a cluster from, into the snapshot (unverified) and the
-    encoded tail after it (verified; None for a snapshot alone). Raises :class:`SnapshotError`.
+    encoded tail after it (verified; None for a snapshot alone). Raises :class:`SnapshotError` if
+    the version is unknown or the digest does not match.
     """
     data = _without_checksum(data)
     if len(data) < _END.size:

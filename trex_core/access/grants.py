@@ -232,8 +232,10 @@ _NO_CERTIFICATE: Final = (
 
 
 def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
-    """Parse a certificate in PEM or DER. The signature is not checked here: TLS does that. Raises
-    :class:`ConfigError` if the bytes are not a certificate of this cluster."""
+    """The grant, serial number and period of validity of a certificate in PEM or DER. The signature
+    is not checked here: TLS does that. Raises :class:`ConfigError` if the bytes are not a
+    certificate of this cluster.
+    """
     try:
         if certificate.lstrip().startswith(b"-----BEGIN"):
             read = x509.load_pem_x509_certificate(certificate)
@@ -274,7 +276,9 @@ def voter_of(grant: Grant) -> int:
 
 
 def revoked_serials(text: str) -> frozenset[str]:
-    """Parse the value of REVOKED_KEY. Raises :class:`ConfigError` if the value is malformed."""
+    """Parse the value of REVOKED_KEY into the serial numbers of the revoked certificates. Raises
+    :class:`ConfigError` if the value is malformed.
+    """
     try:
         return frozenset(msgspec.json.decode(text.encode(), type=list[str]))
     except (ValueError, UnicodeError) as error:

@@ -104,8 +104,8 @@ def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRe
     """``request`` restricted to ``grant``, which has read prefixes.
 
     The ranges of a transaction are cut to the limit. ``has_rows`` is True for TRex's own metadata,
-    and False for a custom state machine. Raises :class:`OutsideLimitError`, also for an unknown
-    kind of request.
+    and False for a custom state machine. Raises :class:`OutsideLimitError` if the request reads
+    what ``grant`` may not read, and also for an unknown kind of request.
     """
     match request:
         case Submit(kind=Kind.COMMAND):
@@ -194,7 +194,7 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
     ``readable``.
 
     Raises :class:`OutsideLimitError` if ``part`` names something that ``grant`` may not read, or if
-    its range meets several prefixes.
+    its range meets several prefixes. A range that meets no prefix becomes empty.
     """
     if isinstance(part, ConfigCompare | ConfigGet):
         _check(grant, "key", part.key)
@@ -262,7 +262,7 @@ def _begins(name: _Name, start: _Name) -> bool:
 
 
 def may_read_ring(grant: Grant, state: MetadataState, name: str) -> bool:
-    """True if ``grant`` may read all possible members of a ring.
+    """True if ``grant`` may read all possible members of the ring ``name``.
 
     For a grant with a limit, the result is False for the default ring and for a ring that does not
     exist.
@@ -286,7 +286,7 @@ def answer_within(
 ) -> bytes:
     """The encoded reply to the query ``data``, with only what ``grant`` may read.
 
-    The query must have passed :func:`why_not_answer`.
+    ``rings`` is a cache of computed rings. The query must have passed :func:`why_not_answer`.
     """
     readable, question = grant.readable or (), decode_question(data)
     match question:

@@ -37,7 +37,9 @@ Names: TypeAlias = Callable[[bytes], tuple[Named, ...]]
 
 
 def nothing_named(_command: bytes) -> tuple[Named, ...]:
-    """The :data:`Names` function for a custom state machine, whose commands are opaque to TRex."""
+    """The :data:`Names` function for a custom state machine, whose commands are opaque to TRex. The
+    result is always one entry, which means that the changed rows are unknown.
+    """
     return (("", "", None),)
 
 
@@ -49,8 +51,8 @@ _ADMINS: Final = frozenset({"admin"})
 def why_denied(grant: Grant, request: object, names: Names, voters: Collection[int] = ()) -> str:
     """Why ``grant`` does not allow a client's ``request``; "" if the request is allowed.
 
-    ``voters`` are the ids of the voters that are members of the cluster now. An unknown kind of
-    request is denied.
+    ``names`` returns the rows that an encoded command would change. ``voters`` are the ids of the
+    voters that are members of the cluster now. An unknown kind of request is denied.
     """
     if type(request) is Submit and grant.role == "admin":
         if level_of(request.command) < TXN_LEVEL:  # no such command has a range: skip decoding
@@ -120,7 +122,8 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
 def _is_call(data: bytes, names: Names) -> bool:
     """True if ``data`` is a call of a service (a user's replicated class).
 
-    The bytes of a custom state machine may look the same, and do not count.
+    The bytes of a custom state machine may look the same, and do not count. ``names`` is
+    :func:`nothing_named` for such a machine.
     """
     return is_service(data) and names is not nothing_named
 
@@ -166,9 +169,11 @@ def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
 
 
 def _tells_of_members(grant: Grant, kind: str, name: str, end: str | None) -> str:
-    """Why ``grant`` may not change a key that makes or deletes a ring.
+    """Why ``grant`` may not change a key that makes or deletes a ring; "" if the change is allowed,
+    or touches no such key.
 
-    The outcome would reveal whether there are members with any prefix that the holder chooses.
+    The change is to the rows of ``kind`` from ``name`` to before ``end`` (None: only ``name``). The
+    outcome would reveal whether there are members with any prefix that the holder chooses.
     """
     is_ring = _meets("ring/", name, end) and (end is not None or name.endswith("/prefix"))
     if grant.read_prefixes and kind == "config" and is_ring:
@@ -182,6 +187,9 @@ def _tells_of_members(grant: Grant, kind: str, name: str, end: str | None) -> st
 def _too_wide(kind: str, start: str, end: str | None) -> str:
     """Why no role may delete this range of keys; "" if the deletion is allowed, or is not of a
     range.
+
+    The rows of ``kind`` from ``start`` to before ``end`` ("": no bound; None: a single row) must
+    not include both keys that the cluster depends on and other keys.
     """
     if end is None or kind == "kv":  # etcd's ranges skip the cluster's keys
         return ""
@@ -197,14 +205,20 @@ def _too_wide(kind: str, start: str, end: str | None) -> str:
 
 
 def _meets(prefix: str, name: str, end: str | None) -> bool:
-    """True if any name from ``name`` to before ``end`` begins with ``prefix``."""
+    """True if any name from ``name`` to before ``end`` begins with ``prefix``.
+
+    An ``end`` of None means only ``name``, and "" means no upper bound.
+    """
     if end is None or name.startswith(prefix):
         return name.startswith(prefix)
     return name < prefix and (not end or end > prefix)
 
 
 def _holds(prefix: str, name: str, end: str | None) -> bool:
-    """True if all names from ``name`` to before ``end`` begin with ``prefix``."""
+    """True if all names from ``name`` to before ``end`` begin with ``prefix``.
+
+    An ``end`` of None means only ``name``.
+    """
     return name.startswith(prefix) and (
         end is None or end == prefix_end(prefix) or end.startswith(prefix)
     )

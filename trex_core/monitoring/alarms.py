@@ -113,7 +113,9 @@ def _restores(found: Divergence, voter: int) -> str:
 
 
 def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
-    """The backup, likely causes and remedy, for ``voter`` in a cluster that runs ``machine``."""
+    """Advice to the operator of ``voter``, which differs from other voters as ``found`` says: the
+    backup, likely causes and remedy. ``machine`` names the cluster's state machine.
+    """
     if found.only_bytes and machine.startswith(SERVICE_PREFIX):
         return (
             "The states may be equal: TRex could not compare what these bytes mean. The class's "
@@ -150,5 +152,5 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
 
 
 def listener_words(since: int) -> str:
-    """The text which says that a listener differs from the voters, and since when."""
+    """The text which says that a listener differs from the voters since the slot ``since``."""
     return f"has diverged from the voters: results or states differ since slot {since:,}"

@@ -33,7 +33,9 @@ SHORT_NAME_BYTES: Final = 64
 
 
 def is_ending(until_s: int, now_ms: int) -> bool:
-    """True if a certificate that is valid until ``until_s`` (0: unknown) is due for renewal."""
+    """True if a certificate that is valid until ``until_s`` (seconds since 1970; 0: unknown) is due
+    for renewal: less than CERTIFICATE_WARN_S are left.
+    """
     return 0 < until_s < now_ms // 1000 + CERTIFICATE_WARN_S
 
 
@@ -85,7 +87,11 @@ class CertificateUses:
             self.merge(CertificateUse(name, until_s, now_ms))
 
     def merge(self, use: CertificateUse) -> None:
-        """Add ``use``, which may come from another voter. The order of calls does not matter."""
+        """Add ``use``, which may come from another voter. The order of calls does not matter.
+
+        A new name is ignored while twice NAMES_MAX names are known. Of each name, only the
+        PER_NAME_MAX certificates that were used last are kept.
+        """
         if use.name not in self._uses and len(self._uses) >= 2 * NAMES_MAX:
             return  # until `forget` has made space
         of_name = self._uses.setdefault(use.name, {})
@@ -121,7 +127,9 @@ class CertificateUses:
         )
 
     def next_page(self) -> tuple[CertificateUse, ...]:
-        """NAMED_MAX uses, to send to the other voters. Successive pages cover all uses."""
+        """The next uses, at most NAMED_MAX, to send to the other voters. Successive pages cover all
+        uses.
+        """
         uses = self._all()
         if self._turn >= len(uses):
             self._turn = 0

@@ -125,7 +125,8 @@ class _Pair:
             self.states.hear(heard.states)
 
     def _compare_recent(self) -> None:
-        """Compare the longest range of slots that both replicas have hashed.
+        """Compare the longest range of slots that both replicas have hashed, if any, and record
+        whether the results are equal.
 
         A shorter range may leave a difference out.
         """
@@ -221,7 +222,9 @@ class VoterComparison:
         return self._may_states_count and not is_loose
 
     def use_voters(self, disks: Collection[Disk]) -> None:
-        """Compare with these voters from now on. Differences from any other voter are forgotten."""
+        """Compare with the voters ``disks`` (id and incarnation) from now on, or with nobody if
+        this voter is not among them. Differences from any other voter are forgotten.
+        """
         self._majority = len(disks) // 2 + 1
         others = sorted(set(disks) - {self._me}) if self._me in disks else []
         self._peers = {disk: self._peers.get(disk) or _Peer(self._own) for disk in others}
@@ -229,7 +232,12 @@ class VoterComparison:
     def hear(
         self, sender: Disk, boot: int, heard: Fingerprints, compared: tuple[Compared, ...]
     ) -> None:
-        """Take the hashes and findings of another voter. Call :meth:`compare` afterwards."""
+        """Take the hashes ``heard`` of the voter ``sender``, and ``compared``, what that voter has
+        found by its own comparisons. Call :meth:`compare` afterwards.
+
+        ``boot`` counts the sender's starts. A message from an earlier start, or from a disk that
+        this voter does not compare with, is ignored.
+        """
         peer = self._peers.get(sender)
         if peer is None or boot < peer.boot:
             return
@@ -246,7 +254,9 @@ class VoterComparison:
                 peer.states.widen(each.states)
 
     def compare(self) -> None:
-        """Compare all that was heard with this voter's own hashes."""
+        """Compare all that was heard with this voter's own hashes. :meth:`divergence` then reports
+        any difference.
+        """
         for peer in self._peers.values():
             peer.compare()
             peer.clear_restore(hides_state=self._hides_state)
@@ -387,7 +397,9 @@ class ListenerComparison:
         self._voters = _Pair(own)
 
     def hear(self, agreed: Fingerprints | None) -> None:
-        """Take the hashes of a voter's heartbeat. They may be ahead of this listener."""
+        """Take and compare ``agreed``, the hashes in a voter's heartbeat that a majority shares
+        (None: the heartbeat has none). They may be ahead of this listener.
+        """
         if agreed is not None:
             self._voters.hear(agreed)
             self._voters.compare()

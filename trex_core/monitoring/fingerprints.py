@@ -92,7 +92,9 @@ class BasisChunk(bytes):
         is_loose: bool = False,
         content: bytes | None = None,
     ) -> Self:
-        """The arguments other than ``content`` are fields of :class:`StateBasis`."""
+        """The arguments other than ``content`` are fields of :class:`StateBasis`. ``content``
+        stands for the meaning of the chunks that follow.
+        """
         chunk = super().__new__(cls)
         chunk.basis = StateBasis(tuple(versions), why_not, is_loose, content is not None)
         chunk.content = content
@@ -121,14 +123,14 @@ class WorkChunk(bytes):
     worked_s: float
 
     def __new__(cls, worked_s: float) -> Self:
-        """The time is in seconds."""
+        """``worked_s`` is how many seconds other processes have worked for the snapshot."""
         chunk = super().__new__(cls)
         chunk.worked_s = worked_s
         return chunk
 
 
 def keep(hashes: Hashes, slot: int, value: int) -> None:
-    """Add a hash, and drop the oldest if there are more than HASHES_KEPT."""
+    """Add the hash ``value`` of ``slot``, and drop the oldest hash beyond HASHES_KEPT."""
     hashes[slot] = value
     if len(hashes) > HASHES_KEPT:
         del hashes[min(hashes)]
@@ -171,7 +173,8 @@ class OwnHashes:
         """A hash for each slot up to ``_last``. The older half is for replicas that are behind."""
 
     def applied(self, slot: int, command: bytes, delivered: Delivered | None) -> None:
-        """Add the outcome of ``slot``. This runs for every commit, so the hash is a CRC.
+        """Add ``delivered``, the outcome of ``command`` in ``slot`` (None: no outcome), to the hash
+        of the results. This runs for every commit, so the hash is a CRC.
 
         The answer to a repeated command is left out: the result was hashed in the command's first
         slot, and whether the session still holds that result depends on the length of texts.
@@ -197,8 +200,9 @@ class OwnHashes:
                 keep(self.results, slot, self._hash)
 
     def results_of(self, first: int, last: int) -> int | None:
-        """The hash of the results of these slots. None unless this replica has applied them all
-        lately, and since the last restore."""
+        """The hash of the results of the slots ``first`` to ``last``. None unless this replica has
+        applied them all lately, and since the last restore.
+        """
         oldest = self._last + 1 - len(self._outcomes)
         if not max(oldest, self.restored + 1) <= first <= last <= self._last:
             return None
@@ -206,10 +210,12 @@ class OwnHashes:
         return crc32(_encoder.encode(outcomes))
 
     def recent(self, others_restored: Iterable[int] = ()) -> tuple[Recent, ...]:
-        """Hashes of the newest results, the longest range first.
+        """Hashes of the newest results, each as (first slot, last slot, hash), the longest range
+        first.
 
-        One hash covers at most ``span_slots`` slots. For each other replica that was restored
-        within that range, a further hash covers only the slots after the restore.
+        ``others_restored`` are the slots at which other replicas were last restored. One hash
+        covers at most ``span_slots`` slots. For each other replica that was restored within that
+        range, a further hash covers only the slots after the restore.
         """
         after = max(self.restored, self._last - self.span_slots)
         firsts = sorted({max(after, each) + 1 for each in (after, *others_restored)})
@@ -217,7 +223,11 @@ class OwnHashes:
         return tuple((first, self._last, value) for first, value in hashes if value is not None)
 
     def add_state(self, slot: int, value: int, basis: StateBasis = EXACT) -> None:
-        """Add the :class:`StateHash` of the state after ``slot``."""
+        """Add ``value``, the hash of the state after ``slot``.
+
+        ``basis`` says on which terms the hash can be compared. Earlier hashes with other versions
+        or of another kind are dropped. If the state cannot be compared at all, no hash is kept.
+        """
         shape = self._class_shape
         if basis.versions or basis.has_content:
             shape = crc32(_encoder.encode((basis.versions, basis.has_content)), shape)
@@ -317,6 +327,8 @@ class StateHash:
         return (content & _HALF) << _HALF_BITS | value & _HALF
 
     def read(self) -> Self:
-        """Read all chunks at once. This takes about as long as encoding a snapshot."""
+        """Read all chunks at once, and return this object. This takes about as long as encoding a
+        snapshot.
+        """
         deque(self.chunks(), 0)
         return self

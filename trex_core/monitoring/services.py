@@ -12,7 +12,7 @@ _CODES: Final = {"serving": 1, "frozen": 2}
 
 
 def pack_buckets(statuses: Sequence[str], arriving: Iterable[int]) -> bytes:
-    """Pack each bucket's ``BucketPlace.status``.
+    """Pack ``statuses``, the ``BucketPlace.status`` of each bucket, into two bits each.
 
     ``arriving`` are the buckets of which parts have been received.
     """
@@ -22,11 +22,13 @@ def pack_buckets(statuses: Sequence[str], arriving: Iterable[int]) -> bytes:
 
 
 def unpack_buckets(packed: bytes) -> list[str]:
-    """One of BUCKET_STATES for each bucket."""
+    """Decode the result of :func:`pack_buckets`: one of BUCKET_STATES for each bucket."""
     return [BUCKET_STATES[byte >> shift & 3] for byte in packed for shift in (0, 2, 4, 6)]
 
 
 def count_buckets(packed: bytes) -> dict[str, int]:
-    """The number of buckets in each state; empty for a class without keys."""
+    """The number of buckets in each state, given the result of :func:`pack_buckets`; empty for a
+    class without keys.
+    """
     states = unpack_buckets(packed)
     return {state: states.count(state) for state in BUCKET_STATES if states}

@@ -221,7 +221,9 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     def state_at(self, now_s: float) -> EtcdState:
-        """The endpoint's state at monotonic time ``now_s``, if this is the newest report."""
+        """The endpoint's state at monotonic time ``now_s``, if this is the newest report. SILENT if
+        the report is older than ETCD_SILENT_MS.
+        """
         return EtcdState.SILENT if 1000 * (now_s - self.at_s) > ETCD_SILENT_MS else self.state
 
 
@@ -351,8 +353,9 @@ class Check(NamedTuple):
 
 
 def checks(vitals: Vitals | None, now_s: float) -> tuple[Check, ...]:
-    """Evaluate the readiness conditions at monotonic time ``now_s``. ``vitals`` is None if the node
-    has not reported yet."""
+    """The readiness conditions at monotonic time ``now_s``, each with the reason why the condition
+    fails, or "". ``vitals`` is None if the node has not reported yet.
+    """
     if vitals is None:
         return (Check("reports", "it has not reported yet"),)
     silent_ms = _since_ms(vitals, now_s)

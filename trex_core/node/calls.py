@@ -142,7 +142,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         """Record the answer to call number ``call``, and the ``version`` that the owner has stored.
 
         ``stamp`` is the text that came back for TRex. If that text does not belong to the request,
-        the call counts as failed.
+        the call counts as failed. An answer to a call that no longer runs is ignored.
         """
         attempt = self._running(call)
         if attempt is None:
@@ -159,7 +159,9 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
         attempt.took_ms = now_ms - attempt.called_ms
 
     def failed(self, call: int, error: str, now_ms: int) -> None:
-        """Record the failure of a call."""
+        """Record that call number ``call`` has failed, and schedule a retry after a pause that
+        grows with each failure. Does nothing if the call no longer runs.
+        """
         attempt = self._running(call)
         if attempt is None:
             return
@@ -227,7 +229,8 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     ) -> list[CallAction]:
         """``actions``, followed by a sleep until ``wake_ms`` at the latest.
 
-        After the deadline, ``TimedOut(why)`` takes the place of the sleep.
+        After the deadline, ``TimedOut(why)`` takes the place of the sleep, unless ``actions`` begin
+        a call.
         """
         if now_ms >= self.ends_ms and all(isinstance(each, Abandon) for each in actions):
             return [*actions, TimedOut(why)]

@@ -52,7 +52,9 @@ class Fitness(Part):
     """The ring as just read from the voters."""
 
     def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """As :meth:`Part.next`."""
+        """The action to carry out now. Unlike :meth:`Part.next`, a node whose listener is stuck
+        does not wait until ``view`` shows the last transaction.
+        """
         if self._is_stuck(me):
             self.needs_slot = 0  # a stuck view would never reach that slot
         return super().next(me, view, now_ms)
@@ -85,8 +87,8 @@ class Fitness(Part):
     def _while_reported(
         self, me: NodeProcess, view: NodeRing, row: Member, fault: faults.Fault, now_ms: int
     ) -> Action:
-        """The next action of a node that is reported as failing. The node steps down from the
-        writes only for a fault that still lasts.
+        """The next action of this node, whose member record is ``row``, while ``fault`` reports the
+        node as failing. The node steps down from the writes only for a fault that still lasts.
 
         Each step down causes copies, and a copy may stall the source node, which must not step down
         in turn.
@@ -129,7 +131,9 @@ class Fitness(Part):
         return row
 
     def _while_stuck(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """The next action of a node whose listener is stuck.
+        """The next action of a node whose listener is stuck, and so no longer follows the log. The
+        node steps down from the writes if it can be spared, and otherwise reports itself as
+        failing.
 
         If all listeners are stuck, the store must still serve. So a node that is needed stays,
         unless copies wait for that node.

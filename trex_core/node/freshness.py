@@ -39,10 +39,14 @@ class Freshness(msgspec.Struct):
             self.lacked, self.behind_ms = stamp, 0
 
     def note_stream(self, passed_ms: int, *, has_stream: bool) -> None:
-        """Count ``passed_ms`` if the node was without the stream in that time."""
+        """Count ``passed_ms`` if the node was without the stream in that time. With ``has_stream``,
+        the counts begin again at 0.
+        """
         self.behind_ms = 0 if has_stream else self.behind_ms + passed_ms
         self.idle_ms = 0 if has_stream else self.idle_ms + passed_ms
 
     def is_stale(self, slot: int) -> bool:
-        """True if a peer has a newer view, and this node cannot catch up."""
+        """True if a peer has a newer view than this node's at ``slot``, and this node cannot catch
+        up: the node has been without the stream for CATCH_UP_MS since hearing of that view.
+        """
         return slot < self.lacked and self.behind_ms >= CATCH_UP_MS

@@ -316,7 +316,12 @@ class Holding(Part):
 
 
 def hold_step(view: NodeRing, hold: NodeHold, *, carries_stamps: bool) -> Txn:
-    """The transaction that puts a node on a lease, and takes the node off any lease in ``view``."""
+    """The transaction that puts a node on a lease, and takes the node off any lease in ``view``.
+
+    ``hold`` names the node and the new lease. The transaction does nothing if the node's record or
+    fault report has changed since ``view``. With ``carries_stamps``, the transaction also writes
+    the key that marks the node's program as one that sends stamps.
+    """
     own = view.members.get(hold.id)
     compare: list[Compare] = [faults.unchanged(view, hold.id)]
     then: list[Operation] = [hold]

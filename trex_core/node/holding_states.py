@@ -152,7 +152,9 @@ OWNERSHIPS: Final[Table[Ownership]] = {
 
 
 def after(table: Table[State], state: State, event: Event) -> State:
-    """The state to which ``event`` leads from ``state``. Raises :class:`TransitionError`."""
+    """The state to which ``event`` leads from ``state``. Raises :class:`TransitionError` if
+    ``table`` has no such transition.
+    """
     if (state, event) not in table:
         raise TransitionError(
             f"A node in the state {state.name} cannot take the event {event.name}. "

@@ -50,7 +50,9 @@ class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
     pause_ms: int = 0
 
     def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """The action to carry out now."""
+        """The action to carry out now. The action is a ``Wait`` until ``view`` shows this task's
+        last transaction, and during the pause after a failure.
+        """
         if view.slot < self.needs_slot:
             return Wait(slot=self.needs_slot)
         paused_ms = now_ms - self.paused_at_ms
@@ -62,7 +64,9 @@ class Part(msgspec.Struct, kw_only=True, omit_defaults=True):
         return action
 
     def done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
-        """Record the ``outcome`` of the last ``action``."""
+        """Record the ``outcome`` of the last ``action``. A failure begins a pause, which grows with
+        each further failure.
+        """
         if isinstance(outcome, Failed):
             self._back_off(me, now_ms)
         elif isinstance(outcome, Sent):

@@ -149,6 +149,8 @@ class NodeProcess(msgspec.Struct):
     def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
         """The node's status, as reported to the user's program. A node that cannot catch up with a
         peer's newer view of the ring is "down" (rule 16).
+
+        ``sure_lease`` is the lease that the process surely holds by its own clock, or 0.
         """
         row = self.row_in(view)
         serves = self.is_working if self.carries_stamps else self.is_awaited(view, sure_lease)
@@ -159,7 +161,9 @@ class NodeProcess(msgspec.Struct):
     # --- events -----------------------------------------------------------------------------
 
     def give_up(self, why: str) -> None:
-        """Stop answering on this lease. The node goes down, and then tries to return (rule 14)."""
+        """Stop answering on this lease. The node goes down, and then tries to return (rule 14).
+        Only the first reason ``why`` is kept.
+        """
         self.fault = self.fault or why
 
     def lose_data(self) -> None:
@@ -179,8 +183,8 @@ class NodeProcess(msgspec.Struct):
     def note_stream(self, passed_ms: int, *, is_following: bool, sure_lease: int) -> None:
         """Record whether the listener follows the log, ``passed_ms`` after the last call.
 
-        A node without a lease does not count as stuck: the voters may be away, and then no listener
-        can follow.
+        ``sure_lease`` is the lease that the process surely holds, or 0. A node without a lease does
+        not count as stuck: the voters may be away, and then no listener can follow.
         """
         is_stuck = bool(sure_lease) and not is_following
         self.stuck_ms = self.stuck_ms + passed_ms if is_stuck else 0
@@ -192,8 +196,9 @@ class NodeProcess(msgspec.Struct):
         """Check and record a peer's request, before the program touches the data (rules 10 and 12).
 
         ``text`` is the request's stamp, which names the receiver and says how new the sender's view
-        of the ring is. Returns the state to pass to :meth:`end`. Raises :class:`RefusalError` if
-        the stamp is invalid or for another process, or if this node does not answer now.
+        of the ring is. ``sure_lease`` is the lease that the process surely holds, or 0. Returns the
+        state to pass to :meth:`end`. Raises :class:`RefusalError` if the stamp is invalid or for
+        another process, or if this node does not answer now.
         """
         try:
             request = request_in(text, self.cluster)
@@ -242,15 +247,17 @@ class NodeProcess(msgspec.Struct):
     def begin_reading(self, view: NodeRing, token: int, sure_lease: int) -> BegunRead:
         """Begin a read, relying on the lease, of the key at the ring position ``token``.
 
-        Returns the state to pass to :meth:`end_reading`. Raises :class:`RefusalError` if this node
-        may lack a write of the key.
+        ``sure_lease`` is the lease that the process surely holds, or 0. Returns the state to pass
+        to :meth:`end_reading`. Raises :class:`RefusalError` if this node may lack a write of the
+        key.
         """
         if why := self._why_no_read(view, token, sure_lease):
             raise RefusalError(why)
         return BegunRead(self.lease, self.deletions, self._must_confirm(view, token))
 
     def end_reading(self, begun: BegunRead, label: str) -> None:
-        """Raise :class:`RefusalError` unless the result of the program's read may be returned.
+        """Raise :class:`RefusalError` unless the result of the program's read may be returned:
+        since ``begun``, the node must not have gone down or begun to delete ranges.
 
         ``label`` is the text that identifies the disk, as the program found it after reading.
         """
@@ -266,7 +273,8 @@ class NodeProcess(msgspec.Struct):
         """Why this node may lack a write of the key at the ring position ``token``; "" if none can
         be missing.
 
-        A read needs an up-to-date owner that surely holds its lease (rule 3).
+        A read needs an up-to-date owner that surely holds its lease (rule 3). ``sure_lease`` is the
+        lease that the process surely holds, or 0.
         """
         if not self.is_awaited(view, sure_lease):
             return f"{self.name} does not answer: {self.fault or NO_LEASE}"
@@ -301,6 +309,7 @@ class NodeProcess(msgspec.Struct):
 
         ``written`` are the members that have stored the write. All live owners must be among them,
         enough owners must be up to date, and this node must surely hold its lease (rule 2).
+        ``sure_lease`` is the lease that the process surely holds, or 0.
         """
         if not self.is_awaited(view, sure_lease):
             return NO_LEASE

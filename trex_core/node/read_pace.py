@@ -32,7 +32,7 @@ class ReadPace(msgspec.Struct):
     """By owner: the last time that a read has waited for the owner in vain."""
 
     def patience_ms(self, deadline_ms: int, owners: int) -> int:
-        """How long a read waits for each of ``owners`` owners.
+        """How long a read waits for each of ``owners`` owners before asking the next.
 
         All owners are asked in the first half of the read's deadline.
         """

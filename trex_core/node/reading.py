@@ -26,7 +26,10 @@ class Read(Calls):
     asks_all: bool = False
 
     def step(self, view: NodeRing, now_ms: int, pace: ReadPace) -> list[CallAction]:
-        """The next actions. All reads of a process share one ``pace``."""
+        """The next actions of the read. The last one is a ``Sleep``, ``Succeeded`` or ``TimedOut``.
+
+        ``pace`` records how fast the owners answer. All reads of a process share one ``pace``.
+        """
         for owner, attempt in self.owners.items():
             if attempt.is_answered and attempt.is_sure and not self.confirms:  # rule 3
                 return [self._result(owner, pace)]
@@ -77,7 +80,8 @@ class Read(Calls):
     def _ask_in_turn(
         self, view: NodeRing, readers: Sequence[Member], now_ms: int, patience_ms: int
     ) -> list[CallAction]:
-        """Ask the next owner when due (rule 17).
+        """The call to the next of ``readers``, the current owners (rule 17). Empty if no owner is
+        due, or a running call has not lasted ``patience_ms`` yet.
 
         Earlier calls run on, and the first answer counts.
         """
@@ -100,7 +104,9 @@ class Read(Calls):
         """The next actions of a read whose answer must be confirmed: all live owners must answer,
         and none may know a newer view of the ring (rule 11).
 
-        From ``late_ms`` on, the voters may confirm in place of a silent owner.
+        ``members`` are the owners to ask, and ``readers`` those whose answer may be returned. The
+        result begins with ``actions``. From ``late_ms`` on, the voters may confirm in place of a
+        silent owner.
         """
         is_held_up = now_ms >= late_ms or any(each.failures for each in self.owners.values())
         due = [each for each in members if self._is_due(self.owners[each.id], now_ms)]

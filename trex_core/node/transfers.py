@@ -95,7 +95,9 @@ class Transfers(Part):
     """True if :attr:`awaited` is about a copy."""
 
     def next(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Action:
-        """As :meth:`Part.next`, and keep :attr:`awaited` up to date."""
+        """The action to carry out now, as in :meth:`Part.next`. Also keeps :attr:`awaited`, what
+        the node is waiting for, up to date.
+        """
         action = super().next(me, view, now_ms)
         is_pause = isinstance(action, Wait) and bool(action.ms)
         if isinstance(action, Copy):
@@ -112,7 +114,10 @@ class Transfers(Part):
             self.awaited, self.awaited_since_ms = note, now_ms
 
     def wants(self, me: NodeProcess, view: NodeRing, copy: SourceCopy) -> bool:
-        """True if ``copy``, of the last action, is still worth beginning or waiting for."""
+        """True if ``copy``, of the last action, is still worth beginning or waiting for: both nodes
+        are still on their leases, and the return or the change of the ring that needs the copy is
+        still under way.
+        """
         row, source = me.row_in(view), view.members.get(copy.source)
         if row is None or source is None or source.lease != copy.lease:
             return False

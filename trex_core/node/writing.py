@@ -81,11 +81,12 @@ class Write(Calls):
         me: NodeProcess | None = None,
         sure_lease: int = 0,
     ) -> list[CallAction]:
-        """The next actions of the write.
+        """The next actions of the write. The last one is a ``Sleep``, ``Succeeded`` or
+        ``TimedOut``.
 
         ``lags`` has the waits for failing nodes, which all writes of a process share. ``me`` and
-        ``sure_lease`` are needed only if the write relies on this node's lease (``carries_stamps``
-        is False).
+        ``sure_lease`` (the lease that the process surely holds, or 0) are needed only if the write
+        relies on this node's lease (``carries_stamps`` is False).
         """
         members = view.writers(self.key)
         actions = self._align(self._marks(view, members))
@@ -234,8 +235,10 @@ class Write(Calls):
         """Add ``passed_ms`` to the time that this write has waited in vain for ``member``.
 
         Returns the wait of this write, or the shared wait of all writes of the process if that is
-        longer. The count begins again whenever the log's report or complaint against ``member``
-        changes. So each complaint shows that the fault has lasted since that change.
+        longer. ``lags`` holds the shared waits, apart for each value of ``is_proven``: whether
+        enough other owners have answered. The count begins again whenever the log's report or
+        complaint against ``member`` changes. So each complaint shows that the fault has lasted
+        since that change.
         """
         report_slot = faults.unchanged(view, member.id).slot or 0
         word_slot = self._word_slot(view, member, is_proven=is_proven) or 0
@@ -253,7 +256,8 @@ class Write(Calls):
         return max(attempt.waited_ms, shared_ms)
 
     def _patience_ms(self, view: NodeRing, member: Member, *, is_proven: bool) -> int:
-        """How long a write waits for ``member`` before complaining.
+        """How long a write waits for ``member`` before complaining. ``is_proven`` is True if enough
+        other owners have answered to show that the fault is not the writer's own.
 
         A node that has just returned from a fault gets less time if it fails again. But such a node
         that is only slow may be busy copying. So the node gets the whole ``report_after_ms``,

@@ -310,7 +310,9 @@ class _Turn:
         self.send(to, Refused(ballot, self.state.promised, self.state.fixed))
 
     def follow(self, attempt: int) -> None:
-        """Become a follower. The next pre-vote starts after an election timeout."""
+        """Become a follower. The next pre-vote starts after an election timeout. ``attempt`` counts
+        the failed elections, and makes the timeout longer.
+        """
         self.set(
             role=Follower(),
             attempt=attempt,
@@ -549,7 +551,9 @@ class _Turn:
                     self.send(voter, message)
 
     def on_ended(self, voter: int) -> None:
-        """R11: if ``voter`` was the leader, bring this follower's pre-vote forward."""
+        """R11: the process of ``voter`` seems to have ended. If ``voter`` was the leader, bring
+        this follower's pre-vote forward.
+        """
         state, voters, me = self.state, self.voters, self.config.voter
         if voter != state.leader.voter or voter not in voters or not self.is_seated():
             return
@@ -607,7 +611,11 @@ class _Turn:
 
     def start_election(self, highest: Ballot) -> None:
         """R1, E3: start an election. The new ballot is of the current era, above all known
-        promises, and promised on disk before it is used."""
+        promises, and promised on disk before it is used.
+
+        ``highest`` is the highest ballot that this voter has heard of. Does nothing if this voter
+        does not vote, or knows a ballot of a later era (set of voters).
+        """
         state, config = self.state, self.config
         top = max(state.promised, highest)
         if not self.is_seated() or top.era > self.era:
@@ -631,13 +639,17 @@ class _Turn:
             self.prepare(voter, ballot, state.fixed + 1)
 
     def prepare(self, voter: int, ballot: Ballot, first: int) -> None:
-        """Ask ``voter`` for a promise."""
+        """Ask ``voter`` to promise ``ballot`` for all slots from ``first`` on."""
         state = self.state
         chain = state.chain if state.genesis is None and first == state.fixed + 1 else b""
         self.send(voter, Prepare(ballot, first, chain))
 
     def on_prepare(self, sender: int, message: Prepare) -> None:
-        """R2, E4: answer a Prepare with a promise or a refusal."""
+        """R2, E4: answer a Prepare with a promise or a refusal.
+
+        The voter refuses if it has promised a higher ballot, has committed the first slot asked
+        for, or is in another era (set of voters). A voter that does not vote gives no answer.
+        """
         ballot, first = message.ballot, message.first
         if ballot.voter != sender or not self.is_seated():
             return
@@ -909,7 +921,12 @@ class _Turn:
             self.send(self.config.voter, Accepted(role.ballot, first, last))
 
     def on_accept(self, sender: int, message: Accept) -> None:
-        """R4, E4: accept or refuse the values of an Accept."""
+        """R4, E4: accept or refuse the values of an Accept.
+
+        The voter refuses a ballot that is below its promise or of another era (set of voters), and
+        slots that are committed already. A voter that has a full disk, or does not vote, accepts
+        nothing, but still learns which slots are committed.
+        """
         ballot = message.ballot
         if ballot.voter != sender or not message.values:
             return
@@ -1155,7 +1172,9 @@ class _Turn:
         self.try_hand_over()
 
     def fill_up(self, last_accepted: int) -> None:
-        """If a follower has accepted slots above the last proposed one, propose no-ops in them."""
+        """If a follower has accepted slots above the last proposed one, up to ``last_accepted``,
+        propose no-ops in as many of them as the limits allow now.
+        """
         role = self.leading()
         slots, _ = window_left(self.state)
         self.propose_noops(min(last_accepted - role.next_slot + 1, slots, RUN_SLOTS_MAX))
@@ -1286,7 +1305,9 @@ class _Turn:
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick + wait))
 
     def on_learn(self, event: Learn) -> None:
-        """R8: learn entries committed elsewhere, but only if they continue the local hash chain."""
+        """R8: learn entries committed elsewhere, but only if they continue the local hash chain. If
+        they do not, or leave a gap, the catch-up from that voter counts as failed.
+        """
         state = self.state
         skip = state.fixed + 1 - event.first
         if skip < 0 or not event.values or event.first < 1:
@@ -1313,7 +1334,10 @@ class _Turn:
             self.ask(_replace(chase, hint=voter, attempt=0))
 
     def on_install(self, event: Install) -> None:
-        """Install a snapshot, which replaces all slots up to and including the snapshot's slot."""
+        """Install a snapshot, which replaces all slots up to and including the snapshot's slot.
+
+        A snapshot that is not ahead of this voter is ignored, and a running catch-up asks again.
+        """
         state = self.state
         if event.slot <= state.fixed:  # the snapshot became outdated: ask for what is missing
             if state.chase is not None:
@@ -1449,7 +1473,9 @@ def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tupl
 def merge_part(
     part: Part, first: int, last: int, runs: tuple[tuple[int, int, Ballot], ...]
 ) -> Part:
-    """Merge one more promise of the same voter and ballot into ``part``.
+    """``part`` with one more promise of the same voter and ballot merged in. The new promise covers
+    the slots ``first`` to ``last`` (0: no bound), and reports the accepted ``runs``, each as (first
+    slot, last slot, ballot).
 
     The two agree on any slot that both cover, because a voter's accepted values do not change until
     the promised ballot proposes.
@@ -1466,7 +1492,9 @@ def merge_part(
 
 
 def covers(covered: tuple[tuple[int, int], ...], first: int) -> bool:
-    """True if one range in ``covered`` includes all slots from ``first`` on."""
+    """True if one range in ``covered`` includes all slots from ``first`` on. Each range is (first
+    slot, last slot), and a last slot of 0 means no bound.
+    """
     return any(a <= first and b == 0 for a, b in covered)
 
 

@@ -42,7 +42,9 @@ class InvariantViolation(BaseTrexError):  # noqa: N818 - the field's own word
 
 
 def check_step(config: Config, before: State, event: Event, after: State, effects: Effects) -> None:
-    """Check one step. Raises :class:`InvariantViolation` naming the invariant broken."""
+    """Check the step in which ``event`` has led from ``before`` to ``after`` with ``effects``. If
+    an invariant is broken, raises :class:`InvariantViolation`, which names the invariant.
+    """
     if after is before:
         _require(not effects.records and not effects.fixed, "a step without change has no record")
     _check_promise(config, before, event, after, effects)

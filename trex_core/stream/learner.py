@@ -263,7 +263,9 @@ class LearnEffects(msgspec.Struct, frozen=True, gc=False):
 
 
 def first_state(cluster_id: bytes, slot: int = 0, chain: bytes | None = None) -> LearnerState:
-    """The state of a learner that has delivered up to ``slot``, by default nothing."""
+    """The state of a learner that has delivered up to ``slot``, by default nothing. ``chain`` is
+    the hash chain at ``slot``; None for the start of the chain.
+    """
     return LearnerState(slot=slot, chain=chain if chain is not None else chain_start(cluster_id))
 
 
@@ -299,7 +301,10 @@ def learn(
 
 def repair_backoff_ms(config: LearnerConfig, *what: object) -> int:
     """The random wait before a request, RFC 5401 §3.2.2: truncated exponential over 0..T for a
-    group of R: ``T / L * ln(1 + u * (e^L - 1))`` with ``L = ln(R) + 1``."""
+    group of R: ``T / L * ln(1 + u * (e^L - 1))`` with ``L = ln(R) + 1``.
+
+    ``u`` is drawn from a hash of ``config`` and ``what``, so equal arguments give equal waits.
+    """
     spread = math.log(config.group_size) + 1.0
     uniform = _hash(config, *what) / 2**64
     wait = config.backoff_ms_max / spread * math.log1p(uniform * math.expm1(spread))
@@ -385,7 +390,9 @@ class _LearnerTurn:
 
     def take(self, first: int, chain_before: bytes, values: tuple[bytes, ...]) -> bool:
         """Deliver ``values``, the slots from ``first``, if they continue the hash chain, or buffer
-        them if they are early. False on a chain mismatch.
+        them if they are early. ``chain_before`` is the chain at ``first - 1``. Returns False on a
+        chain mismatch, or if ``first`` is below 1. Duplicates, and early values that do not fit the
+        buffer, are dropped with the result True.
         """
         if not values:
             return True
@@ -671,6 +678,7 @@ class _LearnerTurn:
 
     def begin_round(self, gap: Gap, counter: str) -> None:
         """Begin a round of repair for ``gap``: wait for the repair, and then for a new back-off.
+        ``counter`` names the metric to increment.
 
         A request that was left out, because another listener has sent it, gets a back-off too.
         Otherwise all listeners that heard the same request would send their next request at the
@@ -690,8 +698,9 @@ class _LearnerTurn:
         return min(hole, state.slot + REPAIR_SLOTS_MAX)
 
     def responder(self, round_: int) -> int:
-        """Choose the node to ask for a repair: a recently active voter that has the slots and does
-        not lead. In the next round, a listener or another voter."""
+        """The id of the node to ask in round ``round_`` of a repair: a recently active voter that
+        has the slots and does not lead. In the next round, a listener or another voter.
+        """
         state, config = self.state, self.config
         helper = self.helper(round_) if round_ % 2 else 0
         if helper:
@@ -706,15 +715,18 @@ class _LearnerTurn:
         return choices[(_hash(config, state.slot) + round_) % len(choices)]
 
     def helper(self, turn: int) -> int:
-        """A listener that has recently offered help; 0 if there is none."""
+        """The instance id of a listener that has recently offered help; 0 if there is none.
+        ``turn`` chooses among several.
+        """
         fresh = [h.instance for h in self.state.helpers if self.now - h.at_ms < HELPER_MS]
         if not fresh:
             return 0
         return fresh[(_hash(self.config, self.state.slot) + turn) % len(fresh)]
 
     def next_helper(self, attempt: int) -> int:
-        """Choose the node to ask for catch-up: each voter in turn and, once all were tried, a
-        listener before each voter."""
+        """The id of the node to ask for catch-up after ``attempt`` earlier attempts: each voter in
+        turn and, once all were tried, a listener before each voter.
+        """
         voters = self.config.voters
         more = attempt - len(voters)
         if more >= 0 and (helper := self.helper(more // 2)):

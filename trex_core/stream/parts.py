@@ -81,7 +81,9 @@ class SplitValue:
         return self._value[index * PART_BYTES : (index + 1) * PART_BYTES]
 
     def path(self, index: int) -> bytes:
-        """The siblings on the way from part ``index`` to the root."""
+        """The hashes of the siblings on the way from part ``index`` to the root of the hash tree,
+        concatenated.
+        """
         siblings = []
         for level in self._levels:
             at = (index ^ 1) * NODE_BYTES
@@ -156,6 +158,9 @@ class PartJoiner:
         sender. Each part carries a *tip*, a signed slot and hash by which values are proven. If the
         first part had another tip, a second run is returned with that tip: either tip may be
         forged, or too far ahead to prove the value soon.
+
+        Otherwise return an empty list. Beyond UNFINISHED_PARTS_MAX held parts, the oldest
+        unfinished value is dropped.
         """
         if part.slot <= self._done:
             self._count("duplicate")
@@ -192,7 +197,9 @@ class PartJoiner:
                     self._drop(key)
 
     def narrowed(self, request: RepairRequest) -> RepairRequest:
-        """This listener's ``request``, with the parts that need not be sent again."""
+        """This listener's ``request``, with the parts that need not be sent again. If more than
+        HELD_SLOTS_MAX slots have such parts, the request is shortened.
+        """
         held: list[tuple[int, bytes]] = []
         for slot in range(request.first, request.last + 1):
             if mask := self._mask(slot):

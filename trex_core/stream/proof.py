@@ -131,7 +131,8 @@ class Proof:
 
     def delivered(self, run: FixedRun) -> None:
         """Record that the slots of ``run`` were delivered. They are proven, so every hash that a
-        voter signs later must agree with their hash chain.
+        voter signs later must agree with their hash chain. Raises :class:`ContradictionError` if
+        another hash is proven for one of these slots.
         """
         for slot, chain in enumerate(run.chains, run.first):
             self._anchor(slot, chain)
@@ -216,6 +217,9 @@ class Proof:
 
         ``tips`` are pairs of slot and hash chain whose signatures must be verified already. The tip
         in each returned run is proven too.
+
+        Runs that are not proven yet wait, within a limit, and forged runs are dropped. Raises
+        :class:`ContradictionError` if two hashes are proven for one slot.
         """
         out: list[tuple[int, StreamRun]] = []
         for sender, run in heard:
@@ -271,7 +275,8 @@ class Proof:
     def _anchor(self, slot: int, chain: bytes) -> bool:
         """Record that the chain at ``slot`` is ``chain``.
 
-        Returns True if this was not known before.
+        Returns True if this was not known before. Raises :class:`ContradictionError` if another
+        chain is known there.
         """
         held = self._anchors.get(slot)
         if held is not None:

@@ -58,7 +58,9 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
         return self.first + max(1, len(self.values))
 
     def message(self, tip: SignedTip, *, repair: bool) -> StreamRun:
-        """The stream message of this piece."""
+        """The stream message of this piece, with the signed slot and hash ``tip``. ``repair`` marks
+        a reply to a repair request.
+        """
         return StreamRun(
             tip.ballot, self.first, self.chain_before, self.values,
             tip.slot, tip.chain, repair, tip.voter, tip.signature,
@@ -74,7 +76,9 @@ class PartPiece(msgspec.Struct, frozen=True, gc=False):
     index: int
 
     def message(self, tip: SignedTip, *, repair: bool) -> StreamPart:
-        """The stream message of this part."""
+        """The stream message of this part, with the signed slot and hash ``tip``. ``repair`` marks
+        a reply to a repair request.
+        """
         split, index = self.split, self.index
         return StreamPart(
             tip.ballot, self.slot, self.chain_before, index, split.count, split.path(index),
@@ -132,7 +136,9 @@ class RepairCache:
         """The chain at ``last``."""
 
     def reset(self, last: int, chain: bytes) -> None:
-        """Start after slot ``last``: at boot, or after a snapshot was installed."""
+        """Empty the cache, and start after slot ``last``, where the hash chain is ``chain``: at
+        boot, or after a snapshot was installed.
+        """
         self._base, self._values, self._chains, self._repaired_s = last + 1, [], [], []
         self._bytes = 0
         self._splits.clear()
@@ -140,7 +146,9 @@ class RepairCache:
         self.first, self.last, self.chain = last + 1, last, chain
 
     def add(self, run: FixedRun) -> None:
-        """Append a newly committed run, which must begin right after ``last``."""
+        """Append a newly committed run, which must begin right after ``last``. The oldest slots are
+        dropped to stay within the limits on slots and bytes.
+        """
         values = self._values
         values += run.values
         self._chains += (run.chain_before, *run.chains[:-1])
@@ -165,7 +173,8 @@ class RepairCache:
 
     def cut(self, first: int, last: int) -> Piece | None:
         """As many slots from ``first`` to ``last`` as fit one datagram; None if ``first`` is not
-        held."""
+        held. The piece has no values if the value of ``first`` alone is too large.
+        """
         if not self.first <= first <= self.last:
             return None
         values, size = self._values, 0
@@ -229,8 +238,13 @@ class RepairCache:
         return bool(self._ranges)
 
     def request(self, first: int, last: int, held: dict[int, int] | None = None) -> None:
-        """Queue a request for slots ``first`` to ``last``; :meth:`repair` serves it. ``held`` comes
-        from ``parts.held_parts``; with None, no parts are sent."""
+        """Queue a request for slots ``first`` to ``last``; :meth:`repair` serves it.
+
+        The range is cut to the cached slots, and to REPAIR_SLOTS_MAX. The request is dropped if no
+        slot is left, the queue is full, or the same request is queued. ``held`` says for each slot
+        which parts of a large value the sender has (``parts.held_parts``); with None, no parts are
+        sent.
+        """
         first = max(first, self.first)
         last = min(last, first + REPAIR_SLOTS_MAX - 1, self.last)
         if first > last:
@@ -244,7 +258,9 @@ class RepairCache:
             self._ranges.append(_Requested(first, last, held))
 
     def repair(self, now_s: float, send: Resend) -> None:
-        """Resend the requested slots through ``send``, as far as the rate limit allows."""
+        """Resend the requested slots through ``send``, as far as the rate limit allows. The rest
+        stays queued for the next call. ``send`` returns the number of bytes sent.
+        """
         if not self._ranges:
             return
         self._budget.refill(now_s)
@@ -278,7 +294,8 @@ class RepairCache:
 
     def _next_part(self, wanted: _Requested, now_s: float) -> PartPiece | None:
         """The next part of the request's first slot that the listener lacks, and that was not
-        repaired a moment ago."""
+        repaired a moment ago. None if no such part is left, or the request may get no (more) parts.
+        """
         if wanted.held is None or wanted.parts_sent >= REPAIR_PARTS_MAX:
             return None
         held = wanted.held.get(wanted.first, 0)

@@ -197,7 +197,7 @@ class Reporter:
 
     def soon_as_node(self, now_ms: int, members: int, draw: float) -> None:
         """As :meth:`soon`, for a node of a data store. All ``members`` together stay within
-        NODE_REPORTS_PER_S.
+        NODE_REPORTS_PER_S. ``members`` is the number of nodes, and ``draw`` is uniform in 0..1.
         """
         within_ms = members * 1000 // NODE_REPORTS_PER_S
         # Without this lower bound, changes that never pause would double the rate, because the mean
@@ -341,7 +341,10 @@ class AppliedSlots:
             self._lowest.pop(report.name, None)
 
     def of(self, name: str, holder: LeaseHolder) -> int:
-        """The slot that the member ``name`` has applied; -1 if no report counts for the member."""
+        """The slot that the member ``name`` has applied; -1 if no report counts for the member.
+
+        ``holder`` describes the member's lease, and decides which reports of that name count.
+        """
         lowest = self._lowest.get(name)
         if lowest is None:
             instances = self._reports.get(name)
@@ -512,7 +515,8 @@ class Roster:
     def digest(self, now_ms: int, bytes_max: int, *, is_detail: bool = False) -> ListenerDigest:
         """A summary of the listeners, with their counts (at most a second old) and as many of the
         next reports as fit into ``bytes_max`` encoded bytes in total. Successive digests with the
-        same ``is_detail`` cover every listener.
+        same ``is_detail`` cover every listener. ``is_detail`` is True for a heartbeat that only
+        monitors get.
         """
         self._survey(now_ms)
         counts = self._counts

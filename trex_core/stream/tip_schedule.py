@@ -68,7 +68,9 @@ class TipSchedule:
         """Record a tip (a heartbeat of the stream) that is sent now.
 
         Returns True if the tip is for all listeners, and False if the tip is only for monitors,
-        such as a dashboard. ``is_quiet`` is True if the cluster has reached QUIET_LEVEL.
+        such as a dashboard. ``standing`` is the voter's role, leader and slot: any change goes to
+        all listeners. ``is_quiet`` is True if the cluster has reached the feature level
+        QUIET_LEVEL, below which every tip is for all listeners.
         """
         interval_ms = LEADER_TIP_MS if standing.is_leading else VOTER_TIP_MS
         self._last_ms, self.due_ms = now_ms, now_ms + interval_ms

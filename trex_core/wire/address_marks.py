@@ -68,7 +68,8 @@ class Marks:
         """True if a datagram may be accepted as coming from this cluster and not from a copy.
 
         The arguments are from the datagram's header. ``mark`` is the sender's hash of the voters'
-        addresses (0: none).
+        addresses (0: none). Of a refused datagram, ``incarnation`` (the id of the sender's disk) is
+        kept for :meth:`stranger`.
         """
         if mark == 0 or self._known(sender, mark):
             return True
@@ -86,7 +87,8 @@ class Marks:
 
     def counts(self, voter: int, mark: int) -> bool:
         """True if a committed slot that ``voter`` signed together with ``mark``, its hash of the
-        voters' addresses (0: none), may be accepted.
+        voters' addresses (0: none), may be accepted. The mark must be known as this cluster's. A
+        slot without a mark counts only while the voter is not known to sign with one.
         """
         return (mark == 0 and voter not in self._signing) or self._known(voter, mark)
 

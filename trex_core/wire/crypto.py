@@ -87,7 +87,8 @@ _SNAPSHOT: Final = struct.Struct(">HQQ")
 def _sub_key(purpose: bytes, secret: bytes, cluster_id: bytes, run: Frame, salt: bytes) -> AESGCM:
     """Derive the cipher that is unique to one sender and one run of the sender's process.
 
-    ``purpose`` has at most 16 bytes.
+    ``run`` is a header that names the sender, its disk and its boot number. ``purpose`` keeps the
+    keys of different channels apart, and has at most 16 bytes.
     """
     digest = hashlib.blake2b(digest_size=KEY_BYTES, key=secret, person=purpose)
     digest.update(cluster_id)
@@ -177,7 +178,9 @@ class StreamOpener:
         self._ciphers.clear()
 
     def open(self, data: bytes) -> Frame:
-        """Decrypt and authenticate ``data``. Raises only :class:`FrameError`."""
+        """Decrypt and authenticate the datagram ``data``. Raises only :class:`FrameError`: if the
+        datagram is malformed or forged, uses an unknown key, or comes from a copy of the cluster.
+        """
         frame = self._open(data)
         marks = self._marks
         if marks is not None and not marks.hears(frame.sender, frame.mark, frame.incarnation):
@@ -216,7 +219,9 @@ class ReplayWindow:
         """Bit n is set if number ``top - n`` was used."""
 
     def fresh(self, number: int) -> bool:
-        """True if ``number`` is still acceptable."""
+        """True if the datagram ``number`` is still acceptable: not used yet, and not too old for
+        the window.
+        """
         behind = self._top - number
         if behind < 0:
             return True
@@ -334,7 +339,9 @@ class PeerOpener:
                 del known[run]
 
     def open(self, data: bytes) -> Frame:
-        """Decrypt and authenticate ``data``, rejecting replays. Raises only :class:`FrameError`."""
+        """Decrypt and authenticate the datagram ``data``. Raises only :class:`FrameError`: if the
+        datagram is malformed, forged or replayed, or its sender has not announced the key.
+        """
         head = sealed_head(data, self._cluster_id, Channel.PEER)
         told = self._told.get(head.sender, {}).get((head.incarnation, head.epoch))
         if told is None:
@@ -430,7 +437,9 @@ class Verifier:
 
     def use(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Replace the known public keys with these (voter, key) pairs. A voter whose disk is being
-        replaced has two keys, and both are valid."""
+        replaced has two keys, and both are valid. Raises ``ValueError`` if a key has the wrong
+        length.
+        """
         known: dict[int, tuple[bytes, ...]] = {}
         for voter, key in keys:
             if len(key) != KEY_BYTES:
@@ -445,7 +454,7 @@ class Verifier:
 
     def tip(self, voter: int, ballot: Ballot, slot: int, chain: bytes, signature: bytes) -> bool:
         """True if ``signature`` is ``voter``'s, for the statement that ``slot`` is committed with
-        the hash ``chain``.
+        the hash ``chain``. ``ballot`` is signed too, as in :meth:`Signer.tip`.
         """
         words = _tip_payload(self._cluster_id, voter, ballot, slot, chain)
         if not words:

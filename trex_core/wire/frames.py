@@ -165,7 +165,9 @@ def frame(
     part: int = 0,
     parts: int = 1,
 ) -> bytes:
-    """Frame ``body``."""
+    """``body`` behind a header with a checksum, not encrypted. ``identity`` is the sender. The
+    other arguments are fields of the header, which the module's docstring describes.
+    """
     head = _HEADER.pack(
         MAGIC, FORMAT_VERSION, channel, identity.cluster_id, identity.sender, 0,
         identity.incarnation, identity.boot, salt, counter, part, parts, 0, len(body), 0, _NO_TAG,
@@ -192,8 +194,9 @@ class Framer:
 def body_bytes(header: bytes, cluster_id: bytes, bytes_max: int = TCP_BODY_BYTES_MAX) -> int:
     """Length of the body that follows ``header`` in a byte stream.
 
-    Only the first HEADER_BYTES bytes of ``header`` are read. Raises :class:`FrameError`: short,
-    magic, version, cluster or length.
+    Only the first HEADER_BYTES bytes of ``header`` are read. If the header is invalid, raises
+    :class:`FrameError` with the reason short, magic, version, cluster, or length for a body over
+    ``bytes_max``.
     """
     length: int = _fields(header, cluster_id, bytes_max)[13]
     return length
@@ -218,7 +221,9 @@ def _fields(
 
 
 def unframe(data: bytes, cluster_id: bytes, channel: int) -> Frame:
-    """Check one whole frame. Raises :class:`FrameError` and nothing else."""
+    """Check and return the one whole, unencrypted frame in ``data``. Raises :class:`FrameError`,
+    and nothing else, if the frame is damaged, encrypted, or of another cluster or channel.
+    """
     fields = _fields(data, cluster_id, TCP_BODY_BYTES_MAX)
     if len(data) != HEADER_BYTES + fields[13]:
         raise FrameError("length")
@@ -226,7 +231,10 @@ def unframe(data: bytes, cluster_id: bytes, channel: int) -> Frame:
 
 
 def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
-    """Check and return the frame in ``data``, given the unpacked header ``fields``."""
+    """Check and return the frame in ``data``, given the unpacked header ``fields``.
+
+    Raises :class:`FrameError` if the frame is damaged, encrypted, or of another ``channel``.
+    """
     body = data[HEADER_BYTES:]
     crc = zlib.crc32(data[64:], zlib.crc32(data[:60] + _ZERO_CRC))
     if crc != fields[14]:
@@ -242,7 +250,9 @@ def _unframed(data: bytes, fields: tuple[Any, ...], channel: int) -> Frame:
 
 
 def sealed_prefix(identity: Identity, channel: int, epoch: int, salt: int) -> bytes:
-    """The header prefix of all encrypted frames of one sender and key. ``epoch`` is 1 to 65,535."""
+    """The header prefix of all encrypted frames of one sender and key. ``epoch``, the number of the
+    key, is 1 to 65,535.
+    """
     return _PREFIX.pack(
         MAGIC, FORMAT_VERSION, channel, identity.cluster_id, identity.sender, epoch,
         identity.incarnation, identity.boot, salt,
@@ -259,7 +269,12 @@ def sealed_frame(
     encrypt: Cipher,
     mark: int = 0,
 ) -> bytes:
-    """Encrypt and frame ``body``. ``prefix`` comes from :func:`sealed_prefix`."""
+    """Encrypt and frame ``body``. ``prefix`` comes from :func:`sealed_prefix`.
+
+    ``counter`` numbers the datagram, and is the nonce: never repeat one with the same key. The
+    datagram is number ``part`` (from 0) of the ``parts`` of one message, for the voter ``receiver``
+    (0: any receiver). ``mark`` is the sender's hash of the voters' addresses (0: none).
+    """
     head = prefix + _NUMBERS.pack(counter, part, parts, receiver, len(body), mark)
     sealed = encrypt(counter.to_bytes(NONCE_BYTES, "big"), body, head)
     return b"".join((head, sealed[-TAG_BYTES:], sealed[:-TAG_BYTES]))
@@ -269,7 +284,8 @@ def sealed_head(data: bytes, cluster_id: bytes, channel: int) -> Frame:
     """Parse the header of an encrypted frame, without decrypting.
 
     ``body`` holds the ciphertext and the tag. *No field is authenticated* before :func:`unsealed`.
-    Raises only :class:`FrameError`.
+    Raises only :class:`FrameError`: if the frame is malformed, not encrypted, or of another cluster
+    or channel.
     """
     (
         _, _, of, _, sender, epoch, incarnation, boot, salt, counter, part, parts, receiver, length,
@@ -321,32 +337,34 @@ def _decoded(decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
 
 
 def decode_peer(body: bytes) -> PeerMessage:
-    """Decode a voter-to-voter message. Raises :class:`FrameError` ("body")."""
+    """Decode a voter-to-voter message. Raises :class:`FrameError` if ``body`` is not one."""
     return _decoded(_peer, body)
 
 
 def decode_link(body: bytes) -> PeerMessage | SealTold:
-    """Decode a message from a TLS link between voters. Raises :class:`FrameError` ("body")."""
+    """Decode a message from a TLS link between voters. Raises :class:`FrameError` if ``body`` is
+    not one.
+    """
     return _decoded(_link, body)
 
 
 def decode_stream(body: bytes) -> StreamBody:
-    """Decode a stream message. Raises :class:`FrameError` ("body")."""
+    """Decode a stream message. Raises :class:`FrameError` if ``body`` is not one."""
     return _decoded(_stream, body)
 
 
 def decode_request(body: bytes) -> ClientRequest:
-    """Decode a client's request. Raises :class:`FrameError` ("body")."""
+    """Decode a client's request. Raises :class:`FrameError` if ``body`` is not one."""
     return _decoded(_request, body)
 
 
 def decode_reply(body: bytes) -> ClientReply:
-    """Decode a reply to a client. Raises :class:`FrameError` ("body")."""
+    """Decode a reply to a client. Raises :class:`FrameError` if ``body`` is not one."""
     return _decoded(_reply, body)
 
 
 def decode_catchup(body: bytes) -> CatchupMessage:
-    """Decode a catch-up message. Raises :class:`FrameError` ("body")."""
+    """Decode a catch-up message. Raises :class:`FrameError` if ``body`` is not one."""
     return _decoded(_catchup, body)
 
 
@@ -362,7 +380,9 @@ class Reassembler:
         self._open: dict[tuple[int, int, int, int, int], dict[int, bytes]] = {}
 
     def add(self, part: Frame) -> bytes | None:
-        """Add one frame. Return the whole body if this was the last missing part."""
+        """Add one frame. Return the whole body if this was the last missing part, and otherwise
+        None. Raises :class:`FrameError` if the message has more than PEER_DATAGRAMS_MAX parts.
+        """
         if part.parts == 1:
             return part.body
         if part.parts > PEER_DATAGRAMS_MAX:
@@ -401,8 +421,10 @@ class FrameBuffer:
         header usually has the same prefix, and then only the length and checksum need checking."""
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Add bytes and return the frames that they complete. After a :class:`FrameError` the
-        caller must close the connection, because the frame boundaries are lost."""
+        """Add bytes and return the frames that they complete. An invalid frame raises
+        :class:`FrameError`. The caller must then close the connection, because the frame boundaries
+        are lost.
+        """
         held = self._data
         if held:
             held += data

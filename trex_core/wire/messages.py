@@ -265,7 +265,9 @@ def value_kind(data: bytes) -> int:
 
 
 def value_caller(data: bytes) -> str | None:
-    """The caller that an encoded value names, if any."""
+    """The caller that an encoded value names: the client for which a listener has written the
+    value. None if the value names no caller.
+    """
     return None if data[0] == _PLAIN_HEADER else _caller_decoder.decode(data).caller or None
 
 

@@ -148,7 +148,9 @@ class BlockingNode(BlockingGateway):
 
 
 def _in_thread(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
-    """Wrap ``function`` so that each call runs in a new thread."""
+    """Wrap ``function`` so that each call runs in a new thread. ``name`` is the function's name in
+    error messages. Raises ``TypeError`` if ``function`` is ``async def``.
+    """
     if iscoroutinefunction(function):
         raise TypeError(not_async(name))
     checked = plain(name, function)

@@ -27,7 +27,7 @@ class CallThreads:
         self._is_closed = False
 
     def start(self, call: Callable[[], object]) -> None:
-        """Run ``call`` in another thread."""
+        """Run ``call`` in an idle thread, or in a new thread if none is idle. Does not wait."""
         with self._lock:
             if self._idle:
                 self._idle.pop().put(call)

@@ -28,7 +28,10 @@ class CopyCall:
         self.answers = 0
 
     def peer(self, source: Member, stamp: str, *, carries_stamps: bool) -> Peer:
-        """Convert ``source`` to the :class:`Peer` that the program's ``copy`` gets."""
+        """Convert ``source`` to the :class:`Peer` that the program's ``copy`` gets. ``stamp`` is
+        the text to send along with the request. Without ``carries_stamps``, return ``source``
+        unchanged.
+        """
         peer = peer_of(source, stamp, carries_stamps=carries_stamps)
         if not carries_stamps:
             return peer

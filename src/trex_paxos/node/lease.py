@@ -60,7 +60,9 @@ class NodeLease:
         """True if a retry would not fix ``_failure``."""
 
     async def grant(self) -> int:
-        """Grant a lease, and renew it from now on, even while the voters do not answer."""
+        """Grant a new lease, and return its id. The new lease is renewed from now on, even while
+        the voters do not answer. An earlier lease is no longer renewed.
+        """
         client, position = self._client, self._position
         await self._drop()
         sent_s = clock_s()
@@ -126,6 +128,9 @@ class NodeLease:
     def note_failure(self, action: Action, error: Exception) -> None:
         """Remember the ``error`` of an ``action`` for getting or keeping the node's lease, so that
         :meth:`started` can return the error.
+
+        A refusal, or a failure to load or save the disk's label, ends the start at once. A
+        transaction that was rejected only because the lease has ended is ignored.
         """
         if isinstance(error, Rejected) and isinstance(action, Send):
             if error.reason == Reason.LEASE_NOT_FOUND:

@@ -241,7 +241,8 @@ def _has_label(load_label: object, save_label: object, has_data: object, disk: o
     """True if the program keeps a label (a text that is stored with the data and identifies the
     disk).
 
-    Raises ``TypeError`` unless the program either keeps a label or passes ``has_data``.
+    The arguments are those of :func:`open_node`. Raises ``TypeError`` unless the program either
+    keeps a label or passes ``has_data``.
     """
     if not isinstance(disk, str):
         raise TypeError(f"disk must be a text, not {disk!r:.100}")

@@ -44,8 +44,8 @@ class PeerRequest:
 
     @property
     def answer_stamp(self) -> str:
-        """The text to send back with the answer, for :meth:`Peer.answered`. Exists only after the
-        block of :meth:`Node.answering`.
+        """The text to send back with the answer, for :meth:`Peer.answered`. Raises ``MisuseError``
+        before the end of the block of :meth:`Node.answering`.
         """
         if not self._stamp:
             raise MisuseError("Read answer_stamp after the block of node.answering, not inside it")
@@ -96,7 +96,11 @@ def text_of(given: object, what: str) -> str:
 
 def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitable[Any]]:
     """Wrap ``function`` in a check that it is asynchronous. A blocking function would delay the
-    renewal of the lease."""
+    renewal of the lease.
+
+    If ``function`` returns nothing to await, the wrapper raises :class:`MisuseError`. ``name`` is
+    the function's name in that error.
+    """
     _check_function(name, function)
 
     async def call(*arguments: object) -> object:
@@ -117,7 +121,11 @@ def awaited(name: str, function: Callable[..., object]) -> Callable[..., Awaitab
 
 def plain(name: str, function: Callable[..., object]) -> Callable[..., Any]:
     """Wrap ``function`` in a check that it does the work at once, and does not only return a
-    coroutine."""
+    coroutine.
+
+    If ``function`` returns a coroutine, the wrapper raises :class:`MisuseError`. ``name`` is the
+    function's name in that error.
+    """
     _check_function(name, function)
 
     def call(*arguments: object) -> object:

@@ -85,6 +85,9 @@ class RingPosition:
     def moved(self, *, plans_changed: bool) -> None:
         """Called when the listener has advanced: update ``view``, and wake the watchers that the
         change concerns.
+
+        Without ``plans_changed`` (a change of the nodes or of the ring's plans), only the watchers
+        that wait for a slot are woken.
         """
         before = self.view
         if before.slot == self._replica.state.slot and not plans_changed:  # only a heartbeat
@@ -145,8 +148,9 @@ class RingPosition:
             wake()
 
     async def sleep(self, woken: asyncio.Event, ms: int | None, slot: int = 0) -> None:
-        """Wait until ``woken`` is set, the view reaches ``slot``, or ``ms`` have passed.
-        ``woken.set`` must be registered with :meth:`watching`.
+        """Wait until ``woken`` is set, the view reaches ``slot``, or ``ms`` have passed. ``ms`` of
+        None and ``slot`` of 0 set no limit. ``woken`` is cleared afterwards. ``woken.set`` must be
+        registered with :meth:`watching`.
         """
         self.wake_at(woken.set, slot)
         with anyio.move_on_after(None if ms is None else ms / 1000):
@@ -183,7 +187,8 @@ class NodePosition(RingPosition):
     @contextmanager
     def changing(self) -> Iterator[NodeProcess]:
         """A block in which any thread may pass an event to the :class:`NodeProcess`, under the
-        lock."""
+        lock. If the event is refused, the block raises :class:`NotCurrent`.
+        """
         me = self.me
         try:
             with self.lock:
@@ -205,7 +210,8 @@ class NodePosition(RingPosition):
         """Check a peer's request by its ``stamp``, the text that TRex sends along, before the
         program touches the data.
 
-        Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request.
+        Returns the state to pass to :meth:`end`. Raises :class:`NotCurrent` to refuse the request,
+        and ``TypeError`` if this node's program uses no stamps.
         """
         if not self.me.carries_stamps:
             raise TypeError("Only a node with load_label and save_label answers stamped requests")
@@ -225,14 +231,17 @@ class NodePosition(RingPosition):
     def why_no_acknowledgment(
         self, view: NodeRing, key: str | bytes, written: Iterable[Member]
     ) -> str:
-        """As :meth:`NodeProcess.why_no_acknowledgment`."""
+        """Why a write of ``key`` that the members ``written`` have stored is not safe to
+        acknowledge yet; "" if safe. See :meth:`NodeProcess.why_no_acknowledgment`.
+        """
         return self.me.why_no_acknowledgment(view, key, written, self.sure_lease)
 
     def begin_reading(self, key: str | bytes) -> BegunRead:
         """Check that this node may read ``key`` for a request that has no stamp (TRex's text on
         requests between nodes).
 
-        Returns the state to pass to :meth:`end_reading`. Raises :class:`NotCurrent`.
+        Returns the state to pass to :meth:`end_reading`. Raises :class:`NotCurrent` if this node
+        may lack a write of the key.
         """
         with self.changing() as me:
             view = self.view

@@ -86,12 +86,19 @@ class Request:
     def end(
         self, action: Call | Barrier, peer: Peer | None, result: object, error: Exception | None
     ) -> None:
-        """Queue the ``result`` or ``error`` of a finished ``action`` for the next :meth:`step`."""
+        """Queue the ``result`` or ``error`` of a finished ``action`` for the next :meth:`step`.
+        ``peer`` is the argument that the program's function got; None if the action was a question
+        to the voters.
+        """
         self._ended.append(Ended(action, peer, result, error, _now_ms()))
 
     def step(self) -> list[CallAction]:
-        """Pass the outcomes to the machine, and return the next actions. Raises
-        :class:`MisuseError`."""
+        """Pass the queued outcomes to the state machine of the write or read, and return the next
+        actions. The last action is a ``Sleep``, ``Succeeded`` or ``TimedOut``.
+
+        Raises :class:`MisuseError` if one of the program's functions has broken its contract, for
+        example by not passing on the answer's stamp.
+        """
         while self._ended:
             self._take(self._ended.popleft())
         position, machine = self.position, self._machine
@@ -146,7 +153,8 @@ class Request:
 def _version_in(result: object) -> str:
     """Convert the result of ``version_of`` to a version; "" for no version. A number is the version
     of a program that chooses versions itself, and counts as older than all versions from TRex. Some
-    databases return such a number as text.
+    databases return such a number as text. Raises :class:`MisuseError` for any other result that is
+    not a version from TRex.
     """
     if isinstance(result, int) and not isinstance(result, bool):
         return ""
@@ -184,7 +192,12 @@ def write_request(
     deadline_s: float,
     wrap: Wrap,
 ) -> Request:
-    """Build the request for a write of ``key``. Raises ``TypeError``."""
+    """Build the request for a write of ``key``. ``send`` and ``version_of`` are as in
+    :meth:`Gateway.write`, and ``wrap`` adds checks to each.
+
+    Raises ``TypeError`` unless ``version_of`` is given exactly if the program sends stamps (TRex's
+    texts on requests between nodes), or if a function cannot be called.
+    """
     functions = {"write": wrap("send", send)}
     if version_of is not None:
         functions["version"] = wrap("version_of", version_of)
@@ -202,7 +215,9 @@ def read_request(
     deadline_s: float,
     wrap: Wrap,
 ) -> Request:
-    """Build the request for a read of ``key``. Raises ``TypeError``."""
+    """Build the request for a read of ``key``. ``ask`` is as in :meth:`Gateway.read`, and ``wrap``
+    adds checks to that function. Raises ``TypeError`` if ``ask`` cannot be called.
+    """
     machine = Read(confirms=position.confirms_reads, **_fields(position, key, deadline_s))
     return Request(position, machine, {"read": wrap("ask", ask)}, deadline_s)
 
@@ -211,8 +226,9 @@ def read_request(
 
 
 async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.result
-    """Carry out ``request``, whose functions are asynchronous. Calls that the request abandons are
-    cancelled."""
+    """Carry out ``request``, whose functions are asynchronous. Returns or raises as
+    :meth:`Request.result`. Calls that the request abandons are cancelled.
+    """
     position, woken = request.position, asyncio.Event()
     scopes: dict[int, anyio.CancelScope] = {}
 
@@ -257,7 +273,8 @@ async def with_tasks(request: Request) -> Any:  # noqa: ANN401 - as Request.resu
 
 
 def with_threads(request: Request, barrier: Callable[[], object], threads: CallThreads) -> Any:  # noqa: ANN401 - as above
-    """Carry out ``request``, whose functions block, and return the result.
+    """Carry out ``request``, whose functions block, and return or raise as :meth:`Request.result`.
+    ``barrier`` must wait until the listener has all that the voters have committed.
 
     If the program sends stamps (TRex's texts on requests between nodes), each call gets a thread,
     so a call that hangs can be abandoned. Otherwise the calls run in this thread, one after the

@@ -85,7 +85,9 @@ class NodeWork:
         self._prepared: object = None
 
     def start(self) -> None:
-        """Work until the tasks are cancelled. A cancellation waits for a running deletion."""
+        """Start the node's background tasks, and return at once. The tasks work until they are
+        cancelled. A cancellation waits for a running deletion.
+        """
         self._position.wakes_parts = self._machine.is_woken
         for part in self._machine.parts:
             self._tasks.start_soon(self._run, part)
@@ -194,7 +196,10 @@ class NodeWork:
     async def _copy(self, action: actions.Copy) -> actions.Copied:
         """Call the program's ``copy`` for one source after the other. If the program has a
         ``delete``, an abandoned copy is not cancelled: only the copy's own end shows that none of
-        its threads is left to disturb a deletion."""
+        its threads is left to disturb a deletion.
+
+        Returns the stamp of the answer, or the error, of each source whose copy has ended.
+        """
         position, outcome = self._position, actions.Copied({}, {})
         me = position.me
 
