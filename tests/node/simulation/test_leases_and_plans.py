@@ -152,6 +152,14 @@ def test_a_node_that_has_not_heard_of_its_removal_serves_nothing_old(programs):
             assert write_by_hand(world, gone) == 0
 
 
+def test_too_few_current_owners_acknowledge_no_write():
+    with store(min_current=2) as world:
+        stop(world, "b")
+        assert world.write_all(world.gateway(), BRIEFLY_MS) == len(KEYS)
+        stop(world, "c")
+        assert world.write_all(world.gateway(), BRIEFLY_MS) == 0
+
+
 def test_a_returning_node_answers_no_read():
     with store() as world:
         stop(world, "c")

@@ -233,7 +233,7 @@ MUTANTS = (
         TRANSFERS,
         "answer_in(outcome.answers[copy.source], copy.stamp)",
         "pass",
-        SEEDS,
+        "core/node/test_transfers.py::test_a_copy_counts_only_with_the_stamp_of_its_answer",
     ),
     # --- a mixed ring
     one(

@@ -90,7 +90,7 @@ MUTANTS = (
         VIEW,
         "if count >= self.min_current:",
         "if count >= self.min_current - 1:",
-        SEEDS,
+        STORY + "too_few_current_owners_acknowledge_no_write",
     ),
     one(
         "nodes-write-without-lease",
