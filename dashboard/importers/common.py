@@ -40,7 +40,7 @@ class ImportRefusedError(Exception):
 
 
 class ImportStoppedError(Exception):
-    """The import stopped because there was no quorum. A retry continues from the same place."""
+    """A request failed, as without a quorum. A retry continues the import from the same place."""
 
 
 class Imported(msgspec.Struct, frozen=True):

@@ -164,8 +164,8 @@ class Rereading(Protocol):
     """
 
     def by_files(self) -> Archives:
-        """A client that trusts the voters of the cluster file, with the keys of keys.toml. Closing
-        this client also closes the returned client."""
+        """A second catch-up client, which asks the voters that the cluster file names, and checks
+        their signatures by the public keys in keys.toml. It is closed with this client."""
         ...
 
 

@@ -145,8 +145,8 @@ def without_collections(work: Callable[[], None]) -> None:
 
 
 def _free(changes: list[Change]) -> None:
-    """Free ``changes`` one at a time, so that the loop can run in between. The changes hold the
-    last references to deleted rows.
+    """Empty ``changes``, which hold the last references to deleted rows. This runs in a thread, and
+    frees one change at a time, so that the voter's event loop gets the GIL in between.
     """
     while changes:
         changes.pop()

@@ -254,7 +254,8 @@ class QueueingAcceptor(TlsAcceptor):
         return CROWD_HANDSHAKE_S
 
     async def pause(self) -> None:
-        """Enforce the limits. If too many handshakes are in progress, first give them more time."""
+        """Wait until the next connection may be accepted, by the limits on the number and the rate
+        of TLS handshakes. If too many are in progress, they get more time before one is dropped."""
         if self._pending_max is not None and len(self.new) > self._pending_max:
             await asyncio.sleep(FULL_PAUSE_S)
         await super().pause()

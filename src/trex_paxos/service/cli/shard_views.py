@@ -73,10 +73,10 @@ class ShardSurvey:
         return any(not getattr(error, "retry_safe", False) for error in self.errors.values())
 
     def rows(self, *, as_json: bool, sizes: bool = True) -> Rows:
-        """A row for each group.
+        """A table with a row for each group (cluster) of a sharded service, and its buckets.
 
-        JSON has an extra row, without a group, for each kind of fault. Without ``sizes``, the
-        columns on sizes and problems are left out.
+        JSON has an extra row, without a group, for each kind of faulty buckets, such as those that
+        no group holds. Without ``sizes``, the columns on sizes and problems are left out.
         """
         rows = [self._row(group, as_json=as_json) for group in self.groups]
         for buckets, why in self._kinds_of_faults() if as_json else ():

@@ -86,7 +86,11 @@ class ClassInfo:
 
     @property
     def has_copy_hooks(self) -> bool:
-        """True if only ``__reduce_ex__`` shows what the objects of the class hold."""
+        """True if objects of the class must be copied as ``pickle`` would, by ``__reduce_ex__``.
+
+        That is so if the class customizes pickling, as with ``__getstate__``, or hides data in
+        native code. The attributes of other objects are read directly.
+        """
         return self.is_opaque or bool(self.hooks) or self.cls in copyreg.dispatch_table
 
     @property

@@ -220,7 +220,10 @@ class Method:
         return self.encode_call(*self._split(values))
 
     def call_from_json(self, given: Mapping[str, object]) -> bytes:
-        """As :meth:`encode_call`, for decoded JSON whose keys are known argument names."""
+        """The encoded call of this method with the arguments ``given``, as decoded JSON by name.
+
+        Each name must be one of the method's parameters. Raises ``TypeError`` for a bad value.
+        """
         values = {}
         for name, loose in given.items():
             codec = self.parameters[name]

@@ -437,9 +437,10 @@ class JsonReader:
 
 
 def _members_of(union: ValueKind) -> dict[ValueKind, ValueKind]:
-    """Each member of a union, with the kind that encodes that member.
+    """Each type in ``union``, mapped to the type that encodes its values.
 
-    That kind is the member itself, or the enclosing union of classes.
+    Usually that is the type itself. Several classes with fields form a union of their own, which
+    encodes them all.
     """
     members: dict[ValueKind, ValueKind] = {}
     holders = union.parts if type(union) is UnionKind else [union]

@@ -121,7 +121,10 @@ def encode_unsorted(value: object) -> bytes:
 
 
 def encode_again(decoded: object) -> bytes:
-    """As :func:`encode_unsorted`, for a decoded wire form. An array may lack the last fields."""
+    """Encode as MessagePack a value that msgspec has decoded, without sorting dicts or sets.
+
+    If a struct that is stored as an array lacks its last fields, they are written as nil.
+    """
     try:
         return _filling.encode(decoded)
     except OverflowError:

@@ -168,7 +168,10 @@ class AnnotationReader:
             return self._refuse(str(error))
 
     def _single(self, cls: type, name: str) -> ValueKind | None:
-        """The kind of a class of single values. None for another class."""
+        """How to encode ``cls`` if it is a scalar, such as a number, an enum, a path or an address.
+
+        None for any other class. ``name`` is the type's name in messages.
+        """
         if issubclass(cls, enum.Enum) and self._has_enum_values:
             return self._literal(tuple(each.value for each in cls), name)
         if cls in _SCALARS or issubclass(cls, enum.Enum):
