@@ -311,6 +311,6 @@ MUTANTS = (
         LEASE,
         "if self._announced != (holding.has_started, position.me.is_removed):",
         "if False:",
-        FAULTS + "a_node_that_learns_late_of_its_removal_wakes_its_program[blocking]",
+        "node/test_lease.py::test_a_removal_wakes_the_watchers_once",
     ),
 )
