@@ -89,7 +89,7 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     TREX_TEST_ATTACK_S={{attack_s}} .venv/bin/python -m pytest -q -s --timeout 3600 tests/e2e/security/test_adversary.py -k stole
     .venv/bin/python -m tests.linear --minutes {{minutes}}
 
-# every mutant of the sources, each killed by the test named for it (some minutes); --only WORD
+# every mutant of the sources, each killed by the test named for it (45 minutes); --only WORD
 mutants *args:
     .venv/bin/python -m tests.mutants {{args}}
 
