@@ -148,6 +148,7 @@ KNOWN = {
     "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums
     "listeners/http/parameters.py": "http.",
     "listeners/http/queries.py": None,  # what its own listener answers
+    "listeners/children/callers.py": None,  # a certificate that TLS has verified
     "listeners/children/launcher.py": None,  # what its own listener gives it
     "src/trex_paxos/runtime/credentials.py": None,  # the operator's own certificate
     "trex_core/monitoring/vitals.py": None,  # lines that its own voter or listener writes

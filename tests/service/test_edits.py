@@ -198,6 +198,7 @@ def test_unchanged_code_answers_as_the_old_code(kind, orders, edit, layout):
 
 
 @pytest.mark.full
+@pytest.mark.computes
 @settings(max_examples=100, deadline=None)
 @given(**DRAWN)
 def test_unchanged_code_answers_as_the_old_code_in_many_draws(kind, orders, edit, layout):

@@ -190,7 +190,8 @@ async def test_a_slot_that_the_journal_lost_is_checked_when_it_comes_again(tmp_p
             with pytest.raises((VoterFailedError, StartError), match="`deposit` in slot"):  # noqa: PT012
                 await here.start(3)
                 await here.running[3].until(lambda: False, SOON_S)
-            await here.crash(3)
+            if 3 in here.running:  # the slot may come again before the start has ended, or after
+                await here.crash(3)
 
 
 def club(roles="GUEST ADMIN", fee=5, funds=0):
