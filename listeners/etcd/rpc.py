@@ -53,7 +53,7 @@ Readable: TypeAlias = tuple[bytes, ...] | None
 
 
 class RpcCaller(NamedTuple):
-    """Who makes a call. ``grant`` has the rights in the client's certificate; None for a local
+    """A call's client. ``grant`` has the rights in the client's certificate; None for a local
     caller without a certificate. ``url`` is this endpoint as the caller has addressed it."""
 
     grant: Grant | None

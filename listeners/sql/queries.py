@@ -427,7 +427,7 @@ class Queries:
 
         At the deadline the call raises :class:`SqlDeadlineError`, even if DuckDB is in a call that
         cannot be interrupted, or :class:`SqlBusyError` if the query still waits for its turn. A
-        result above ``rows_max`` or ``bytes_max`` is an error too. ``caller`` names who asks; local
+        result above ``rows_max`` or ``bytes_max`` is an error too. ``caller`` is the client; local
         callers have "".
         """
         self._check_admitted(sql, caller)

@@ -39,7 +39,7 @@ COMPLAIN_MS: Final = 500
 
 
 class Lag(NamedTuple):
-    """For how long, until ``at_ms``, writes have waited in vain for one node.
+    """For how long, until ``at_ms``, writes have waited for one node without an answer.
 
     The wait counts only while ``mark`` (numbers such as the node's lease) stays the same.
     """
@@ -232,7 +232,7 @@ class Write(Calls):
         *,
         is_proven: bool,
     ) -> int:
-        """Add ``passed_ms`` to the time that this write has waited in vain for ``member``.
+        """Add ``passed_ms`` to the time that this write has waited for an answer from ``member``.
 
         Returns the wait of this write, or the shared wait of all writes of the process if that is
         longer. ``lags`` holds the shared waits, apart for each value of ``is_proven``: whether

@@ -154,7 +154,7 @@ async def _new_voter(
 ) -> Status:
     """The status of the new voter at ``place``. Raises Rejected if the voter is too old, or does
     not also answer at the address that it reports, and Unavailable if the voter is silent until the
-    deadline. ``waits`` is told once why the voter cannot be reached yet."""
+    deadline. ``waits`` is called once with the reason why the voter cannot be reached yet."""
     met, took_s = await _status(driver, place, deadline_s, waits)
     if met.seat is None:
         raise _refused(

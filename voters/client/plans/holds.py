@@ -36,7 +36,7 @@ async def hold_out(
     client: BaseClient, name: str, why: str, report: Callable[[str], None], ends: float
 ) -> None:
     """Take the node ``name`` out of the writes and reads, and wait until the node is down; see
-    :meth:`Plans.hold_out`. ``report`` is told what the wait is for. Raises Behind at the time
+    :meth:`Plans.hold_out`. ``report`` gets the reason for the wait. Raises Behind at the time
     ``ends``."""
     by = grant_held_by(client.driver).name
     await _take_step(client, name, lambda view: holding_out(view, name, by, why, now_ms()))

@@ -198,7 +198,7 @@ async def run(
 ) -> Plan:
     """Wait until the plan of ``member`` has finished, or else until the member is current (has all
     its data), and take the steps that are due meanwhile. Returns the plan. ``first`` is the ring as
-    last read, and ``report`` is told what the wait is for. Raises Behind at the time ``ends``, and
+    last read, and ``report`` gets the reason for the wait. Raises Behind at the time ``ends``, and
     Rejected if there is no plan or the plan is cancelled."""
     view, plan = first, _plan_for(first.nodes, member)
     runner, me = Runner(is_operator=True), NodeProcess("", b"", secrets.token_hex(8))

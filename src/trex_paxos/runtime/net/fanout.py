@@ -239,7 +239,7 @@ class Fanout:
         may: Callable[[], bool] = lambda: True,
     ) -> None:
         """Forward the stream to the sender of ``follow`` until that follower leaves, or ``may``
-        returns False at a renewal. A follower that is refused is told why, and which relays to try.
+        returns False at a renewal. A refused follower gets the reason, and other relays to try.
         The caller must then close the connection. Raises ``FrameError`` on invalid data,
         ``TimeoutError`` when the lease expires, or ``OSError``."""
         if writer.is_closing():

@@ -324,7 +324,7 @@ def join(sock: socket.socket, group: str, address: str) -> bool:
 def join_again(sock: socket.socket, group: str, before: str, address: str) -> bool:
     """Like :func:`join`, for a socket that joined when the address was ``before``. Joins on a
     recreated interface, and does nothing on an unchanged interface. Returns True if the socket has
-    joined anew."""
+    joined again."""
     if not join(sock, group, address):
         return False
     # The kernel keeps the membership of an interface that is gone, and allows a socket only 20.

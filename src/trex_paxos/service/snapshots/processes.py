@@ -88,7 +88,7 @@ _is_worker = False
 
 
 class TrialAborted(StateUnwritable):
-    """A process that verifies a snapshot has failed, which says nothing about the state itself."""
+    """A process that verifies a snapshot has failed. The state itself may be valid."""
 
     @classmethod
     def is_cause_of(cls, error: BaseException | None) -> bool:
