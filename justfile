@@ -30,7 +30,16 @@ test-slow *args:
 
 # the tests that the gate leaves out: long stories with real processes, and older releases
 test-stories *args:
-    .venv/bin/python -m pytest -n 4 --dist worksteal -m full {{args}}
+    #!/usr/bin/env bash
+    set -e -- {{args}}
+    stories() { .venv/bin/python -m pytest -n 4 --dist worksteal -m full "$@"; }
+    if (($#)); then
+        stories "$@"
+    else
+        # These voters fork the test's own process, which is slow once other stories have grown it.
+        stories tests/voters
+        stories --ignore tests/voters
+    fi
 
 # all three tiers together
 test-all *args:
