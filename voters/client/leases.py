@@ -20,6 +20,7 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.runtime.interpreter_lock import short_turns
 from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.driver.connection_state import clock_s
@@ -222,7 +223,8 @@ class LeaseKeeper:
         )
         try:
             ids = tuple(sorted(each.id for each in asked))
-            alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
+            with short_turns():
+                alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
         except TrexError:
             for lease in asked:
                 lease.renew_at_s = clock_s() + _retry_s(lease) * _random.uniform(0.5, 1.0)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import threading
 from types import SimpleNamespace
 
 import anyio
@@ -97,3 +99,25 @@ async def test_a_lock_is_lost_for_good_although_the_voters_still_have_its_lease(
                 clock.now_s += TTL_MS / 1000 * 0.9
                 assert lock.lost.is_set()
                 assert await client.renew((lock._lease.id,)) and not lock.held
+
+
+@pytest.mark.parametrize(("thread_count", "is_hurried"), [(3, False), (96, True)])
+@pytest.mark.parametrize("alive", [(7,), None])
+async def test_many_threads_take_short_turns_only_during_a_renewal(
+    clock, monkeypatch, thread_count, is_hurried, alive
+):
+    monkeypatch.setattr(threading, "active_count", lambda: thread_count)
+    turns_s, usual_s = [], sys.getswitchinterval()
+
+    class Measuring(Voters):
+        async def renew(self, leases, deadline_s):
+            turns_s.append(sys.getswitchinterval())
+            return await super().renew(leases, deadline_s)
+
+    voters = Measuring()
+    voters.alive = alive
+    keeper = LeaseKeeper(voters)
+    async with keeper.keep(7, TTL_MS, clock.now_s):
+        await keeper._renew(clock.now_s)
+    assert turns_s == [0.001 if is_hurried else usual_s]
+    assert sys.getswitchinterval() == usual_s
