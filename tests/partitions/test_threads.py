@@ -118,3 +118,26 @@ async def test_a_worker_warns_if_a_tracer_hides_its_threads(monkeypatch, caplog,
         await until_async(lambda: looks.count(False) > 2)
         tasks.cancel_scope.cancel()
     assert caplog.text.count("Use partition.run_in_thread") == is_traced
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+async def test_a_worker_warns_if_anyio_has_moved_its_pool(monkeypatch, caplog, is_known):
+    if not is_known:
+        monkeypatch.setattr(pool_threads, "_POOLS", ("concurrent.futures.thread",))
+    monkeypatch.setattr(pool_threads, "PROBE_S", 0)
+    has_begun, may_end, looks = threading.Event(), threading.Event(), []
+
+    def slow():
+        has_begun.set()
+        may_end.wait(60)
+
+    async with anyio.create_task_group() as tasks:
+        try:
+            tasks.start_soon(anyio.to_thread.run_sync, slow)
+            await until_async(has_begun.is_set)
+            tasks.start_soon(pool_threads.probe, "mail", looks.append)
+            await until_async(lambda: looks.count(False) > 2)
+        finally:
+            may_end.set()
+        tasks.cancel_scope.cancel()
+    assert caplog.text.count("Use partition.run_in_thread") == (not is_known)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 
 import anyio
@@ -77,7 +78,14 @@ async def test_a_partition_moves_only_after_the_clean_up_which_may_still_write(c
                 old.ensure()
 
 
-@pytest.mark.parametrize("in_thread", [asyncio.to_thread, anyio.to_thread.run_sync])
+@pytest.mark.parametrize(
+    "in_thread",
+    [
+        asyncio.to_thread,
+        anyio.to_thread.run_sync,
+        partial(anyio.to_thread.run_sync, abandon_on_cancel=True),
+    ],
+)
 async def test_a_thread_that_outlives_its_cancelled_task_keeps_the_partition(
     client, crew, in_thread
 ):

@@ -382,6 +382,23 @@ MUTANTS = (
         "partitions/test_threads.py::test_a_worker_warns_if_a_tracer_hides_its_threads",
     ),
     one(
+        "partitions-6-threads-of-anyio-not-probed",
+        "a worker warns if it cannot see the threads of anyio",
+        POOLS,
+        ".borrowed_tokens > 0",
+        ".borrowed_tokens < 0",
+        "partitions/test_threads.py::test_a_worker_warns_if_anyio_has_moved_its_pool",
+    ),
+    one(
+        "partitions-1-threads-of-anyio-unseen",
+        "an abandoned thread of anyio keeps its partition",
+        POOLS,
+        '("concurrent.futures.thread", "anyio._backends._asyncio")',
+        '("concurrent.futures.thread",)',
+        "partitions/test_worker.py::"
+        "test_a_thread_that_outlives_its_cancelled_task_keeps_the_partition",
+    ),
+    one(
         "partitions-6-daemon-stays-ended",
         "a daemon that ends is started again if asked",
         RUNS,

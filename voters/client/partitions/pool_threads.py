@@ -51,8 +51,8 @@ def marks_of_threads() -> set[int]:
 
 async def probe(group: str, on_full: Callable[[bool], None]) -> None:
     """Probe the thread pools of asyncio and anyio repeatedly, and tell ``on_full`` whether calls
-    have to wait. Warn once if the threads of asyncio's pool cannot be seen. ``group`` names the
-    group of workers in that warning."""
+    have to wait. Warn once if the threads of a pool cannot be seen. ``group`` names the group of
+    workers in that warning."""
     has_warned = False
     while are_probed.get():
         trial = asyncio.create_task(_is_own_thread_seen())
@@ -65,9 +65,9 @@ async def probe(group: str, on_full: Callable[[bool], None]) -> None:
         if not (trial.result() or has_warned):
             has_warned = True
             why = (
-                "TRex cannot see the threads of asyncio.to_thread here, probably because a tracer "
-                "wraps their calls. Such a thread may work on beside the next owner. Use "
-                "partition.run_in_thread for blocking calls"
+                "TRex cannot see the threads of asyncio.to_thread or anyio.to_thread here. A "
+                "tracer may wrap their calls, or the library is newer than TRex. Such a thread may "
+                "work on beside the next owner. Use partition.run_in_thread for blocking calls"
             )
             fields: dict[str, object] = {"group": group, "why": why}
             log_event(LOG, logging.WARNING, "client.worker.threads_unseen", fields)
@@ -75,13 +75,14 @@ async def probe(group: str, on_full: Callable[[bool], None]) -> None:
 
 
 async def _is_own_thread_seen() -> bool:
-    """Make a call in asyncio's pool, and also in anyio's pool if calls wait there. Returns False if
-    the thread of the call in asyncio's pool cannot be seen."""
+    """Make a call in asyncio's pool, and also in anyio's pool if the program is using that pool.
+    Returns False if the thread of such a call cannot be seen."""
     mark = object()
     caller.set(mark)
-    if anyio.to_thread.current_default_thread_limiter().statistics().tasks_waiting:
-        await anyio.to_thread.run_sync(bool)
+    is_anyio_in_use = anyio.to_thread.current_default_thread_limiter().borrowed_tokens > 0
     try:
+        if is_anyio_in_use and id(mark) not in await anyio.to_thread.run_sync(marks_of_threads):
+            return False
         return id(mark) in await call_in_pool(marks_of_threads)
     except RuntimeError:  # the pool is shut down, so no function can use the pool
         return True
@@ -91,7 +92,8 @@ def _contexts_of_threads() -> Iterator[Context]:
     for innermost in sys._current_frames().values():  # noqa: SLF001 - documented
         frame: FrameType | None = innermost
         while frame is not None:
-            if frame.f_code.co_name == "run" and frame.f_globals.get("__name__") in _POOLS:
+            # Any function of a pool's module may make the call: their names change with versions.
+            if frame.f_globals.get("__name__") in _POOLS:
                 yield from _contexts_in(frame)
             frame = frame.f_back
 
@@ -103,7 +105,8 @@ def _contexts_in(frame: FrameType) -> Iterator[Context]:
     if isinstance(context := names.get("context"), Context):  # anyio's
         yield context
     item = names.get("self")
-    call = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]  # the latter from 3.14
+    task = getattr(item, "task", None)  # from Python 3.14: the function and its arguments
+    call = task[0] if isinstance(task, tuple) else getattr(item, "fn", None)
     if isinstance(call, functools.partial):
         context = getattr(call.func, "__self__", None)
         if isinstance(context, Context):
