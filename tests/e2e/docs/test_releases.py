@@ -10,8 +10,19 @@ from pathlib import Path
 import pytest
 
 import trex_paxos
-from tests.readme import blocks, run_block
-from tests.releases import FIFTH, FIRST, FOURTH, LAST, RELEASES, ROOT, SECOND, THIRD, check_out
+from tests.readme import blocks, follow_the_ring, run_block
+from tests.releases import (
+    FIFTH,
+    FIRST,
+    FOURTH,
+    LAST,
+    RELEASES,
+    ROOT,
+    SECOND,
+    SIXTH,
+    THIRD,
+    check_out,
+)
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.full
@@ -60,6 +71,12 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     (tmp_path / "engine.py").write_text(blocks("python", readme)[0])
     (shown,) = blocks("text", readme)
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
+
+
+def test_the_two_terminals_of_its_readme(releases, tmp_path):
+    readme = releases[SIXTH] / "README.md"
+    (tmp_path / ".venv").symlink_to(VENV)
+    assert [follow_the_ring(tmp_path, readme)] == blocks("text", readme)
 
 
 def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
