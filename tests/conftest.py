@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import FixtureClock, TimeRecorder, mark_tiers
+from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, mark_tiers
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
 
@@ -81,6 +81,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_long = item.get_closest_marker("long") and not item.get_closest_marker("timeout")
         if is_long or item.get_closest_marker("computes"):
             item.add_marker(pytest.mark.timeout(COMPUTES_S))
+    if config.getoption("--timeout") is None:  # a marker would overrule that flag
+        extend_time_limits(items, usual_s=float(config.getini("timeout")))
     if "PYTEST_XDIST_WORKER" not in os.environ:
         return
     places: dict[Path, float] = {}

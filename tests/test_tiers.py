@@ -105,3 +105,21 @@ def test_a_record_adds_up_cases_shares_fixtures_and_keeps_the_tests_that_did_not
         recorder.pytest_runtest_logreport(report)
     recorder.pytest_sessionfinish()
     assert tiers.read_times(path) == {"a.py::kept": 7.0, "a.py::first": 13.0, "a.py::second": 10.0}
+
+
+@pytest.mark.parametrize(
+    ("recorded_s", "has_own_limit", "limits_s"),
+    [(10, False, []), (160, False, [800]), (160, True, [])],
+)
+def test_a_test_near_the_time_limit_gets_more_time(
+    monkeypatch, recorded_s, has_own_limit, limits_s
+):
+    monkeypatch.setattr(tiers, "read_times", lambda: {"tests/test_a.py::test_b": recorded_s})
+    markers = []
+    item = SimpleNamespace(
+        nodeid="tests/test_a.py::test_b[c]",
+        get_closest_marker=lambda _: has_own_limit,
+        add_marker=markers.append,
+    )
+    tiers.extend_time_limits([item], usual_s=240)
+    assert [marker.args[0] for marker in markers] == limits_s

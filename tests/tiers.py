@@ -32,6 +32,8 @@ FEATURE_S_MAX = 15.0
 """The same for a test in ``features.py``. A longer one is slow."""
 SLOW_S_MAX = 2.0
 """The longest slow test, in seconds. The gate should stay near 25 minutes on two cores."""
+TIME_LIMIT_FACTOR = 5
+"""A test may take this many times its recorded time, even if the usual limit is lower."""
 ALWAYS_IN_GATE = (
     "tests/simulation/",
     "tests/node/simulation/",
@@ -90,6 +92,16 @@ def mark_tiers(items: Iterable[pytest.Item]) -> None:
             item.add_marker("full")
         if tier == "slow" or item.get_closest_marker("full"):
             item.add_marker("slow")
+
+
+def extend_time_limits(items: Iterable[pytest.Item], usual_s: float) -> None:
+    """Raise the limit of each test whose recorded time is near ``usual_s``, so that a slower
+    machine does not fail the test. A test that has its own limit keeps that limit."""
+    times = read_times()
+    for item in items:
+        limit_s = TIME_LIMIT_FACTOR * times.get(function_of(item.nodeid), 0.0)
+        if limit_s > usual_s and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(limit_s))
 
 
 class FixtureClock:
