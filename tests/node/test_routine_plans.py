@@ -167,8 +167,9 @@ def test_a_paged_copy_shows_progress_and_ends_with_its_plan(store, monkeypatch):
 
     (b,) = store.join("b", copy=pages)
     is_endless.set()
+    joined_slot = store.client.put("joined", "yes").slot  # a slow join has shown progress too
     store.client.plans.leave(a.name)
-    soon(lambda: store.client.get(progress_key(b.name)))
+    soon(lambda: (shown := store.client.get(progress_key(b.name))) and shown.slot > joined_slot)
     store.client.plans.cancel(a.name)
     assert "no longer wanted" in soon(lambda: errors)[0]
 
