@@ -58,6 +58,7 @@ from trex_paxos.core.snapshot import (
     SnapshotError,
     decode_snapshot,
 )
+from trex_paxos.core.stream.freshness import LED_MS, STALE_MS, ListenerFreshness
 from trex_paxos.core.stream.learner import (
     CatchupIn,
     HelperFailed,
@@ -117,11 +118,12 @@ from trex_paxos.listeners.source.network import (
     Remembering,
     Signed,
 )
-from trex_paxos.listeners.source.receiver import LED_MS, Sockets, Source
+from trex_paxos.listeners.source.receiver import Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.logs import command_id, log_event, spell_out
+from trex_paxos.runtime.portable import clock_ms
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
@@ -285,14 +287,18 @@ class ListenerReplica:
         self.source: Final = network.stream(self.counters)
         self._receiver = self.source if isinstance(self.source, Source) else None
         """The same as ``source`` if the stream comes from real sockets; otherwise None."""
-        if self._receiver is not None:
+        if self._receiver is None:
+            self._freshness = ListenerFreshness(cluster.timing, clock_ms())
+        else:
+            self._freshness = self._receiver.freshness
             self._receiver.is_monitor = observer is not None
+        self._answered_without_age = asyncio.Event()
         self.monitors_until_s = 0.0
         """Until this time of ``time.monotonic``, the replica asks for every tip and report, even in
         a quiet stream.
         """
         archives = network.archives(self.counters, self.revoked)
-        self._catching_up = CatchingUp(archives, lambda: self._voters, learner.silence_ms)
+        self._catching_up = CatchingUp(archives, lambda: self._voters, self._freshness)
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self._barrier_connection, self._reach, self.counters)
         if self.storage is not None and self.storage.store.fills:
@@ -428,10 +434,20 @@ class ListenerReplica:
         except ConfigError as error:
             log(logging.ERROR, "listener.revocation.unreadable", why=str(error))
 
+    def age_ms(self) -> int:
+        """The age of the published state (``core.stream.freshness``); -1 if no voter has confirmed
+        the state since the start. Any thread may call this."""
+        return self._freshness.age_ms(clock_ms())
+
     @property
     def trouble(self) -> str:
-        """Why the replica can follow no voter, and what to do; "" if a voter can be followed."""
+        """Why the state is not confirmed, and what to do; "" if all is well."""
         return self._catching_up.trouble
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the cause of :attr:`trouble` is that no voter can be followed."""
+        return self._catching_up.is_lost
 
     @property
     def lacks_keys(self) -> bool:
@@ -557,7 +573,8 @@ class ListenerReplica:
 
     def _on_stream(self, sender: int, message: StreamRun | StreamTip) -> None:
         if self.may_apply:
-            self._learn(StreamIn(sender, message, self.now_ms()))
+            is_stale = self._freshness.is_stream_stale(clock_ms())
+            self._learn(StreamIn(sender, message, self.now_ms(), is_stale))
             self._catching_up.detours.heard_s = time.monotonic()
 
     def _on_heartbeat(self, sender: int, message: StreamTip) -> None:
@@ -566,9 +583,9 @@ class ListenerReplica:
         # other voters may be on a new disk
         if message.leading or (digest.machine and message.tip_slot):
             self._on_machine(digest.machine)
+        age_ms = self._freshness.hear_tip(sender, message, clock_ms())
         self._on_stream(sender, message)
-        has_majority = digest.quorum_age_ms < LED_MS or len(digest.heard_ms) == 1
-        if message.leading and has_majority and self.may_apply:
+        if message.leading and 0 <= age_ms < LED_MS and self.may_apply:
             # Slots that a new leader proposes again may have been acknowledged by the previous
             # leader.
             self._readiness.require(max(message.tip_slot, digest.proposed))
@@ -580,11 +597,26 @@ class ListenerReplica:
             self._observer.heard(sender, message)
 
     async def _ask_majority(self) -> None:
-        """Find :attr:`ready_slot` by a read barrier, unless a leader is heard first."""
-        with self._readiness.asking, suppress(anyio.ClosedResourceError):
-            await anyio.sleep(LEADER_S)
-            self._readiness.require(await self.barrier.passed())
-            self.source.wake()
+        """Find :attr:`ready_slot` by a read barrier, unless a leader is heard first. Later, ask a
+        majority whenever polls cannot confirm the state, because the voters are of 0.5.0 or older.
+        """
+        with suppress(anyio.ClosedResourceError):
+            with self._readiness.asking:
+                await anyio.sleep(LEADER_S)
+                self._readiness.require(await self._confirm_by_barrier())
+            while True:
+                await self._answered_without_age.wait()
+                with anyio.move_on_after(STALE_MS / 1000):
+                    await self._confirm_by_barrier()
+                self._answered_without_age.clear()
+
+    async def _confirm_by_barrier(self) -> int:
+        """Have a majority confirm the state. Returns the confirmed slot."""
+        asked_ms = clock_ms()
+        slot = await self.barrier.passed()
+        self._freshness.hear_answer(voter=0, slot=slot, age_ms=0, asked_ms=asked_ms)
+        self.source.wake()
+        return slot
 
     def _on_machine(self, name: str) -> None:
         """Note that a voter that holds the cluster's data runs the machine ``name``; "": no
@@ -683,6 +715,7 @@ class ListenerReplica:
             self.storage.flush(self._replica, tip)
         kept.tip = max(kept.tip, tip)
         self.lateness.moved(applied, tip, self.now_ms)
+        self._freshness.reached(applied)
         self._slots.reached(applied)
         if self._readiness.reached(applied):
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
@@ -791,19 +824,22 @@ class ListenerReplica:
             and (first == 1 or self._learning.state.tip - first >= SKIPPED_SLOTS)
             and self._may_skip
         )
+        asked_ms = clock_ms()
         archives, sender, answer = await self._catching_up.ask(helper, first, skip=skip)
         match answer:
             case AskOther():
                 return CatchupIn(helper, answer, self.now_ms())
             case CatchupEntries():
-                return self._on_entries(helper, sender, answer)
+                return self._on_entries(helper, sender, answer, asked_ms)
             case SnapshotOffer():
                 if answer.machine:
                     self._on_machine(answer.machine)
                 data = await self._catching_up.download(archives, sender, answer)
                 return await self._prepare_jump(helper, answer, data, skips=skip)
 
-    def _on_entries(self, helper: int, sender: int, answer: CatchupEntries) -> LearnerEvent:
+    def _on_entries(
+        self, helper: int, sender: int, answer: CatchupEntries, asked_ms: int
+    ) -> LearnerEvent:
         """The learner's event for the entries that ``sender`` gave. ``helper`` is the voter or
         listener that the learner wanted to ask. The event reports a failure if this replica may not
         apply slots yet, because the cluster's state machine is not confirmed."""
@@ -813,7 +849,12 @@ class ListenerReplica:
             return HelperFailed(helper, self.now_ms())
         if sender <= VOTER_ID_MAX or answer.values:  # else that listener may be cut off too
             self._catching_up.detours.heard_s = time.monotonic()
-        return CatchupIn(helper, answer, self.now_ms())
+        if sender > VOTER_ID_MAX:  # only a voter is trusted to tell the age
+            return CatchupIn(helper, answer, self.now_ms())
+        is_stale = self._freshness.hear_answer(sender, answer.tip.slot, answer.age_ms, asked_ms)
+        if answer.age_ms is None and self._freshness.is_stream_stale(asked_ms):
+            self._answered_without_age.set()
+        return CatchupIn(helper, answer, self.now_ms(), is_stale)
 
     async def _prepare_jump(
         self, helper: int, offer: SnapshotOffer, data: bytes, *, skips: bool

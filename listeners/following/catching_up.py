@@ -9,31 +9,40 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from trex_paxos.core.monitoring.vitals import HEARD_MS
+from trex_paxos.core.stream.freshness import OLD_MS, Confirmation, ListenerFreshness
 from trex_paxos.core.stream.learner import CatchupFrom
 from trex_paxos.core.wire.messages import SnapshotOffer
 from trex_paxos.listeners.following.logs import log
 from trex_paxos.listeners.source.detours import Answered, Detours
 from trex_paxos.listeners.source.network import Archives
 from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.runtime.portable import clock_ms
+
+NO_MAJORITY: Final = (
+    "The listener reaches no voter that is in touch with a majority. Run `trex doctor` on this "
+    "machine"
+)
+BEHIND: Final = (
+    "The listener is catching up. If that does not end, check the load and the disk of this machine"
+)
 
 
 class CatchingUp:
     """Takes requests from the main loop to the catch-up task, and knows why they fail.
 
-    ``voters`` returns the known voters. A voter that was heard within ``silence_ms`` does not count
-    as lost.
+    ``voters`` returns the known voters.
     """
 
-    def __init__(self, archives: Archives, voters: Callable[[], Voters], silence_ms: int) -> None:
+    def __init__(
+        self, archives: Archives, voters: Callable[[], Voters], freshness: ListenerFreshness
+    ) -> None:
         self.archives: Final = archives
         self.detours: Final = Detours(archives, voters)
         self._voters = voters
-        self._silence_ms = silence_ms
+        self._freshness = freshness
         self._wanted: CatchupFrom | None = None
         self._wanted_event = asyncio.Event()
-        self._started_s = time.monotonic()
-        self._logged_trouble: tuple[float, bool] | None = None
+        self._logged_trouble: tuple[Confirmation | None, bool, bool] | None = None
 
     def want(self, wanted: CatchupFrom) -> None:
         """Ask for a catch-up. The request replaces an earlier one that has not begun, which is out
@@ -83,9 +92,21 @@ class CatchingUp:
         return -1 if heard_s == -math.inf else int(1000 * (time.monotonic() - heard_s))
 
     @property
+    def is_lost(self) -> bool:
+        """True if the cause of :attr:`trouble` is that no voter can be followed."""
+        return bool(self.trouble and self.detours.trouble)
+
+    @property
     def trouble(self) -> str:
-        """Why no voter can be followed, and what to do; "" if a voter can be followed."""
-        return "" if 0 <= self.heard_ms() < self._silence_ms else self.detours.trouble
+        """Why the listener's copy is not confirmed, and what to do; "" if all is well."""
+        now_ms = clock_ms()
+        if self._freshness.is_recent(now_ms):
+            return ""
+        if lost := self.detours.trouble:
+            return lost
+        if self._freshness.unconfirmed_ms(now_ms) <= OLD_MS:
+            return ""
+        return BEHIND if self._freshness.has_source(now_ms) else NO_MAJORITY
 
     @property
     def lacks_keys(self) -> bool:
@@ -93,11 +114,12 @@ class CatchingUp:
         return bool(self.trouble) and self.detours.lacks_keys
 
     def log_trouble(self, applied: int) -> None:
-        """Log :attr:`trouble` once the trouble has lasted for HEARD_MS, or at once if keys are
-        missing.
-        """
-        heard_s, lacks_keys = case = (self.detours.heard_s, self.lacks_keys)
-        lasts = time.monotonic() - max(heard_s, self._started_s) > HEARD_MS / 1000
-        if case != self._logged_trouble and (lasts or lacks_keys) and (why := self.trouble):
+        """Log :attr:`trouble` once the copy is old, or at once if keys are missing."""
+        now_ms = clock_ms()
+        if self._freshness.has_source(now_ms) and not self.lacks_keys:
+            return
+        case = (self._freshness.confirmed, self.is_lost, self.lacks_keys)
+        is_due = self.lacks_keys or self._freshness.unconfirmed_ms(now_ms) > OLD_MS
+        if is_due and case != self._logged_trouble and (why := self.trouble):
             self._logged_trouble = case
             log(logging.WARNING, "listener.voters.lost", applied=applied, why=why)

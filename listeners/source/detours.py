@@ -137,9 +137,8 @@ class Detours:
         """Why each voter has failed since any voter was last heard from; empty unless all known
         voters have failed.
         """
-        errors = {
-            voter: error for voter, (at_s, error) in self._failures.items() if at_s > self.heard_s
-        }
+        failures = self._failures.copy()  # other threads read the status
+        errors = {voter: error for voter, (at_s, error) in failures.items() if at_s > self.heard_s}
         return errors if errors.keys() >= set(self._voters().ids) else {}
 
     @property

@@ -33,6 +33,7 @@ from msgspec.structs import replace
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.stream.freshness import ListenerFreshness
 from trex_paxos.core.stream.parts import PartJoiner, well_formed
 from trex_paxos.core.stream.proof import tip_of
 from trex_paxos.core.stream.roster import (
@@ -88,6 +89,7 @@ from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import spell_out
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
+from trex_paxos.runtime.portable import clock_ms
 
 TURN_DATAGRAMS_MAX: Final = 128
 """Maximum datagrams read from one socket per turn of the loop, so that other tasks get to run."""
@@ -96,8 +98,6 @@ INBOX_DATAGRAMS_MAX: Final = 512
 CARRIED_MAX: Final = 4 * INBOX_DATAGRAMS_MAX
 """Replaces INBOX_DATAGRAMS_MAX while datagrams come by unicast or are forwarded to followers.
 Further datagrams are still forwarded, but dropped here and fetched by catch-up."""
-LED_MS: Final = 1_000
-"""A voter that has heard from its leader within this many milliseconds still has a leader."""
 DETAILS_S: Final = 0.5
 """A monitor (a listener that wants every heartbeat) that has had no multicast from the leader for
 this many seconds is missing the extra heartbeats on the repair port."""
@@ -305,6 +305,8 @@ class Source:
         ``[stream] mode`` is "multicast". In mode "auto", joining is retried periodically."""
         self.counters = counters
         self.trust = Trust(cluster, credentials, counters)
+        self.freshness: Final = ListenerFreshness(cluster.timing, clock_ms())
+        """The listener's age, by which the way of the stream is chosen. The listener updates it."""
         self.addresses: dict[int, tuple[str, int]] = {}
         """The catch-up addresses that listeners have reported, by instance."""
         self.relay: Relay | None = None
@@ -366,6 +368,7 @@ class Source:
             self._take_carried,
             self._fanout.moved,
             lambda: self._group.joined,
+            self.freshness,
         )
         self._repairs = RepairSender(
             self.trust, self._sealer, lambda data: self._group.send(data, STREAM, "repairs_told")
@@ -729,8 +732,7 @@ class Source:
             is_slow = digest.pause_ms / 1000 > DETAILS_S
             lacks_details = self.is_monitor and is_slow and self._leader_s - before_s > DETAILS_S
         if not (digest.is_detail or lacks_details):
-            led = 0 <= digest.quorum_age_ms < LED_MS
-            self._following.heard(leader=tip.leading or not led)
+            self._following.heard(leader=self.freshness.multicast_counts(tip, clock_ms()))
 
     def _verify_heartbeat(self, sender: int, message: StreamTip, body: bytes) -> None:
         """Verify the signature over a whole heartbeat, encoded in ``body``. Raises

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.stream.freshness import ListenerFreshness
 from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, Follow
@@ -28,6 +29,7 @@ from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_feed
+from trex_paxos.runtime.portable import clock_ms
 
 SLOW_S: Final = 0.5
 """Seconds without an answer after which the next node is tried in parallel."""
@@ -59,6 +61,7 @@ class UnicastSubscriber:
         take: Callable[[Sequence[bytes]], bool],
         moved: Callable[[], None],
         joined: Callable[[], bool],
+        freshness: ListenerFreshness,
     ) -> None:
         self.feed: FollowerFeed | None = None
         """The upstream connection; None if there is none."""
@@ -69,6 +72,7 @@ class UnicastSubscriber:
         self.crowd = 0
         """The number of listeners that the leader knows."""
         self._joined = joined
+        self._freshness = freshness
         self._credentials = credentials
         self._identity = Identity(cluster.cluster_id_bytes, incarnation=instance)
         self._follow = Follow(name, instance)
@@ -185,12 +189,16 @@ class UnicastSubscriber:
         self._trouble = ""
         self._announce_way()
         self._fed_s = since_s = self._loop.time()
+        self._freshness.feed_opened(clock_ms())
         try:
             while self._is_unicast() and not self._choice.is_bad(feed.path):
                 path = feed.path
                 datagrams = await feed.receive()
                 if self._take(datagrams) and self._loop.time() - self._fed_s > UNFED_S:
                     raise ConnectionError("it brings no heartbeats of voters")
+                if self._freshness.must_leave_feed:
+                    self._choice.prefer(self._freshness.polled_voter)
+                    raise ConnectionError("it is not in touch with a majority of the voters")
                 if feed.path != path:
                     self._announce_way()
         except ConnectionError as error:

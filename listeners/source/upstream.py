@@ -66,6 +66,7 @@ class UpstreamChoice:
         self._began_s = 0.0
         self._overruns = 0
         """Number of consecutive searches that timed out before an archive's first answer."""
+        self._preferred = 0
 
     def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
         """Begin a search for a node that forwards the stream. If there are many listeners, each
@@ -79,11 +80,18 @@ class UpstreamChoice:
             self._turn_s = None
             voters = sorted({each.voter for each in archives})
             first = voters[(self._instance + self._overruns) % len(voters)] if voters else 0
+            if self._preferred in voters:
+                first, self._preferred = self._preferred, 0
             if self._overruns:  # asking all archives would multiply their load
                 archives = [each for each in archives if each.voter == first]
             places += sorted(archives, key=lambda each: (each.voter < first, each.voter))
         places.sort(key=lambda each: each == self.place)  # last, since this node has just failed
         self._places, self._known, self._left = deque(places), set(places), ASKED_MAX
+
+    def prefer(self, voter: int) -> None:
+        """Begin the next search at ``voter``, who is in touch with a majority. The relays that were
+        named before are forgotten, because they follow the voter who is not."""
+        self._preferred, self._named = voter, []
 
     @property
     def has_next(self) -> bool:

@@ -383,6 +383,12 @@ LISTENER: Final = (
         lambda v, _: v.stored,
     ),
     Metric(
+        "trex_listener_age_seconds",
+        "gauge",
+        "How old the listener's ring may be; if no voter has confirmed it, the uptime",
+        lambda v, _: v.age_ms / 1000 if v.age_ms >= 0 else v.uptime_s,
+    ),
+    Metric(
         "trex_listener_lag_slots",
         "gauge",
         "Committed slots that the listener has not applied",

@@ -15,6 +15,7 @@ import msgspec
 
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
+from trex_paxos.core.stream.freshness import NEVER, OLD_MS
 from trex_paxos.core.wire.messages import ServiceFigures, Status
 
 VITALS: Final = b"="
@@ -42,10 +43,6 @@ cluster they take far less."""
 BEHIND_SLOTS: Final = 1_000
 """A voter or listener that lacks more slots than this is behind. Such a voter cannot step in when
 another voter fails."""
-BEHIND_MS: Final = 5_000
-"""A listener that has been behind for longer than this is not ready."""
-HEARD_MS: Final = 10_000
-"""A listener that has heard from no voter for longer than this may have stale data."""
 ETCD_SILENT_MS: Final = 3_000
 """An etcd endpoint that has not reported for longer than this is down or overloaded."""
 NO_METADATA: Final = (
@@ -296,9 +293,9 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """A listener's health report.
 
     ``at_s`` and ``pid`` are as in :class:`VoterVitals`. ``stored`` is -1 without a DuckDB file.
-    ``heard_ms`` is the time since the listener last heard from a voter (-1: never). ``behind_ms``
-    is how long the listener has lacked slots. ``store_error`` is the reason why the listener cannot
-    store now.
+    ``store_error`` is the reason why the listener cannot store now. Two figures are only for
+    metrics: ``heard_ms`` is the time since the listener last heard from a voter (-1: never), and
+    ``behind_ms`` is how long the listener has lacked slots.
     """
 
     at_s: float
@@ -319,7 +316,9 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     time_ms: int
     counters: dict[str, int]
     trouble: str | None = None
-    """Why the listener can follow no voter, and what to do."""
+    """Why no voter confirms the listener's state, and what to do."""
+    age_ms: int = NEVER
+    """The age of the listener's state (``stream.freshness``)."""
     machine: str = ""
     """The name of the cluster's state machine; "" if unknown."""
     differs_since: int = 0
@@ -411,18 +410,15 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
 
 def _listener(vitals: ListenerVitals) -> Iterator[Check]:
     why = ""
-    if vitals.heard_ms < 0:
-        why = "it has not heard from any voter yet"
-    elif vitals.heard_ms > HEARD_MS:
-        why = f"it has not heard from any voter for {vitals.heard_ms / 1000:.0f} s"
+    if vitals.age_ms == NEVER:
+        why = "no voter has confirmed its ring yet"
+    elif vitals.age_ms > OLD_MS:
+        why = f"no voter has confirmed its ring for {vitals.age_ms / 1000:.0f} s"
     yield Check("stream", why and ". ".join(filter(None, (why, vitals.trouble))))
-    lacks = vitals.tip - vitals.applied
     behind = f"it is at slot {vitals.applied} of {vitals.tip}"
-    if vitals.ready:
-        behind = f"it has lacked slots for {vitals.behind_ms / 1000:.0f} s, now {lacks}"
-    elif not lacks:
+    if vitals.applied == vitals.tip:
         behind = f"no leader or majority has confirmed that slot {vitals.applied} is the newest"
-    yield Check("applied", "" if vitals.ready and vitals.behind_ms <= BEHIND_MS else behind)
+    yield Check("applied", "" if vitals.ready else behind)
     yield Check("store", vitals.store_error or "")
     why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
     since = vitals.differs_since

@@ -15,6 +15,9 @@ learner tries one voter after the other until one succeeds. Once all voters have
 are asked in between, for one answer each. A listener cannot lie, because voters sign the data, but
 only a voter is trusted to be fast.
 
+A *stale* source counts as silent (``freshness``, A4). So the learner polls while the stream comes
+only from voters without a majority, and a stale answer sends the learner on to the next voter.
+
 When listeners are too many to connect at once (a *crowd*, see ``turns``), a learner that has been
 up to date waits for its turn before asking a voter. Until then the learner goes on requesting
 repairs, and asks the listener that it follows by unicast.
@@ -53,6 +56,9 @@ HELPERS_MAX: Final = 8
 """Maximum number of listeners remembered as helpers; the most recently reported are kept."""
 HELPER_MS: Final = 10_000
 """Milliseconds after a listener's report during which that listener may be asked for help."""
+STAND_IN_MS: Final = 60_000
+"""For this long, a voter that has answered after others had failed is asked first. Then the learner
+tries its own voter again: otherwise a rolling restart would gather all listeners at one voter."""
 
 _replace = msgspec.structs.replace
 
@@ -180,6 +186,9 @@ class LearnerState(msgspec.Struct, frozen=True):
     """Requests that have failed since the last answer, although their voters were on the stream."""
     pause_ms: int = 0
     """The pause between heartbeats that the leader has announced; 0 after a slot or a silence."""
+    stand_in: int = 0
+    """The voter that is asked first until ``stand_in_until_ms``."""
+    stand_in_until_ms: int = 0
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -188,6 +197,8 @@ class StreamIn(msgspec.Struct, frozen=True, gc=False):
     sender: int
     message: StreamRun | StreamTip
     now_ms: int
+    is_stale: bool = False
+    """True if the stream has brought no recent confirmation."""
 
 
 class RepairHeard(msgspec.Struct, frozen=True, gc=False):
@@ -214,6 +225,8 @@ class CatchupIn(msgspec.Struct, frozen=True, gc=False):
     helper: int
     message: CatchupEntries | AskOther
     now_ms: int
+    is_stale: bool = False
+    """True if the answer is from a voter that has had no recent confirmation."""
 
 
 class HelperFailed(msgspec.Struct, frozen=True, gc=False):
@@ -276,13 +289,13 @@ def learn(
     turn = _LearnerTurn(config, state, event.now_ms)
     match event:
         case StreamIn(sender=sender, message=message):
-            turn.on_stream(sender, message)
+            turn.on_stream(sender, message, is_stale=event.is_stale)
         case RepairHeard(request=request):
             turn.on_repair_heard(request)
         case HelperHeard(instance=instance, able=able):
             turn.on_helper_heard(instance, able)
         case CatchupIn(helper=helper, message=message):
-            turn.on_catchup(helper, message)
+            turn.on_catchup(helper, message, is_stale=event.is_stale)
         case HelperFailed(helper=helper):
             turn.on_catchup_failed(helper)
         case Installed(slot=slot, chain=chain):
@@ -336,7 +349,7 @@ class _LearnerTurn:
 
     # --- input ------------------------------------------------------------------------------
 
-    def on_stream(self, sender: int, message: StreamRun | StreamTip) -> None:
+    def on_stream(self, sender: int, message: StreamRun | StreamTip, *, is_stale: bool) -> None:
         if sender == 0 and isinstance(message, StreamRun) and message.repair:
             # A listener's repair is no evidence of which voters are alive or leading.
             self.source = "repair"
@@ -378,7 +391,7 @@ class _LearnerTurn:
             others = tuple(h for h in self.state.heard if h.voter != sender)
         self.set(
             heard=tuple(sorted((*others, heard), key=lambda h: h.voter)),
-            heard_ms=self.now,
+            heard_ms=self.state.heard_ms if is_stale else self.now,  # A4
             tip=max(self.state.tip, message.tip_slot),
         )
         if isinstance(message, StreamRun):
@@ -473,7 +486,9 @@ class _LearnerTurn:
             others = (*others[-(HELPERS_MAX - 1) :], Helper(instance, self.now))
         self.set(helpers=others)
 
-    def on_catchup(self, helper: int, message: CatchupEntries | AskOther) -> None:
+    def on_catchup(
+        self, helper: int, message: CatchupEntries | AskOther, *, is_stale: bool
+    ) -> None:
         catching = self.state.catching
         if catching is None or catching.helper != helper:
             return
@@ -483,11 +498,17 @@ class _LearnerTurn:
         self.source = "catchup"
         before = self.state.slot
         self.time_answer(catching)
-        self.set(heard_ms=self.now, tip=max(self.state.tip, message.tip.slot))
+        self.set(tip=max(self.state.tip, message.tip.slot))
+        if not is_stale:
+            self.set(heard_ms=self.now)
         if not self.take(message.first, message.chain_before, message.values):
             self.on_catchup_failed(helper)
+        elif is_stale and self.state.slot >= message.tip.slot:
+            self.on_catchup_failed(helper)  # A4: other voters may have gone on
         elif self.state.slot >= self.state.tip:
             self.set(catching=None)
+            if catching.attempt and helper <= VOTER_ID_MAX:
+                self.set(stand_in=helper, stand_in_until_ms=self.now + STAND_IN_MS)
         elif self.state.slot == before:
             self.on_catchup_failed(helper)  # it has no newer slots
         elif helper <= VOTER_ID_MAX:
@@ -733,7 +754,10 @@ class _LearnerTurn:
             if more % 2 == 0:
                 return helper
             attempt = len(voters) + more // 2  # else every other one of an even number is left out
-        return voters[(_hash(self.config, "catchup") + attempt) % len(voters)]
+        first = _hash(self.config, "catchup")
+        if self.now < self.state.stand_in_until_ms and self.state.stand_in in voters:
+            first = voters.index(self.state.stand_in)
+        return voters[(first + attempt) % len(voters)]
 
     def ask(self, helper: int, attempt: int, turn_ms: int = 0) -> None:
         self.set(catching=CatchingUp(helper, self.now, attempt, turn_ms))

@@ -457,6 +457,9 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     beat: Number
     tip: Tip
     quorum_age_ticks: Number
+    age_ms: Number | None = None
+    """The age of the committed slot in ``tip`` (``stream.freshness``). Paxos has no clock, so the
+    voter adds the age when it sends the heartbeat. None: not reported."""
 
 
 class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -920,6 +923,10 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies the disk whose starts ``boot`` counts. 0: not reported."""
     are_credentials_refused: bool = False
     """True if the voter cannot use the files that are now in the credentials folder."""
+    age_ms: Number | None = None
+    """The age of the heartbeat's slot (``stream.freshness``). None: not reported."""
+    clock_ms: Number = 0
+    """The time since the voter's machine has booted. 0: not reported."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1008,6 +1015,8 @@ class CatchupEntries(msgspec.Struct, frozen=True, array_like=True, tag=61):
     end: SignedTip
     tip: SignedTip
     machine: str = ""
+    age_ms: Number | None = None
+    """From a voter: the age of the slot of ``tip`` (``stream.freshness``). None: not reported."""
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=62):

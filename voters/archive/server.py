@@ -223,6 +223,8 @@ class ArchiveServer:
         answer, cursor = await self.archive.answer(request, self._cursors.pop(session, None))
         if isinstance(answer, CatchupEntries | SnapshotOffer):
             answer = replace(answer, machine=self._machine)
+        if isinstance(answer, CatchupEntries):
+            answer = replace(answer, age_ms=self.relay.age_ms(answer.tip.slot))
         if cursor is not None:
             self._cursors[session] = cursor
             if len(self._cursors) > CURSORS_MAX:

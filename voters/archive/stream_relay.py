@@ -22,6 +22,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.core.access import Holder, why_not_voter
+from trex_paxos.core.stream.freshness import Freshness
 from trex_paxos.core.stream.roster import Roster, sane
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.crypto import StreamOpener
@@ -30,8 +31,17 @@ from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout, FollowerFeed, open_feed
+from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, RENEWED_S, Places, waiting
+from trex_paxos.voters.net.archive_channel import (
+    CONFIRMED,
+    DETAIL,
+    RENEWAL,
+    RENEWED_S,
+    Places,
+    decode_confirmation,
+    waiting,
+)
 
 FOLLOWERS_MAX: Final = 64
 """Maximum number of followers, not counting other archives. Each costs about 20 µs of CPU time per
@@ -91,6 +101,15 @@ class StreamRelay:
         self._roster = Roster()
         self._keys: KeyRing | None = None
         self._opener: StreamOpener | None = None
+        self._freshness: Freshness | None = None
+        """None until the voter reports its age. A voter up to 0.5.0 never does."""
+
+    def age_ms(self, slot: int) -> int | None:
+        """The age of ``slot``, the newest in the journal. None if the voter reports no age."""
+        if self._freshness is None:
+            return None
+        self._freshness.reached(slot)
+        return self._freshness.age_ms(clock_ms())
 
     def use(self, archives: Mapping[int, Places]) -> None:
         """Set the addresses of the other voters' archives."""
@@ -134,11 +153,21 @@ class StreamRelay:
     def _forward_own(self) -> None:
         """Forward the datagrams of this archive's voter."""
         assert self._pair is not None
-        datagrams = [
-            Detail(data.removeprefix(DETAIL)) if data.startswith(DETAIL) else data
-            for data in waiting(self._pair, BURST_MAX)
-        ]
+        datagrams: list[bytes] = []
+        for data in waiting(self._pair, BURST_MAX):
+            if data.startswith(CONFIRMED):
+                self._take_confirmation(data)
+            elif data.startswith(DETAIL):
+                datagrams.append(Detail(data.removeprefix(DETAIL)))
+            else:
+                datagrams.append(data)
         self.fanout.carry(datagrams, own=True)
+
+    def _take_confirmation(self, data: bytes) -> None:
+        if self._freshness is None:
+            self._freshness = Freshness()
+        if (confirmed := decode_confirmation(data)) is not None:
+            self._freshness.confirm(confirmed.slot, confirmed.at_ms)
 
     async def _follow(self, voter: int, places: Places) -> None:
         """Forward the datagrams of ``voter``, whose archive has the addresses ``places``, while

@@ -10,16 +10,15 @@ import math
 import time
 from collections.abc import AsyncIterator, Callable
 from enum import StrEnum
-from typing import Final
 
 import anyio
 
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+from trex_paxos.runtime.portable import SLEEPLESS_CLOCK
 
 
 def clock_s() -> float:
     """A monotonic clock in seconds that keeps running while the machine sleeps."""
-    return time.clock_gettime(_CLOCK)
+    return time.clock_gettime(SLEEPLESS_CLOCK)
 
 
 def now_ms() -> int:

@@ -4,6 +4,9 @@ While the archive has followers, the voter passes the archive every stream datag
 non-blocking send, however many followers there are. The archive sends back the followers' datagrams
 for voters, and RENEWAL, which means that the archive still has followers. So an archive that exits
 or hangs costs the voter nothing.
+
+Once a second, the voter also sends its newest confirmation. The archive computes the age from that,
+so the age goes on rising if the voter hangs.
 """
 
 from __future__ import annotations
@@ -16,12 +19,15 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.stream.freshness import Confirmation
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RENEWAL: Final = b"+"
 """Sent by the archive while there are followers. Not a stream datagram."""
 DETAIL: Final = b"?"
 """Sent by the voter in front of a datagram that is only for monitors."""
+CONFIRMED: Final = b"!"
+"""Sent by the voter in front of its newest confirmation, which is JSON."""
 RENEWED_S: Final = 1.0
 """Seconds between two renewals."""
 FOLLOWED_S: Final = 3.0
@@ -74,10 +80,23 @@ class ArchiveChannel:
         """True if the archive has reported followers recently."""
         return now_s < self._followed_until_s
 
+    def confirm(self, confirmed: Confirmation | None) -> None:
+        """Send the archive the voter's newest confirmation, or None if the voter has had none."""
+        with suppress(OSError):  # the archive is down or hangs
+            self.socket.send(CONFIRMED + msgspec.json.encode(confirmed))
+
     def close(self) -> None:
         """Close both ends."""
         self.socket.close()
         self._other.close()
+
+
+def decode_confirmation(data: bytes) -> Confirmation | None:
+    """Decode what :meth:`ArchiveChannel.confirm` has sent."""
+    confirmed: Confirmation | None = msgspec.json.decode(
+        data.removeprefix(CONFIRMED), type=Confirmation | None
+    )
+    return confirmed
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True):

@@ -40,12 +40,14 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.certificates import CertificateWatch
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.stalls import StallWatch
+from trex_paxos.voters.server.voter_age import VoterAge
 from trex_paxos.voters.storage.journal import Journal
 
 TRANSITIONS_PER_TIP: Final = 8
@@ -146,6 +148,7 @@ class StatusReporter:
         self.heard_s: Final[dict[int, float]] = {}
         """The time of the last message from each other voter, by the event loop's clock."""
         self.stalls: Final = StallWatch(cluster.timing.tick_ms)
+        self.age: Final = VoterAge(config, cluster.timing.tick_ms)
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
@@ -397,6 +400,7 @@ class StatusReporter:
         since_s = time.monotonic()
         voters = voters_now(config, state)
         service = self._service if isinstance(role, Leader) else None
+        now_ms = clock_ms()
         return VoterDigest(
             role=self._role(state),
             promised=state.promised,
@@ -413,6 +417,8 @@ class StatusReporter:
             time_ms=wall_ms(),
             proposed=role.next_slot - 1 if isinstance(role, Leader) else 0,
             quorum_age_ms=self._quorum_age_ms(state) if state.leader != NO_BALLOT else -1,
+            age_ms=self.age.age_ms(now_ms),
+            clock_ms=now_ms,
             has_room=state.has_room,
             snapshot_slot=self.snapshot_slot,
             fsync_p50_us=sync_us[0],

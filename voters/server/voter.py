@@ -75,6 +75,7 @@ from trex_paxos.core.wire.messages import (
     Accepted,
     ChainReport,
     ClientReply,
+    Heartbeat,
     PeerMessage,
     Refusal,
     RefusalReason,
@@ -84,6 +85,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
@@ -533,7 +535,9 @@ class Voter(OwnClients):
             if is_full and type(event.message) is Accept:
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends
                 continue
-            if type(event.message) is ChainReport:
+            if type(event.message) is Heartbeat:
+                self._report.age.hear(event.message)
+            elif type(event.message) is ChainReport:
                 self._applying.divergence.hear(self.state, event, event.message)
                 for use in event.message.certificates:
                     self._report.certificates.uses.merge(use)
@@ -541,6 +545,7 @@ class Voter(OwnClients):
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if turns.is_tick_due:
             turns.is_tick_due = False
+            self._report.age.before_tick(self.state, self._publisher.tip_slot, clock_ms())
             self._events.append(Tick(self._batcher.is_busy(now_s)))
             self._batcher.flush()
             self._publisher.expire(now_s)
@@ -669,6 +674,8 @@ class Voter(OwnClients):
             elif send.to == self._me:
                 self._events.append(self._to_myself(send))
             else:
+                if type(message) is Heartbeat:
+                    message = self._report.age.stamped(message, clock_ms())
                 self._batcher.send(send.to, message, self._turns.now_s)
         for catchup in effects.catchups:
             self._ask_catchup(catchup.voter, catchup.first)
@@ -932,6 +939,7 @@ class Voter(OwnClients):
         self._transport.sweep()
         self._clients.sweep()
         self._report.overload = self._clients.overload.latest
+        self._archive.pair.confirm(self._report.age.confirmed)
         self._report.is_archive_down = self._archive.is_down
         self._stream.note_down_ports(self._turns.now_s)
         self._report.measure()

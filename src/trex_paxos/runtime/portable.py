@@ -14,6 +14,7 @@ import resource
 import socket
 import struct
 import sys
+import time
 from contextlib import suppress
 from typing import Final
 
@@ -32,6 +33,13 @@ _UCRED: Final = struct.Struct("3i")
 _XUCRED: Final = struct.Struct("2Ih16I")
 """The layout of a peer's credentials on BSD: version, user and groups."""
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
+SLEEPLESS_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""The monotonic clock that keeps running while the machine sleeps."""
+
+
+def clock_ms() -> int:
+    """Milliseconds since the machine has booted, including any suspension."""
+    return int(1000 * time.clock_gettime(SLEEPLESS_CLOCK))
 
 
 def sync_file(fd: int) -> None:

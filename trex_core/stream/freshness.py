@@ -1,0 +1,207 @@
+"""The age of a copy of the log: one clock for voters, archives and listeners.
+
+An age of 2 s means that the copy has every slot that was committed more than 2 s ago. The leader
+measures its own age, and each node passes its age on with its newest slot:
+
+- A1. The leader is confirmed as of when it *sent* a heartbeat that a majority has answered. No
+  other leader can have committed a slot before then (``voters.server.voter_age``).
+- A2. A confirmation counts only once the copy has reached the confirmed slot.
+- A3. A message is dated as early as it may have been sent. So the time that a message has waited
+  for a suspended process, or in a slow relay, counts.
+- A4. A source that has no recent confirmation is *stale*, and counts as silent.
+- A5. A listener leaves a stale feed once a poll shows that another voter does better. While no
+  voter has a majority, all listeners keep their feeds, so nobody has to find a new one afterwards.
+
+Only durations pass between machines, so their clocks need not agree.
+
+Pure: the caller passes the time, in milliseconds of a clock that also counts a suspension.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from trex_paxos.core.cluster import TimingConfig
+from trex_paxos.core.wire.messages import StreamTip, VoterDigest
+
+NEVER: Final = -1
+"""The age of a copy that has not been confirmed since its process started."""
+STALE_MS: Final = 3_000
+"""A source without a confirmation for this long is stale. This is longer than a usual election,
+and than the loss of one heartbeat of a quiet stream."""
+OLD_MS: Final = 10_000
+"""A listener whose copy is older than this is not healthy."""
+LED_MS: Final = 1_000
+"""A voter that has heard from its leader within this time still has a leader."""
+WAITING_MAX: Final = 64
+"""Maximum number of confirmations that wait for their slots."""
+DRIFT: Final = 0.001
+"""The share by which the clocks of two machines may run apart."""
+
+
+class Confirmation(NamedTuple):
+    """The fact that no slot above ``slot`` was committed before ``at_ms``."""
+
+    slot: int
+    at_ms: int
+
+
+class Freshness:
+    """The age of one copy of the log. Any thread may call :meth:`age_ms`."""
+
+    def __init__(self) -> None:
+        self.confirmed: Confirmation | None = None
+        """The newest confirmation whose slot the copy has reached."""
+        self._slot = 0
+        self._waiting: list[Confirmation] = []
+
+    def age_ms(self, now_ms: int) -> int:
+        """The age of the copy, or NEVER."""
+        confirmed = self.confirmed
+        return NEVER if confirmed is None else max(0, now_ms - confirmed.at_ms)
+
+    def confirm(self, slot: int, at_ms: int) -> None:
+        """Record that no slot above ``slot`` was committed before ``at_ms``."""
+        if self.confirmed is not None and at_ms <= self.confirmed.at_ms:
+            return
+        if slot <= self._slot:  # A2
+            self.confirmed = Confirmation(slot, at_ms)
+            return
+        if len(self._waiting) >= WAITING_MAX:
+            del self._waiting[1::2]  # thinning them out can only make the age higher
+        self._waiting.append(Confirmation(slot, at_ms))
+
+    def reached(self, slot: int) -> None:
+        """Record that the copy has all slots up to ``slot``."""
+        self._slot = slot
+        waiting, self._waiting = self._waiting, []
+        for each in waiting:
+            self.confirm(each.slot, each.at_ms)
+
+
+def age_in(tip: StreamTip) -> int:
+    """The age of the slot in a voter's heartbeat when the heartbeat was sent, or NEVER."""
+    digest = tip.digest
+    if digest.age_ms is not None:
+        return digest.age_ms
+    # Voters up to 0.5.0 only report their contact with a majority, and not if they vote alone.
+    if tip.leading:
+        return 0 if len(digest.heard_ms) == 1 else max(0, digest.quorum_age_ms)
+    return digest.quorum_age_ms if digest.role == "follower" else NEVER
+
+
+class _TipDates:
+    """Estimates when the heartbeats of one voter were sent (A3). A heartbeat that was sent 1 s
+    after the previous one, but is read 30 s after it, has waited somewhere for 29 s."""
+
+    def __init__(self) -> None:
+        self.boot = 0
+        self._clock_ms = 0
+        """The voter's clock in the previous heartbeat."""
+        self._sent_ms: float | None = None
+        """When the previous heartbeat was sent, by the local clock."""
+
+    def sent_ms(self, digest: VoterDigest, now_ms: int) -> int:
+        """When the heartbeat with ``digest`` was sent at the latest, by the local clock."""
+        passed_ms = digest.clock_ms - self._clock_ms
+        has_rebooted = digest.boot > self.boot and passed_ms < 0
+        if self._sent_ms is None or has_rebooted or not digest.clock_ms:
+            self._sent_ms = now_ms
+        else:
+            self._sent_ms = min(now_ms, self._sent_ms + passed_ms * (1 + DRIFT))
+        self.boot, self._clock_ms = digest.boot, digest.clock_ms
+        return int(self._sent_ms)
+
+    def forget(self) -> None:
+        """Take the next heartbeat for a prompt one."""
+        self._sent_ms = None
+
+
+class ListenerFreshness(Freshness):
+    """The age of a listener's copy, and which of the listener's sources confirm that copy."""
+
+    def __init__(self, timing: TimingConfig, now_ms: int) -> None:
+        super().__init__()
+        # A follower's age includes up to two intervals of the heartbeats between voters.
+        self._stale_ms = STALE_MS + 2 * timing.heartbeat_ticks * timing.tick_ms
+        self._started_ms = now_ms
+        self._dates: dict[tuple[int, int], _TipDates] = {}
+        self._stream_ms = self._poll_ms = now_ms
+        """The time of the newest confirmation by the stream, and by a poll. These count before
+        their slots are reached: a listener that is catching up needs no other source."""
+        self._feed_ms = self._multicast_ms = now_ms
+        """When the feed was opened, and when the leader's multicast last arrived."""
+        self.polled_voter = 0
+        """The voter whose answer to a poll was the last to confirm the copy; 0: none."""
+
+    def hear_tip(self, voter: int, tip: StreamTip, now_ms: int) -> int:
+        """Take a verified heartbeat of ``voter``. Returns the present age of its slot, or NEVER."""
+        digest = tip.digest
+        dates = self._dates.setdefault((voter, digest.incarnation), _TipDates())
+        if digest.incarnation and digest.boot < dates.boot:
+            return NEVER  # a replay
+        sent_ms, age_ms = dates.sent_ms(digest, now_ms), age_in(tip)
+        if age_ms < 0:
+            return NEVER
+        at_ms = sent_ms - age_ms
+        self.confirm(tip.tip_slot, at_ms)
+        self._stream_ms = max(self._stream_ms, at_ms)
+        return now_ms - at_ms
+
+    def hear_answer(self, voter: int, slot: int, age_ms: int | None, asked_ms: int) -> bool:
+        """Take the answer of ``voter`` to a poll that was sent at ``asked_ms``: the voter's newest
+        slot and its age. Returns True if the voter is stale (A4).
+
+        Voters up to 0.5.0 report no age. The caller then asks a majority, and passes its answer
+        with 0 for both ``voter`` and ``age_ms``.
+        """
+        if age_ms is None:
+            return not self.is_recent(asked_ms)
+        if age_ms < 0:
+            return True
+        at_ms = asked_ms - age_ms  # A3
+        self.confirm(slot, at_ms)
+        if age_ms > self._stale_ms:
+            return True
+        self._poll_ms, self.polled_voter = max(self._poll_ms, at_ms), voter
+        if self.is_stream_stale(at_ms):
+            # If a voter's clock has stood still, all its later heartbeats would seem to be late.
+            for dates in self._dates.values():
+                dates.forget()
+        return False
+
+    def is_recent(self, now_ms: int) -> bool:
+        """True if the copy is as new as a working source keeps it."""
+        return 0 <= self.age_ms(now_ms) <= self._stale_ms
+
+    def unconfirmed_ms(self, now_ms: int) -> int:
+        """The age of the copy, or the time since the start if the age is NEVER."""
+        age_ms = self.age_ms(now_ms)
+        return now_ms - self._started_ms if age_ms == NEVER else age_ms
+
+    def is_stream_stale(self, now_ms: int) -> bool:
+        """True if the stream has brought no recent confirmation (A4)."""
+        return now_ms - self._stream_ms > self._stale_ms
+
+    def has_source(self, now_ms: int) -> bool:
+        """True if the stream or a poll has brought a recent confirmation, reached or not."""
+        return now_ms - max(self._stream_ms, self._poll_ms) <= self._stale_ms
+
+    def feed_opened(self, now_ms: int) -> None:
+        """Record that the stream comes from another node now, which needs time to prove itself."""
+        self._feed_ms = now_ms
+
+    @property
+    def must_leave_feed(self) -> bool:
+        """True if the feed was stale at a time when a majority existed (A5)."""
+        return self._poll_ms - max(self._stream_ms, self._feed_ms) > self._stale_ms
+
+    def multicast_counts(self, tip: StreamTip, now_ms: int) -> bool:
+        """Take a heartbeat that came by multicast. Returns True if the listener should stay with
+        multicast for it: the sender leads, or nobody is known to lead (A5)."""
+        if tip.leading:
+            self._multicast_ms = now_ms
+            return True
+        has_leader = 0 <= tip.digest.quorum_age_ms < LED_MS
+        confirmed_ms = max(self._stream_ms, self._poll_ms)
+        return not has_leader and confirmed_ms - self._multicast_ms <= self._stale_ms
