@@ -168,6 +168,14 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} is behind or cannot store
           description: 'Its `/readyz` says why.'
+      - alert: TrexListenerRingOld
+        expr: trex_listener_age_seconds > 10
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: Listener {{ $labels.instance }} routes by a ring that may be {{ $value | humanizeDuration }} old
+          description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` says why.
       - alert: TrexListenerDiskLow
         expr: trex_store_free_bytes - trex_store_reserve_bytes < 0.15 * trex_store_size_bytes + 128 * 2^20
         for: 10m

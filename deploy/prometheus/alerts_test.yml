@@ -520,3 +520,21 @@ tests:
               description: '`trex status` says when, and how to renew it. The program cannot connect after the end.'
       - eval_time: 7m
         alertname: TrexUsedCertificateEndsSoon
+  - name: a listener's ring gets old
+    interval: 10s
+    input_series:
+      - series: trex_listener_age_seconds{job="trex-listeners", instance="l1"}
+        values: 1 4 1 11+10x10
+    alert_rule_test:
+      - eval_time: 50s
+        alertname: TrexListenerRingOld
+      - eval_time: 1m
+        alertname: TrexListenerRingOld
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: trex-listeners
+              instance: l1
+            exp_annotations:
+              summary: Listener l1 routes by a ring that may be 41s old
+              description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` says why.

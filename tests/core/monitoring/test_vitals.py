@@ -13,7 +13,6 @@ from trex_paxos.core.monitoring.vitals import (
     DEAD_MS,
     DURATIONS_US,
     ETCD_SILENT_MS,
-    HEARD_MS,
     LISTENER_SILENT_MS,
     QUORUM_MS,
     SILENT_MS,
@@ -29,6 +28,7 @@ from trex_paxos.core.monitoring.vitals import (
     is_alive,
     is_ready,
 )
+from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
@@ -93,15 +93,15 @@ def failed(vitals, after_ms=0) -> list[str]:
         (LISTENER_A, 0, []),
         (LISTENER_A, LISTENER_SILENT_MS, []),
         (LISTENER_A, LISTENER_SILENT_MS + 1, ["reports"]),
-        (replace(LISTENER_A, heard_ms=-1), 0, ["stream"]),
-        (replace(LISTENER_A, heard_ms=HEARD_MS + 1), 0, ["stream"]),
+        (replace(LISTENER_A, age_ms=-1), 0, ["stream"]),
+        (replace(LISTENER_A, age_ms=OLD_MS + 1), 0, ["stream"]),
         (replace(LISTENER_A, ready=False), 0, ["applied"]),
         (replace(LISTENER_A, ready=False, applied=1, tip=1), 0, ["applied"]),
         (replace(LISTENER_A, ready=False, applied=1, tip=2), 0, ["applied"]),
         (replace(LISTENER_A, http=EtcdState.CUT_OFF), 0, ["http"]),
         (replace(LISTENER_A, http=EtcdState.STARTS), 0, ["http"]),
         (replace(LISTENER_A, http=EtcdState.ONLY_READS), 0, []),
-        (replace(LISTENER_A, behind_ms=5_001), 0, ["applied"]),
+        (replace(LISTENER_A, age_ms=OLD_MS), 0, []),
         (replace(LISTENER_A, store_error="the disk is full"), 0, ["store"]),
     ],
 )
@@ -164,9 +164,9 @@ def test_the_metrics_of_a_voter():
 
 
 def test_a_listener_that_is_not_ready_says_what_it_lacks():
-    lost = replace(LISTENER_A, heard_ms=-1, trouble="It lacks a key")
-    assert dict(checks(lost, lost.at_s))["stream"].endswith("voter yet. It lacks a key")
-    assert not dict(checks(replace(lost, heard_ms=HEARD_MS), lost.at_s))["stream"]
+    lost = replace(LISTENER_A, age_ms=-1, trouble="It lacks a key")
+    assert dict(checks(lost, lost.at_s))["stream"].endswith("ring yet. It lacks a key")
+    assert not dict(checks(replace(lost, age_ms=OLD_MS), lost.at_s))["stream"]
 
 
 def test_a_listener_that_differs_or_has_no_metadata_is_not_ready():
@@ -185,7 +185,9 @@ def test_the_metrics_of_a_listener():
     assert (found["trex_nack_sent_total"], found["trex_nack_suppressed_total"]) == (2, 0)
     assert found["trex_repair_total"] == {"stream": 1}
     assert found["trex_voter_heard_age_seconds"] == 0.03
-    unheard = replace(LISTENER_A, heard_ms=-1)
+    unheard = replace(LISTENER_A, heard_ms=-1, age_ms=-1, uptime_s=40)
+    assert found["trex_listener_age_seconds"] == 1.6
+    assert values(LISTENER, unheard)["trex_listener_age_seconds"] == 40
     assert values(LISTENER, unheard)["trex_voter_heard_age_seconds"] is None
 
 

@@ -792,3 +792,34 @@ def test_without_a_stream_it_polls_slow_archives_seldom_and_then_as_ever(took_ms
             now = until_it_asks(one)
             longest[poll] = max(longest[poll], now - answered - CONFIG.silence_ms)
     assert spread_ms / 2 <= max(longest) <= spread_ms and longest[-1] == 0
+
+
+def test_a_stale_stream_counts_as_silent() -> None:
+    one = Driven(slot=5)
+    for now in range(0, 3000, 500):
+        one.take(StreamIn(1, tip(5), now))
+    assert not one.catchup
+    for now in (3000, 3500):
+        one.take(StreamIn(1, tip(5, leading=False), now, is_stale=True))
+    assert len(one.catchup) == 1
+
+
+def test_polls_pass_over_a_stale_voter_and_try_it_again_later() -> None:
+    one = Driven(slot=5)
+    one.take(learner.TimeIs(0))
+    asked = []
+    while (now := one.wake_ms) < 1.5 * learner.STAND_IN_MS:
+        for wanted in one.take(learner.TimeIs(now)).catchup:
+            asked.append(wanted.helper)
+            is_stale = wanted.helper == asked[0]
+            one.take(learner.CatchupIn(wanted.helper, entries(6, 5, 5), now, is_stale))
+    assert len(asked) > 80 and len(set(asked)) == 2
+    assert asked.count(asked[0]) == 2
+
+
+def test_a_stale_voter_gives_all_that_it_has() -> None:
+    one = Driven()
+    one.take(learner.TimeIs(0))
+    (first,) = one.take(learner.TimeIs(1000)).catchup
+    answer = learner.CatchupIn(first.helper, entries(1, 5, 9), 1001, is_stale=True)
+    assert one.take(answer).catchup == (learner.CatchupFrom(first.helper, 6),)
