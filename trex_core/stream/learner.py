@@ -380,6 +380,8 @@ class _LearnerTurn:
             leading = True
             if self.state.pause_ms:
                 self.set(pause_ms=0)
+        if is_stale:
+            self.set(pause_ms=0)  # the learner has already waited for longer than the pause
         heard = Heard(sender, self.now, leading, message.tip_slot, boot, heartbeat_tip)
         if leading:
             others = tuple(

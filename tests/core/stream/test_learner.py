@@ -796,8 +796,9 @@ def test_without_a_stream_it_polls_slow_archives_seldom_and_then_as_ever(took_ms
 
 def test_a_stale_stream_counts_as_silent() -> None:
     one = Driven(slot=5)
+    quiet = msgspec.structs.replace(tip(5), digest=msgspec.structs.replace(DIGEST, pause_ms=960))
     for now in range(0, 3000, 500):
-        one.take(StreamIn(1, tip(5), now))
+        one.take(StreamIn(1, quiet, now))
     assert not one.catchup
     for now in (3000, 3500):
         one.take(StreamIn(1, tip(5, leading=False), now, is_stale=True))
