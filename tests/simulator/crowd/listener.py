@@ -1,16 +1,20 @@
-"""A simulated listener: the shipped learner, schedule of reports, mode and choice of relays, with a
-model of the connections between them."""
+"""A simulated listener: the shipped learner, age, schedule of reports, mode and choice of relays,
+with a model of the connections between them."""
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable
+from copy import copy
 from functools import cached_property, partial
 
 from msgspec.structs import replace
 
 from tests.simulator.crowd.network import HOP_MS, Dial, Port
+from tests.simulator.crowd.outages import TIMING
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.stream import learner
+from trex_paxos.core.stream.freshness import ListenerFreshness
 from trex_paxos.core.stream.repair_cache import RepairCache
 from trex_paxos.core.stream.roster import Reporter, Roster
 from trex_paxos.core.stream.token_bucket import TokenBucket
@@ -21,6 +25,8 @@ from trex_paxos.core.wire.messages import (
     AskOther,
     ListenerReport,
     RepairRequest,
+    StreamRun,
+    StreamTip,
 )
 from trex_paxos.listeners.source import mode, relay
 from trex_paxos.listeners.source.unicast import SLOW_S
@@ -30,7 +36,7 @@ from trex_paxos.runtime.net import catchup_client, fanout
 
 class Listener:
     """Listener ``number``. While ``state`` is None it is *in step*: it has everything that was
-    sent, and uses the crowd's shared learner instead of its own."""
+    sent, and uses the crowd's shared learner and age instead of its own."""
 
     followers_max = relay.FOLLOWERS_MAX
 
@@ -42,6 +48,7 @@ class Listener:
         self.helps = f"{self.place.host}:{self.place.port}"
         self.config = learner.LearnerConfig(self.name, crowd.voter_ids, crowd.options.seed)
         self.state: learner.LearnerState | None = None
+        self.freshness: ListenerFreshness | None = None
         self.up = False
         """Whether it runs, and the network reaches it."""
         self.dead = False
@@ -63,6 +70,10 @@ class Listener:
         self._dials: dict[Upstream, Dial] = {}
         self._steps = 0
         """Counts the steps of searches and feeds. A timer of an earlier step is void."""
+        self._unfed_ms = 0.0
+        """Since when the feed has been silent."""
+        self._was_fed = False
+        """Whether the stream has come through the present feed."""
         self._wake_ms: int | None = None
         self._dozes_from: int | None = None
         self._link = None
@@ -85,12 +96,22 @@ class Listener:
         """1 for a follower of an archive, 2 for one of its followers; 0 without an upstream."""
         return len(self.path) - 1 if self.path else 0
 
+    def hears(self, voter) -> bool:
+        """True if the datagrams of ``voter`` reach this listener."""
+        crowd = self.crowd
+        return self.fed and (crowd.multicast or crowd.nodes[self.path[-1]].carries(voter))
+
+    @property
+    def hears_leader(self) -> bool:
+        return self.crowd.leader is not None and self.hears(self.crowd.leader)
+
     # --- learning ---------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start without any data."""
         self.up, self.ready = True, False
         self.state = learner.first_state(self.crowd.cluster_id)
+        self.freshness = ListenerFreshness(TIMING, self.now_ms)
         self.crowd.behind[self] = None
         self.feed(self.crowd.multicast)
         self.learn(learner.TimeIs(self.now_ms))
@@ -102,6 +123,7 @@ class Listener:
         """Give it its own learner, before it misses something."""
         if self.state is None:
             self.state = self.crowd.state
+            self.freshness = pickle.loads(pickle.dumps(self.crowd.freshness))  # a fast deep copy
             self.crowd.behind[self] = None
             self._file()
             self._wake_at(self.state.heard_ms + self.config.silence_ms)
@@ -112,12 +134,14 @@ class Listener:
             self.fall_out()
             self._rouse()
         self.fed = fed
+        self._was_fed |= fed
         self._file()
         if not self.crowd.multicast:
             if not fed and self.parent is not None:
-                self.clock.after(fanout.SILENCE_S * 1000, self._silent, self._steps)
+                self._unfed_ms = self.clock.now
+                self.clock.after(fanout.SILENCE_S * 1000, self._silent, self._unfed_ms)
             for follower in self.followers:
-                if follower.fed != (fed and follower.up):
+                if follower.parent is self and follower.fed != (fed and follower.up):
                     follower.feed(fed and follower.up)
 
     def _file(self) -> None:
@@ -131,7 +155,24 @@ class Listener:
         first, self._dozes_from = self._dozes_from, None
         if first is not None:
             for sender, message in self.crowd.since(first):
-                self._step(learner.StreamIn(sender, message, self.now_ms))
+                self._step(self._stream_in(sender, message))
+
+    def _stream_in(self, sender: int, message: StreamRun | StreamTip) -> learner.StreamIn:
+        """As ``ListenerReplica._on_heartbeat`` and ``_on_stream``."""
+        now_ms = self.now_ms
+        if isinstance(message, StreamTip):
+            self.freshness.hear_tip(sender, message, now_ms)
+        return learner.StreamIn(sender, message, now_ms, self.freshness.is_stream_stale(now_ms))
+
+    def receive(self, sender: int, message: StreamRun | StreamTip) -> None:
+        """Take a datagram, if the way of the stream leads from ``sender`` to this listener."""
+        if sender and not self.hears(self.crowd.nodes[sender]):
+            return
+        # As ``UnicastSubscriber._receive``, which decides before the datagram is decoded.
+        if self.parent is not None and self.freshness.must_leave_feed:
+            self._choice.prefer(self.freshness.polled_voter)
+            self.clock.after(HOP_MS, self._dismissed, self._steps)
+        self.learn(self._stream_in(sender, message))
 
     def learn(self, event: learner.LearnerEvent) -> None:
         if self.dead:
@@ -142,8 +183,9 @@ class Listener:
         if state.slot >= state.tip > 0:
             self.ready = True
         if state.catching is None:
-            if self.fed and state.slot >= crowd.state.slot and state.slot >= state.tip:
-                self.state = self._wake_ms = None
+            has_all = state.slot >= max(crowd.state.slot, state.tip)
+            if has_all and self.hears_leader and not self.freshness.is_stream_stale(self.now_ms):
+                self.state = self.freshness = self._wake_ms = None
                 del crowd.behind[self]
         elif self.fed and state.heard and state.tip - state.slot > self.config.far_behind_slots:
             self._dozes_from = crowd.state.slot + 1
@@ -155,6 +197,8 @@ class Listener:
         if state.helpers is not helpers:
             state = replace(state, helpers=helpers)
         self.state, effects = learner.learn(self.config, state, event)
+        if self.state.slot != state.slot:
+            self.freshness.reached(self.state.slot)
         for run in effects.deliver:
             crowd.delivered(run, self.depth)
         for request in effects.requests:
@@ -177,7 +221,7 @@ class Listener:
     # --- catch-up ---------------------------------------------------------------------------
 
     def _catch_up(self, helper: int, first: int) -> None:
-        node = self.crowd.nodes[helper]
+        node, asked_ms = self.crowd.nodes[helper], self.now_ms
 
         def answered(answer) -> None:
             self.fall_out()
@@ -186,8 +230,11 @@ class Listener:
             elif isinstance(answer, int):
                 self._cached_from = answer + 1
                 self.learn(learner.Installed(answer, self.crowd.chains[answer], self.now_ms))
-            else:
-                self.learn(learner.CatchupIn(helper, answer, self.now_ms))
+            else:  # as ``ListenerReplica._on_entries``
+                is_stale = helper <= VOTER_ID_MAX and self.freshness.hear_answer(
+                    helper, answer.tip.slot, answer.age_ms, asked_ms
+                )
+                self.learn(learner.CatchupIn(helper, answer, self.now_ms, is_stale))
 
         def connected(well: bool) -> None:
             if well and node.admit(self):
@@ -294,13 +341,13 @@ class Listener:
     # --- unicast ----------------------------------------------------------------------------
 
     def lose_multicast(self) -> None:
-        self.mode = mode.ModeSelector("auto", self.clock.now / 1000)
+        self.mode = copy(self.crowd.mode)
         self.clock.at(self.mode.lost_s * 1000 + 1, self.search)
 
     def _is_unicast(self) -> bool:
         if self.mode is None:
             return True
-        if self.up:
+        if self.up and self.crowd.has_multicast:
             self.mode.heard(self.clock.now / 1000, leader=True)
         self.mode.look(self.clock.now / 1000, joined=True, fed=False)
         return self.mode.unicast
@@ -338,6 +385,7 @@ class Listener:
             self._pause()
 
     def _pause(self) -> None:
+        self._moved()
         self.clock.at(self._choice.again_s(self.clock.now / 1000) * 1000 + 0.001, self.search)
 
     def _dialed(self, place: Upstream, well: bool) -> None:
@@ -356,9 +404,9 @@ class Listener:
         admitted = self._link is node or node.admit(self)
         if self._link is not node:
             node.release(self)
-        path = node.path or ((node.instance,) if self.crowd.multicast else None)
+        path = node.path or ((node.instance,) if self.crowd.has_multicast else None)
         full = len(node.followers) >= node.followers_max and self not in node.followers
-        if not admitted or path is None or full or self._choice.is_bad(path):
+        if not admitted or path is None or full or self.instance in path:
             self._choice.refused(place, node.relays())
             return
         for dial in self._dials.values():
@@ -366,13 +414,35 @@ class Listener:
         self._dials.clear()
         self._steps += 1
         self._choice.found(place)
-        self.parent, self.path = node, (self.instance, *path)
+        self.parent, self._was_fed = node, self.crowd.multicast
         self.config = replace(self.config, upstream=node.instance)
         node.followers[self] = None
+        if self.freshness is not None:
+            self.freshness.feed_opened(self.now_ms)
+        if not self._take_path(path):
+            return
         if self.crowd.multicast:
-            self.clock.after(mode.STEADY_S * 1000, self._leave)
+            stay_s = mode.STEADY_S if self._is_unicast() else 0
+            self.clock.after(stay_s * 1000, self._dismissed, self._steps)
         else:
             self.feed(node.fed)
+
+    def _take_path(self, path: tuple[int, ...] | None) -> bool:
+        """Take the upstream node's route to the voters. Returns False if that ends the feed."""
+        if path is None or self._choice.is_bad(path):
+            self.clock.after(HOP_MS, self._dismissed, self._steps)
+            self.parent.followers.pop(self, None)
+            return False
+        self.path = (self.instance, *path)
+        self._moved()
+        return True
+
+    def _moved(self) -> None:
+        """As ``Fanout.moved``."""
+        if self.up and not self.crowd.multicast:
+            for follower in list(self.followers):
+                if follower.parent is self and follower.up:
+                    follower._take_path(self.path)
 
     def relays(self) -> tuple[str, ...]:
         chance = self.crowd.chance
@@ -384,15 +454,19 @@ class Listener:
 
         return fanout.referral([each.helps for each in self.followers], reported, chance)
 
-    def _silent(self, step: int) -> None:
-        if step == self._steps and not self.fed and not self.dead:
+    def _silent(self, since_ms: float) -> None:
+        if since_ms == self._unfed_ms and not self.fed:
+            self._leave()
+
+    def _dismissed(self, step: int) -> None:
+        if step == self._steps:
             self._leave()
 
     def _leave(self) -> None:
-        """End the feed, dismiss the followers, and search again."""
-        parent, self.parent, self.path = self.parent, None, None
-        if parent is None:
+        """End the feed, and search again. The followers stay, unless that search fails."""
+        if self.parent is None or self.dead:
             return
+        parent, self.parent, self.path = self.parent, None, None
         self._steps += 1
         self.config = replace(self.config, upstream=0)
         if self.up:
@@ -401,12 +475,12 @@ class Listener:
             lease_ms = (fanout.FOLLOW_LEASE_S - fanout.SILENCE_S) * 1000
             self.clock.after(lease_ms, self.expire, parent)
         if not self.crowd.multicast:
-            followers, self.followers = self.followers, {}
-            for follower in followers:
-                if follower.parent is self and follower.up and self.up:
-                    self.clock.after(HOP_MS, follower._silent, follower._steps)
-        self._choice.rest()
-        self.search()
+            self.feed(False)
+        if self._was_fed:
+            self._choice.rest()
+            self.search()
+        else:
+            self._pause()
 
     def expire(self, parent) -> None:
         if self.parent is not parent or self.dead:

@@ -11,7 +11,7 @@ from trex_paxos.voters.net.frame_server import GREETINGS_PER_S
 NAMES = SCENARIOS | MORE_SCENARIOS
 HEAD = (
     "| simulated | listeners | repair requests | reports | connects | catch-ups | kB in | MB out "
-    "| depth | last listener |\n" + "| --- " * 10 + "|"
+    "| depth | last listener | oldest ring |\n" + "| --- " * 11 + "|"
 )
 COLOURS = ("#4477aa", "#228833", "#ee6677", "#aa3377", "#ccbb44", "#66ccee", "#888888")
 WIDTH, HEIGHT, LEFT, TOP = 250, 190, 60, 70
@@ -34,8 +34,13 @@ def line(row: dict[str, Any]) -> str:
         cell("bytes_out", 1e6, 1),
         str(row["depth"] or ""),
         f"{row['starved']:,} starve" if row["starved"] else last,
+        f"{row['oldest_ms'] / 1000:.1f} s",
     )
     return f"| {' | '.join(cells)} |"
+
+
+def _colour(scenario: str) -> str:
+    return COLOURS[list(NAMES).index(scenario) % len(COLOURS)]
 
 
 def _text(x: float, y: float, text: str, anchor: str = "middle", more: str = "") -> str:
@@ -74,7 +79,7 @@ def _panel(rows: list[dict[str, Any]], left: int, title: str, value, powers: ran
         own = [row for row in rows if (row["way"], row["scenario"]) == (way, scenario)]
         if any(map(value, own)):
             points = " L".join(f"{x(row['listeners']):.0f} {y(value(row)):.0f}" for row in own)
-            parts.append(_stroke(points, COLOURS[list(NAMES).index(scenario)], way))
+            parts.append(_stroke(points, _colour(scenario), way))
     return "\n".join(parts)
 
 
@@ -106,7 +111,7 @@ def plot(rows: list[dict[str, Any]]) -> str:
     parts = [_text(10, 22, "Simulated, not measured", "start", ' font-size="15"')]
     parts += [_panel(rows, LEFT + at * (WIDTH + LEFT), *each) for at, each in enumerate(panels)]
     scenarios = [each for each in NAMES if any(row["scenario"] == each for row in rows)]
-    keys = [(NAMES[each], COLOURS[list(NAMES).index(each)], "") for each in scenarios]
+    keys = [(NAMES[each], _colour(each), "") for each in scenarios]
     below = TOP + HEIGHT + 58
     for row, entries in enumerate(
         (keys, [(way, "black", way) for way in ("multicast", "unicast")])

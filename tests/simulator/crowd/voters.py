@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from tests.simulator.crowd.network import HOP_MS, Meter, Port
 from trex_paxos.core.stream.tip_schedule import LEADER_TIP_MS, VOTER_TIP_MS
 from trex_paxos.core.stream.token_bucket import TokenBucket
@@ -24,7 +26,7 @@ from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pac
 from trex_paxos.voters.net import frame_server
 from trex_paxos.voters.server.publisher import PUMP_AGAIN_S, Publisher
 
-LEADER = 1
+FIRST_LEADER = 1
 SEALED_BYTES = HEADER_BYTES + TAG_BYTES
 REQUEST_BYTES = 100
 ANSWER_BYTES = 330
@@ -79,6 +81,29 @@ class Voter:
         self._resting: dict[object, float] = {}
         self._bandwidth = Bandwidth()
         self._pumping = False
+        self._beat_ms = 0.0
+        """When the next heartbeat is due."""
+        self.is_isolated = False
+        """True if the machine reaches all listeners, but no other voter or archive."""
+        self.lost_ms: float | None = None
+        """When the voter lost touch with a majority; None while the voter is in touch."""
+
+    @property
+    def age_ms(self) -> int:
+        return 0 if self.lost_ms is None else int(self.clock.now - self.lost_ms)
+
+    def carries(self, sender: Voter) -> bool:
+        """True if this voter's archive forwards the datagrams of ``sender``."""
+        return sender is self or not (self.is_isolated or sender.is_isolated)
+
+    def die(self) -> None:
+        """The machine dies, so nothing closes its connections."""
+        self.up = self.fed = False
+        for follower in self.followers:
+            follower.feed(False)
+        self.followers.clear()
+        self._open.clear()
+        self._resting.clear()
 
     # --- the stream -------------------------------------------------------------------------
 
@@ -86,18 +111,27 @@ class Voter:
         self.count("bytes_out", (SEALED_BYTES + len(body)) * self.crowd.multicast)
         self.crowd.send(self.id, decode_stream(body), SEALED_BYTES + len(body))
 
-    def beat(self) -> None:
-        leading, tip = self.id == LEADER, self.crowd.tip
+    def begin_beats(self) -> None:
+        """Send a heartbeat now, and go on at the pace of the voter's role."""
+        self._beat(self._beat_ms)
+
+    def _beat(self, due_ms: float) -> None:
+        if due_ms != self._beat_ms:
+            return
+        leading, tip = self is self.crowd.leader, self.publisher.tip_slot
         role = "leader" if leading else "follower"
-        digest = VoterDigest(role, NO_BALLOT, tip, tip, tip, 0, 0, 0, "1")
         now_ms = int(self.clock.now)
-        self.publisher.tip(
-            NO_BALLOT, leading, digest, lambda most: self.crowd.roster.digest(now_ms, most)
-        )
-        self.clock.after(LEADER_TIP_MS if leading else VOTER_TIP_MS, self.beat)
+        digest = VoterDigest(role, NO_BALLOT, tip, tip, tip, 0, 0, 0, "1")
+        digest = replace(digest, quorum_age_ms=self.age_ms, age_ms=self.age_ms, clock_ms=now_ms)
+        if self.up:
+            self.publisher.tip(
+                NO_BALLOT, leading, digest, lambda most: self.crowd.roster.digest(now_ms, most)
+            )
+        self._beat_ms = self.clock.now + (LEADER_TIP_MS if leading else VOTER_TIP_MS)
+        self.clock.at(self._beat_ms, self._beat, self._beat_ms)
 
     def repair(self, request: RepairRequest) -> None:
-        if self.id != LEADER:
+        if self.up and self is not self.crowd.leader:
             self.publisher.request(request, self.clock.now / 1000)
             if not self._pumping:
                 self.pump()
@@ -138,12 +172,13 @@ class Voter:
 
     def catch_up(self, client, first: int, answered: Callable[[object], None]) -> None:
         """Answer with entries, or with the slot of the snapshot that the client has downloaded."""
-        snapshot = self.crowd.tip // SNAPSHOT_SLOTS * SNAPSHOT_SLOTS
+        tip = self.publisher.tip_slot
+        snapshot = tip // SNAPSHOT_SLOTS * SNAPSHOT_SLOTS
         self.count("catchups")
         if first == 1 and snapshot:
             self._download(client, snapshot, 0, answered)
             return
-        answer = self.crowd.entries(first, self.crowd.tip, CHUNK_BYTES_MAX)
+        answer = replace(self.crowd.entries(first, tip, CHUNK_BYTES_MAX), age_ms=self.age_ms)
         self._answer(client, answer, sum(map(len, answer.values)), lambda: answered(answer))
 
     def _download(self, client, slot: int, offset: int, answered: Callable[[object], None]) -> None:

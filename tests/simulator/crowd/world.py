@@ -11,10 +11,12 @@ from typing import Any
 
 from tests.simulator.crowd.listener import Listener
 from tests.simulator.crowd.network import HOP_MS, RESEND_MS, Clock
-from tests.simulator.crowd.voters import LEADER, SEALED_BYTES, Voter
+from tests.simulator.crowd.outages import OUTAGES, TIMING, begin_outage
+from tests.simulator.crowd.voters import FIRST_LEADER, SEALED_BYTES, Voter
 from trex_paxos.core.chain import FixedRun, chain_run, chain_start
 from trex_paxos.core.cluster import StreamConfig
 from trex_paxos.core.stream import learner
+from trex_paxos.core.stream.freshness import ListenerFreshness
 from trex_paxos.core.stream.roster import Roster, mean_interval_ms
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import encode_body
@@ -28,6 +30,7 @@ from trex_paxos.core.wire.messages import (
     StreamRun,
     StreamTip,
 )
+from trex_paxos.listeners.source.mode import ModeSelector
 from trex_paxos.runtime.net.fanout import FOLLOW_LEASE_S
 from trex_paxos.voters.server.publisher import REPORTS_HEARD_PER_S
 
@@ -42,6 +45,7 @@ SCENARIOS = {
 MORE_SCENARIOS = {
     "calm": "nothing goes wrong",
     "repair": "one datagram and its first repairs lost for all",
+    **OUTAGES,
 }
 MEASURES = (
     "requests",
@@ -59,6 +63,8 @@ MEASURES = (
 FAULT_MS = 1000
 """How long after the start of the measurement the fault comes."""
 SWITCH_MS = 5000
+LOOK_MS = 100
+"""How often the ages of all rings are read."""
 ALIKE_MAX = 3
 """Of equal repair requests in one millisecond, listeners hear this many. Voters get them all."""
 
@@ -110,6 +116,13 @@ class Crowd:
         self.places = {each.place: each for each in self.nodes.values()}
         self.state = learner.first_state(self.cluster_id, self.tip, self.chains[-1])
         """The learner of all listeners that are in step."""
+        self.freshness = ListenerFreshness(TIMING, 0)
+        """Their age."""
+        self.mode = ModeSelector("auto", 0)
+        """Tells whether multicast arrives at the listeners that the network reaches."""
+        self.leader: Voter | None = self.nodes[FIRST_LEADER]
+        self.majority_ms = 0.0
+        """From when on a majority of the voters can be reached."""
         self.behind: dict[Listener, None] = {}
         """The listeners that have their own learner."""
         self.hearing: dict[Listener, None] = {}
@@ -124,11 +137,14 @@ class Crowd:
         self._fixed_ms: dict[int, float] = {}
         self._had_ms: dict[int, float] = {}
         self._depth = self._depth_max = 0
-        self._began_ms = 0.0
+        self._began_ms = self._oldest_ms = 0.0
 
     # --- the log ----------------------------------------------------------------------------
 
     def _commit(self) -> None:
+        self.clock.after(1000 / self.options.rate, self._commit)
+        if self.leader is None:
+            return
         self.tip += 1
         run = FixedRun(
             self.tip,
@@ -140,12 +156,12 @@ class Crowd:
         self.chains += run.chains
         self._fixed_ms[self.tip] = self.clock.now
         for voter in self.voters:
-            voter.publisher.fixed(run, NO_BALLOT, voter.id == LEADER)
-        self.voters[0].pump()
-        self.clock.after(1000 / self.options.rate, self._commit)
+            if voter.lost_ms is None:
+                voter.publisher.fixed(run, NO_BALLOT, voter is self.leader)
+        self.leader.pump()
 
     def signed(self, slot: int) -> SignedTip:
-        return SignedTip(slot, self.chains[slot], NO_BALLOT, LEADER, b"")
+        return SignedTip(slot, self.chains[slot], NO_BALLOT, FIRST_LEADER, b"")
 
     def entries(self, first: int, tip: int, bytes_max: int) -> CatchupEntries:
         slots = max(1, min(RUN_SLOTS_MAX, bytes_max // len(self._value)))
@@ -159,7 +175,7 @@ class Crowd:
         last = self.state.slot
         values = tuple(self.values[first - 1 : last])
         run = StreamRun(NO_BALLOT, first, self.chains[first - 1], values, last, self.chains[last])
-        return [(LEADER, run), *self._heartbeats.items()]
+        return [(self.leader.id, run), *self._heartbeats.items()]
 
     def delivered(self, run: FixedRun, depth: int) -> None:
         assert run.chains[-1] == self.chains[run.last], "a listener delivers only the log"
@@ -173,7 +189,8 @@ class Crowd:
 
     def send(self, sender: int, message: StreamRun | StreamTip, size: int) -> None:
         for voter in self.voters:
-            voter.count("bytes_out", size * len(voter.followers))
+            if not sender or voter.carries(self.nodes[sender]):
+                voter.count("bytes_out", size * len(voter.followers))
         self.clock.after(HOP_MS, self._arrive, sender, message)
 
     def _arrive(self, sender: int, message: StreamRun | StreamTip) -> None:
@@ -192,15 +209,33 @@ class Crowd:
                         each.fall_out()
         else:
             self._heartbeats[sender] = message
+            self._all_hear_tip(sender, message)
             if message.leading:
                 self.known = message.digest.listeners.expected
         self._all_learn(learner.StreamIn(sender, message, int(self.clock.now)))
         for each in list(self.hearing):
             if each not in missing and not (loss and self.chance.random() < loss):
-                each.learn(learner.StreamIn(sender, message, each.now_ms))
+                each.receive(sender, message)
+
+    def _all_hear_tip(self, sender: int, tip: StreamTip) -> None:
+        now_ms = int(self.clock.now)
+        if self.multicast and self.freshness.multicast_counts(tip, now_ms):
+            self.mode.heard(self.clock.now / 1000, leader=True)
+            self.clock.at(self.mode.lost_s * 1000 + 1, self._miss_multicast, self.mode.lost_s)
+        self.freshness.hear_tip(sender, tip, now_ms)
+
+    def _miss_multicast(self, lost_s: float) -> None:
+        if lost_s == self.mode.lost_s:
+            for each in self.listeners:
+                each.lose_multicast()
+
+    @property
+    def has_multicast(self) -> bool:
+        return self.mode.arrives(self.clock.now / 1000)
 
     def _all_learn(self, event: learner.LearnerEvent) -> None:
         self.state, _ = learner.learn(self._config, self.state, event)
+        self.freshness.reached(self.state.slot)
 
     def _slowest_ms(self) -> float:
         """How long a datagram takes through the tree. TCP turns a loss into a delay."""
@@ -238,7 +273,7 @@ class Crowd:
             if isinstance(node, Listener):
                 node.pass_on(report)
         self._reach_voters("reports", report)
-        if node is not listener and not node.passed_on.take(1, now_s):
+        if node is not listener and (node.is_isolated or not node.passed_on.take(1, now_s)):
             return
         if self._reports.take(1, now_s):
             self.roster.heard(report, int(self.clock.now))
@@ -285,6 +320,8 @@ class Crowd:
                     self.clock.after(self.chance.random() * options.start_s * 1000, each.start)
             case "relays":
                 self._kill()
+            case outage if outage in OUTAGES:
+                begin_outage(self)
 
     def _next_commit_ms(self) -> float:
         return self._fixed_ms[self.tip] + 1000 / self.options.rate
@@ -320,7 +357,16 @@ class Crowd:
     def _stragglers(self) -> list[Listener]:
         """The listeners that lack the stream, or a slot of more than a second ago."""
         old = self.tip - self.options.rate - 1
-        return [each for each in self.behind if not each.fed or each.state.slot < old]
+        return [each for each in self.behind if not each.hears_leader or each.state.slot < old]
+
+    def _read_ages(self) -> None:
+        """Keep the highest age of any ring. The time without a majority does not count."""
+        self.clock.after(LOOK_MS, self._read_ages)
+        reachable_ms = self.clock.now - self.majority_ms
+        if reachable_ms > self._oldest_ms:
+            now_ms = int(self.clock.now)
+            age_ms = max(each.freshness.age_ms(now_ms) for each in (self, *self.behind))
+            self._oldest_ms = max(self._oldest_ms, min(age_ms, reachable_ms))
 
     def run(self) -> dict[str, Any]:
         options, clock = self.options, self.clock
@@ -336,9 +382,10 @@ class Crowd:
                     first + 1, self.chains[first], values, tuple(self.chains[first + 1 :])
                 )
                 voter.publisher.fixed(run, NO_BALLOT, False)
-            clock.after(voter.id, voter.beat)
+            clock.after(voter.id, voter.begin_beats)
         clock.after(37, self._commit)
         clock.after(FAULT_MS, self._fail)
+        clock.after(FAULT_MS, self._read_ages)
         least_ms = max(options.seconds * 1000, FAULT_MS + options.start_s * 1000)
         while (ms := clock.now - began) < least_ms or (
             self._stragglers() and ms < options.seconds_max * 1000
@@ -370,6 +417,7 @@ class Crowd:
             "listed": self.roster.size(int(self.clock.now)),
             "depth": max(self._depth_max, *(each.depth for each in live)) * (not self.multicast),
             "last_ms": {"median": round(median(waits), 1), "max": round(max(waits), 1)},
+            "oldest_ms": round(self._oldest_ms),
             "all_voters": {name: sum(each.total(name) for each in meters) for name in MEASURES},
             "total": {name: max(each.total(name) for each in meters) for name in MEASURES},
             "worst_second": {
@@ -380,5 +428,6 @@ class Crowd:
 
 def simulate(options: Options) -> dict[str, Any]:
     """The figures of one run. ``total`` and ``worst_second`` are those of the busiest voter with
-    its archive. ``last_ms`` is the time from a commit until the last listener has its slot."""
+    its archive. ``last_ms`` is the time from a commit until the last listener has its slot.
+    ``oldest_ms`` is the highest age of a ring, counted from the return of a majority at most."""
     return Crowd(options).run()
