@@ -4,7 +4,8 @@ A listener asks the voters' archives. A full node names some of its followers, w
 they are full too. So a search walks down the tree of relays, and needs one answer of an archive.
 
 In a crowd (``core.stream.turns``), a listener that has lost a relay starts again at the relays that
-an archive named last time. That listener asks archives only when its turn has come.
+an archive named last time. That listener asks archives only when its turn has come: all of them
+in its first turn, and one in each further turn.
 
 Pure: the caller connects, reports the answers, and passes the time and the random numbers.
 """
@@ -66,7 +67,9 @@ class UpstreamChoice:
         self._began_s = 0.0
         self._overruns = 0
         """Number of consecutive searches that timed out before an archive's first answer."""
-        self._preferred = 0
+        self._turns = 0
+        """Number of turns that this listener has had in a crowd since the stream last arrived."""
+        self._preferred: int | None = None
 
     def begin(self, archives: Sequence[Upstream], now_s: float, turns_s: float) -> None:
         """Begin a search for a node that forwards the stream. If there are many listeners, each
@@ -76,13 +79,16 @@ class UpstreamChoice:
             self._turn_s = now_s + (0 if self.place.voter else self._draw() * turns_s)
         self._began_s = now_s
         places = list(self._named) if turns_s and not self.place.voter else []
-        if now_s >= self._turn_s:
+        if now_s >= self._turn_s or self._preferred is not None:
             self._turn_s = None
             voters = sorted({each.voter for each in archives})
-            first = voters[(self._instance + self._overruns) % len(voters)] if voters else 0
+            failures = self._overruns + self._turns
+            self._turns += bool(turns_s)
+            first = voters[(self._instance + failures) % len(voters)] if voters else 0
             if self._preferred in voters:
-                first, self._preferred = self._preferred, 0
-            if self._overruns:  # asking all archives would multiply their load
+                first = self._preferred
+            self._preferred = None
+            if failures:  # asking all archives would multiply their load
                 archives = [each for each in archives if each.voter == first]
             places += sorted(archives, key=lambda each: (each.voter < first, each.voter))
         places.sort(key=lambda each: each == self.place)  # last, since this node has just failed
@@ -90,7 +96,10 @@ class UpstreamChoice:
 
     def prefer(self, voter: int) -> None:
         """Begin the next search at ``voter``, who is in touch with a majority. The relays that were
-        named before are forgotten, because they follow the voter who is not."""
+        named before are forgotten, because they follow the voter who is not.
+
+        That search waits for no turn: the poll that found ``voter`` has waited for one.
+        """
         self._preferred, self._named = voter, []
 
     @property
@@ -138,6 +147,7 @@ class UpstreamChoice:
     def rest(self) -> None:
         """Record that the stream has arrived, so that the next search begins without back-off."""
         self._pause_s, self._turn_s, self._overruns = PAUSE_S, None, 0
+        self._turns = 0
 
     def again_s(self, now_s: float) -> float:
         """When to search again, after a search that brought no stream."""

@@ -57,6 +57,21 @@ def test_in_a_crowd_it_asks_known_relays_at_once_and_archives_in_its_turn():
     assert set(ARCHIVES) < set(searched(choice, now_s, 20))
 
 
+def test_a_listener_whose_poll_found_a_better_voter_waits_for_no_second_turn():
+    choice = following(RELAYS[0])
+    choice.prefer(3)
+    assert [each.voter for each in searched(choice, 100, 20)] == [3, 1, 2]
+    assert searched(choice, 101, 20) == []
+
+
+def test_a_crowd_that_found_no_archive_asks_one_in_each_further_turn():
+    choice = following(ARCHIVES[0])
+    asked = [[each.voter for each in searched(choice, turns_s=20)] for _ in range(4)]
+    assert asked == [[2, 3, 1], [2], [3], [1]]
+    choice.rest()
+    assert len(searched(choice, turns_s=20)) == len(ARCHIVES)
+
+
 def test_few_listeners_and_the_followers_of_an_archive_ask_archives_at_once():
     assert searched(following(RELAYS[0]), 100, 0) == ARCHIVES
     assert searched(following(ARCHIVES[0]), 100, 20) == [*ARCHIVES[1:], ARCHIVES[0]]
