@@ -8,8 +8,11 @@ import xml.etree.ElementTree as ET
 import pytest
 
 from tests.simulator.crowd.__main__ import main
+from tests.simulator.crowd.outages import OUTAGES
 from tests.simulator.crowd.world import SCENARIOS, WAYS, Options, simulate
+from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.roster import REPORTS_PER_S_MAX
+from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.listeners.source.upstream import PATH_MAX
 from trex_paxos.voters.archive.rate_limit import BYTES_PER_S_MAX
 from trex_paxos.voters.net.frame_server import GREETINGS_BURST, GREETINGS_PER_S
@@ -56,6 +59,39 @@ def test_a_thousand_around_three_voters(way, scenario):
 @pytest.mark.parametrize(("way", "scenario"), CASES)
 def test_ten_thousand(way, scenario):
     check(Options(10_000, way, scenario))
+
+
+def check_outage(listeners: int, way: str, outage: str, voters: int = 5) -> None:
+    row = simulate(Options(listeners, way, outage, voters=voters, rate=1))
+    worst = row["worst_second"]
+    assert row["starved"] == 0
+    assert row["depth"] <= PATH_MAX
+    # When no feed is left, all listeners must connect again, and they take turns for that.
+    no_feed_left = (way, outage) == ("unicast", "all")
+    assert 0 < row["oldest_ms"] <= OLD_MS + (turns_ms(listeners, voters) if no_feed_left else 0)
+    assert worst["requests"] <= 60
+    assert worst["reports"] <= 2.5 * REPORTS_PER_S_MAX, "a restarted leader knows few listeners"
+    assert row["total"]["connects"] / row["simulated_s"] <= 0.75 * GREETINGS_PER_S
+    if outage in ("isolated", "dead"):
+        assert worst["connects"] <= (0 if way == "multicast" else GREETINGS_PER_S)
+    else:  # a machine that returns gets the repeated SYNs of the last seconds at once
+        assert worst["connects"] <= 4 * GREETINGS_PER_S
+    if (way, outage) == ("multicast", "majority"):
+        assert row["total"]["follows"] == 0, "unicast would bring no leader either"
+
+
+@pytest.mark.parametrize("outage", OUTAGES)
+@pytest.mark.parametrize("way", WAYS)
+def test_a_small_crowd_loses_voters(way, outage):
+    check_outage(400, way, outage, voters=3)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("outage", OUTAGES)
+@pytest.mark.parametrize("way", WAYS)
+def test_ten_thousand_lose_voters(way, outage):
+    check_outage(10_000, way, outage)
 
 
 def test_the_command_repeats_its_figures_plots_them_and_fails_if_listeners_starve(capsys, tmp_path):
