@@ -93,9 +93,10 @@ from trex_paxos.listeners.changes import (
     difference,
 )
 from trex_paxos.listeners.differences import Differences
+from trex_paxos.listeners.following.built_rings import BuiltRings
 from trex_paxos.listeners.following.catching_up import CatchingUp
 from trex_paxos.listeners.following.learning import Learning
-from trex_paxos.listeners.following.logs import LOG, log
+from trex_paxos.listeners.following.logs import LOG, log, log_failure
 from trex_paxos.listeners.following.news import ClusterNews
 from trex_paxos.listeners.following.progress import Lateness, Readiness, SlotWaiters
 from trex_paxos.listeners.following.rings import UsedRings
@@ -120,8 +121,10 @@ from trex_paxos.listeners.source.network import (
 )
 from trex_paxos.listeners.source.receiver import Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
+from trex_paxos.listeners.view import ListenerView
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.failures import raised_again
 from trex_paxos.runtime.logs import command_id, log_event, spell_out
 from trex_paxos.runtime.portable import clock_ms
 
@@ -261,6 +264,13 @@ class ListenerReplica:
             learned.slot, options.changes_kept_max, options.changes_bytes_max
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
+        self.built: Final = BuiltRings()
+        self.view = ListenerView(replica.applied, self.state, self.built, confirmed=False)
+        """The newest applied slot with its state and rings. Any thread may read this attribute."""
+        self.listeners_counted = 1
+        """:meth:`listeners_known` as of the last turn. Any thread may read this attribute."""
+        self.least_slot: Final = handover.slot
+        """The slot that the parent listener had when it started this process; else 0."""
         self._plans = KeptPlans()
         self._views = KeptViews()
         self._views.jump(self.state)
@@ -359,7 +369,15 @@ class ListenerReplica:
     def ring(self, name: str) -> Ring:
         """A ring of :attr:`state`; "" is the default ring. Raises ``KeyError`` for an unknown
         name."""
-        return self._replica.machine.ring_named(name)
+        machine = self._replica.machine
+        ring = machine.ring_named(name)
+        self.built.keep(machine.state, name, ring)  # readers need not build a second copy
+        return ring
+
+    def check(self) -> None:
+        """Raise the error that stopped the replica, if any. Any thread may call this."""
+        if self.failure is not None:
+            raise raised_again(self.failure)
 
     @property
     def plans(self) -> tuple[Plan, ...]:
@@ -464,6 +482,7 @@ class ListenerReplica:
         cluster's listeners.
         """
         self._sharing.listeners[listener] = counts
+        self.listeners_counted = self.listeners_known()
         self._sharing.joined.set()
         if self.has_ended:
             listener.ended(self.failure)
@@ -676,10 +695,18 @@ class ListenerReplica:
         finally:  # also after TooOld. Set state before applied, because other threads read both
             self.state = machine.state
             self.kept.applied = replica.applied
+            self._show()
         if replica.eras is not self._eras:
             self._use_eras()
         if self._observer is not None:
             self._observer.delivered(run)
+
+    def _show(self) -> None:
+        """Replace :attr:`view`."""
+        if self.state.rings is not self.view.state.rings:
+            self.built.forget_deleted(self.state)
+        is_ready = self.ready.is_set()
+        self.view = ListenerView(self.kept.applied, self.state, self.built, confirmed=is_ready)
 
     def _note_nodes(self, state: MetadataState, changes: list[Change]) -> None:
         """Update the views of the rings with ``changes``, which concern the nodes of data stores or
@@ -717,7 +744,9 @@ class ListenerReplica:
         self.lateness.moved(applied, tip, self.now_ms)
         self._freshness.reached(applied)
         self._slots.reached(applied)
+        self.listeners_counted = self.listeners_known()
         if self._readiness.reached(applied):
+            self._show()
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
         self._sharing.moved()
 
@@ -753,6 +782,7 @@ class ListenerReplica:
                 self.planned_slot = self.probed_slot = self.state.slot
                 self._sharing.plans_changed = True
             self.kept.applied = slot
+            self._show()
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
             if self.storage is not None:
@@ -869,6 +899,17 @@ class ListenerReplica:
             await self._workers.run(self.service.prepare_restore, jump.snapshot.machine)
         return jump
 
+    def adopt(self, data: bytes) -> None:
+        """Go on from the parent listener's :meth:`capture`, unless this replica is further. Call
+        this in another thread, because decoding takes long."""
+        snapshot, base = decode_snapshot(data), self.state
+        state, service = metadata_in(snapshot.machine, self.machine)
+        changes = difference(base, state)
+        jump = _Jump(snapshot, state, base, changes, helper=0, skips=False, service=service)
+        self._arrived.append(jump)
+        with suppress(RuntimeError):  # the loop has ended meanwhile
+            self._loop.call_soon_threadsafe(self.source.wake)
+
     # --- life cycle -------------------------------------------------------------------------
 
     async def run(self) -> None:
@@ -924,7 +965,9 @@ class ListenerReplica:
         self._sharing.over.set()
 
     def _end(self, failure: Exception | None) -> None:
-        self.failure = self.failure or failure
+        if failure is not None and self.failure is None:
+            log_failure(self._name, failure)
+            self.failure = failure
         self.has_ended = True
         self.barrier.close()
         self._sharing.ended(self.failure)

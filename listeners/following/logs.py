@@ -5,10 +5,23 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from trex_paxos.core.stream.proof import ContradictionError
+from trex_paxos.runtime.logs import log_event, logs_to_stderr, spell_out
+
 LOG: Final = logging.getLogger("trex.listener")
+_FAILURE_LOG: Final = LOG.getChild("failure")
+_FAILURE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 
 
 def log(level: int, event: str, **fields: object) -> None:
     """Log ``event`` (part.noun.verb) with its fields."""
     if LOG.isEnabledFor(level):
         LOG.log(level, event, extra={"trex_fields": fields})
+
+
+def log_failure(name: str, failure: Exception) -> None:
+    """Log why the listener ``name`` has stopped, unless that is logged elsewhere: a program of TRex
+    ends with the error, and a contradiction is logged with its evidence."""
+    if not logs_to_stderr() and not isinstance(failure, ContradictionError):
+        why = f"{type(failure).__name__}: {failure}"
+        log_event(_FAILURE_LOG, logging.ERROR, "listener.failed", {"name": name, "why": why})

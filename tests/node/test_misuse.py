@@ -13,7 +13,8 @@ from trex_paxos import open_node_blocking
 from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import failure_key
-from trex_paxos.listeners.listener import DeadlineError, NoRingError
+from trex_paxos.listeners.listener import DeadlineError
+from trex_paxos.listeners.view import NoRingError
 from trex_paxos.testing import open_cluster_blocking
 from trex_paxos.voters import Rejected
 

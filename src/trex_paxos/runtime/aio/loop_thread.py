@@ -25,6 +25,7 @@ import anyio
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
+from trex_paxos.runtime.failures import raised_again
 
 CALLS_S: Final = 1.0
 """Seconds that calls in progress get to finish after the resource that they use was closed."""
@@ -126,6 +127,13 @@ class LoopThread(Generic[T_co]):
         if why := why_not_here(self._what, self._process):
             raise self._error(why)
 
+    def _check_open(self) -> None:
+        """Raise the exception that ended the loop, or :class:`LoopEndedError` if it was closed."""
+        if self._ended:
+            if self._failure is not None:
+                raise raised_again(self._failure)
+            raise self._error(f"This {self._what} is closed. Open a new one.")
+
     def run(self, work: Callable[[], Awaitable[R]]) -> R:
         """Run ``work`` on the loop and wait for the result. Raises the exception of ``work``, the
         exception that ended the loop, or :class:`LoopEndedError` if the loop is closed or this
@@ -147,8 +155,7 @@ class LoopThread(Generic[T_co]):
 
         self._calls.add(call)  # first: either this sees the end, or the end sees the call
         try:
-            if self._ended:
-                raise self._failure or self._error(f"This {self._what} is closed. Open a new one.")
+            self._check_open()
             try:
                 with suppress(RuntimeError):  # the loop has just ended, and so will the call
                     self._loop.call_soon_threadsafe(begin)
@@ -205,7 +212,7 @@ class LoopThread(Generic[T_co]):
             if time.monotonic() >= until_s:
                 return False
         if self._failure is not None:
-            raise self._failure
+            raise raised_again(self._failure)
         return True
 
     def stop(self) -> None:

@@ -14,8 +14,9 @@ from typing import Final, Generic, TypeVar
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.replica import LevelNotReached
-from trex_paxos.listeners.listener import Listener, ListenerStoppedError, NotReadyError, replica_for
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError, replica_for
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
+from trex_paxos.listeners.reads import NotReadyError
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource

@@ -57,7 +57,7 @@ MUTANTS = (
     one(
         "listener-rings-foreign-writer",
         "a write goes only to members of its ring",
-        "listeners/listener.py",
+        "listeners/reads.py",
         " and ring_name_of(state.rings, each) == name\n",
         "\n",
         "listeners/test_rings.py::test_a_plan_from_before_a_ring_brings_no_other_members_into_it",

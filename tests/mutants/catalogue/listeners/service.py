@@ -194,8 +194,8 @@ MUTANTS = (
     one(
         "listener-differs-and-is-ready",
         "a listener that differs is not ready",
-        "listeners/listener.py",
-        " and not self._replica.differences.since\n",
+        "listeners/reads.py",
+        " and not replica.differences.since\n",
         "\n",
         DIFFERENCES + "test_other_results_are_logged_reported_and_end_readiness_until_a_snapshot",
     ),

@@ -1,0 +1,271 @@
+"""The reads from memory, which the asynchronous and the blocking listener share.
+
+Each read takes one view of the replica, and computes the answer in the caller's thread.
+"""
+
+from __future__ import annotations
+
+import warnings
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+
+import msgspec
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.owners import Owner
+from trex_paxos.core.metadata.partitions.view import Route, route_of, why_no_route
+from trex_paxos.core.metadata.plans import Plan, writers
+from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.rings.ring import Ring
+from trex_paxos.core.metadata.rings.specs import ids_in
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.replica import ListenerReplica
+from trex_paxos.listeners.source.network import Explained
+from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
+
+
+class NotReadyError(RuntimeError, BaseTrexError):
+    """The listener has not caught up since its start, so an answer could be wrong."""
+
+
+class NoPartitionError(LookupError, BaseTrexError):
+    """The listener knows no group of this name, or the group has no partition of this name."""
+
+
+class ListenerStatus(msgspec.Struct, frozen=True):
+    """The position and condition of a listener.
+
+    ``stored`` is None without a store. ``lag`` is the number of slots by which ``applied`` is
+    behind ``tip``. ``counters`` count since the start. ``listeners_known`` counts this listener and
+    those whose reports were received, including silent ones until they expire. ``store_error`` is
+    the reason why nothing is being stored, such as a full disk; None if storing works.
+    """
+
+    name: str
+    applied: int
+    stored: int | None
+    tip: int
+    lag: int
+    ready: bool
+    counters: dict[str, int]
+    listeners_known: int = 1
+    store_error: str | None = None
+    stream: str = ""
+    """How the listener receives the stream now, and why; "" if the network does not report that."""
+    filled: int | None = None
+    """The slot up to which ``commits`` and ``history`` are filled; None if they are complete."""
+    trouble: str | None = None
+    """Why no voter confirms the listener's state, and what to do; None if all is well. While
+    there is trouble, ``tip`` and ``lag`` may be too low."""
+    machine: str = ""
+    """What the cluster runs: "metadata", "service:NAME", or "machine" for a ``Machine`` written by
+    the user, which has no metadata. "" until a voter has reported the machine; voters of older
+    versions never do."""
+    differs_since: int | None = None
+    """The slot at which the listener was first seen to differ from a majority of the voters; None
+    if there is no difference. A listener that differs keeps running, but is not ``ready``."""
+    age_s: float | None = None
+    """How old the state and the rings may be: the listener has every write that was acknowledged
+    more than this many seconds ago. Up to about 1 s is normal. None if no voter has confirmed the
+    state since the listener's start."""
+    failure: str | None = None
+    """The error that has stopped the listener, and that every read raises; None if none has."""
+
+
+class MemoryReads(ABC):
+    """What a listener answers from memory. Once the listener has failed, each read of the state or
+    of a ring raises that failure. The listener's position and :attr:`status` stay readable."""
+
+    def __init__(self) -> None:
+        self._warned_rings: set[str] = set()
+
+    @property
+    @abstractmethod
+    def name(self) -> str:
+        """The name under which the listener reports to the voters."""
+
+    @abstractmethod
+    def _own_replica(self) -> ListenerReplica:
+        """The replica of this process."""
+
+    def _readable_replica(self) -> ListenerReplica:
+        """The replica of this process, for a read that must not go back behind an earlier read."""
+        return self._own_replica()
+
+    def _view(self) -> ListenerView:
+        """The newest view. Raises the listener's failure."""
+        replica = self._readable_replica()
+        replica.check()
+        return replica.view
+
+    def _confirmed_view(self, unknown: str) -> ListenerView:
+        view = self._view()
+        if not view.confirmed:
+            raise NotReadyError(
+                f"listener {self.name} has not caught up since its start, so it may not know "
+                f"{unknown}. Call wait_ready() first, or last_known() if an old ring will do"
+            )
+        return view
+
+    def last_known(self) -> ListenerView:
+        """The newest state and rings that the listener has, also before the listener is ready.
+        After a start without voters, they come from the listener's ``directory`` or from other
+        listeners, and the view's ``confirmed`` is False."""
+        return self._view()
+
+    @property
+    def state(self) -> MetadataState:
+        """The metadata after slot :attr:`applied`. The value is immutable, and safe to keep."""
+        replica = self._readable_replica()
+        replica.check()
+        return replica.view.state
+
+    @property
+    def ring(self) -> Ring:
+        """The default ring after slot :attr:`applied`, equal at all listeners that are at the same
+        slot. The ring is computed at first use, and updated at the first use after a change."""
+        return self._view().ring
+
+    @property
+    def rings(self) -> Mapping[str, Ring]:
+        """The named rings: ``rings[NAME]`` is like :attr:`ring`. Each ring is immutable, so look
+        the ring up again for each use. An unknown name raises :class:`NoRingError`, a ``KeyError``.
+        """
+        self._own_replica().check()
+        return RingsByName(lambda: self.state, lambda name: self._view().rings[name])
+
+    @property
+    def plans(self) -> tuple[Plan, ...]:
+        """The changes of the default ring that are under way after slot :attr:`applied`, by
+        member."""
+        return self.plans_of("")
+
+    def plans_of(self, ring: str) -> tuple[Plan, ...]:
+        """As :attr:`plans`, of the named ``ring``. Raises :class:`NoRingError` if it is unknown."""
+        view = self._view()
+        return self._plans_in(view.state, known_ring(view, ring))
+
+    def _plans_in(self, state: MetadataState, name: str) -> tuple[Plan, ...]:
+        plans = self._own_replica().built.plans(state)
+        return tuple(plan for plan in plans if ring_name_of(state.rings, plan.member) == name)
+
+    def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
+        """All owners of ``key`` in the default or a named ``ring``, in ring order, as of slot
+        :attr:`applied`. Owners that are not current are included, and marked. Raises
+        :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`."""
+        return self._confirmed_view("which owners are current").owners(key, ring=ring)
+
+    def writers(self, key: str | bytes, *, ring: str = "") -> tuple[str, ...]:
+        """The members of the default or a named ``ring`` that must get a write of ``key``: the
+        key's owners, beginning with the first, and the members to which the key is about to move.
+        Raises :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`.
+
+        In a ring of nodes, write through ``open_gateway`` instead. There the first call gives a
+        ``UserWarning``, because such a write can miss a node that joins or returns."""
+        view = self._confirmed_view("all that must get this write")
+        state, name = view.state, known_ring(view, ring)
+        if warning := self._warning_due(state, name):
+            warnings.warn(warning, stacklevel=2)
+        present, plans = view.rings[name], self._plans_in(state, name)
+        for plan in plans:
+            if state.nodes and plan.of_nodes and plan.step == "started":
+                future = self._own_replica().built.after_plan(name, present, plan)
+                return tuple(dict.fromkeys((*present.replicas(key), *future.replicas(key))))
+        return tuple(
+            each
+            for each in writers(key, present, plans)
+            # A plan may outlive its member, and the member's ring.
+            if each in state.members and ring_name_of(state.rings, each) == name
+        )
+
+    def _warning_due(self, state: MetadataState, name: str) -> str:
+        """The warning that a ring of a data store must be written through a gateway, not through
+        :meth:`writers`. "" if the ring ``name`` has no such nodes, or the warning was given
+        before."""
+        if not state.nodes or name in self._warned_rings:
+            return ""
+        if not any(ids_in(state.nodes, state.rings, name)):
+            return ""
+        self._warned_rings.add(name)
+        return (
+            f"listener {self.name}: the members of the ring {name or 'default'!r} are nodes of a "
+            "store. A program that is no node must not write to them by itself, because it can "
+            "miss a node that joins or returns. Use open_gateway instead of writers(): see "
+            "docs/guides/ring.md#gateways"
+        )
+
+    def route(self, group: str, key: str | bytes) -> Route:
+        """The partition of ``key`` in ``group``, with its owner, address and token, as of slot
+        :attr:`applied`. In a group of names, ``key`` is the name. Without an owner, ``owner`` is
+        None. Raises :class:`NotReadyError` before the listener is ready, and
+        :class:`NoPartitionError` for an unknown group or name."""
+        view = self._confirmed_view("who owns a partition")
+        found = route_of(view.state.config, group, key)
+        if found is None:
+            why = why_no_route(view.state.config, group, key)
+            raise NoPartitionError(f"as of slot {view.applied}, {why}")
+        return found
+
+    def revoked(self) -> frozenset[str]:
+        """The serial numbers of the revoked certificates, as of slot :attr:`applied`."""
+        replica = self._readable_replica()
+        replica.check()
+        return replica.revoked()
+
+    @property
+    def applied(self) -> int:
+        """The newest slot that is applied to the state in memory."""
+        return self._readable_replica().view.applied
+
+    @property
+    def stored(self) -> int | None:
+        """The newest slot in the store; None without a store. This slot follows :attr:`applied`
+        within a few seconds, and at once for a query or :meth:`wait_stored`."""
+        storage = self._own_replica().storage
+        return storage.writer.stored if storage is not None else None
+
+    @property
+    def tip(self) -> int:
+        """The newest slot known to be committed."""
+        return self._readable_replica().kept.tip
+
+    @property
+    def lag(self) -> int:
+        """How many slots :attr:`applied` is behind :attr:`tip`."""
+        return max(0, self.tip - self.applied)
+
+    @property
+    def ready(self) -> bool:
+        """True if the listener has caught up since its start (see :meth:`wait_ready`), has not
+        failed, and is not known to differ from the voters."""
+        replica = self._own_replica()
+        return replica.view.confirmed and replica.failure is None and not replica.differences.since
+
+    @property
+    def status(self) -> ListenerStatus:
+        """The listener's current position and condition, also after a failure."""
+        follower = self._own_replica()
+        source, storage = follower.source, follower.storage
+        refusal = storage.writer.refusal if storage is not None else None
+        age_ms = follower.age_ms()
+        applied = follower.view.applied  # after the age, which must not be of a newer slot
+        tip = max(follower.kept.tip, applied)
+        failure = follower.failure
+        return ListenerStatus(
+            self.name,
+            applied,
+            self.stored,
+            tip,
+            tip - applied,
+            self.ready,
+            dict(sorted(dict(follower.counters).items())),
+            follower.listeners_counted,
+            None if refusal is None else str(refusal),
+            source.way if isinstance(source, Explained) else "",
+            storage.writer.filled if storage is not None else None,
+            follower.trouble or None,
+            follower.machine,
+            follower.differences.since or None,
+            age_s=None if age_ms < 0 else age_ms / 1000,
+            failure=None if failure is None else f"{type(failure).__name__}: {failure}",
+        )

@@ -1,0 +1,104 @@
+"""A listener's state and rings at one slot.
+
+The replica publishes each view by one assignment. So a reader in any thread gets a state and rings
+that agree, and needs no lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.owners import Owner, as_owner
+from trex_paxos.core.metadata.rings.ring import Ring
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.following.built_rings import BuiltRings
+
+
+class NoRingError(KeyError, BaseTrexError):
+    """The listener knows no ring of this name. The message lists the known rings."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])  # KeyError would put the message in quotes
+
+
+class ListenerView:
+    """What a listener knew at one slot. A view never changes, and any thread may use it."""
+
+    __slots__ = ("_built", "_rings", "applied", "confirmed", "state")
+
+    def __init__(
+        self, applied: int, state: MetadataState, built: BuiltRings, *, confirmed: bool
+    ) -> None:
+        self.applied: Final = applied
+        """The slot of this view. With 0 the listener knows nothing yet, and the ring is empty."""
+        self.state: Final = state
+        """The metadata after that slot."""
+        self.confirmed: Final = confirmed
+        """False if the listener had not caught up since its start. The view is then from the
+        listener's disk or from other listeners, and may be of any age."""
+        self._built = built
+        self._rings: dict[str, Ring] = {}
+
+    @property
+    def ring(self) -> Ring:
+        """The default ring."""
+        return self._ring("")
+
+    @property
+    def rings(self) -> Mapping[str, Ring]:
+        """The named rings. An unknown name raises :class:`NoRingError`, a ``KeyError``."""
+        return RingsByName(lambda: self.state, self._ring)
+
+    def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
+        """As :meth:`Listener.owners`, also if the view is not confirmed."""
+        members = self.state.members
+        return tuple([as_owner(members[name]) for name in self._ring(ring).replicas(key)])
+
+    def _ring(self, name: str) -> Ring:
+        ring = self._rings.get(name)
+        if ring is None:
+            built = self._built.ring(self.state, known_ring(self, name))
+            ring = self._rings.setdefault(name, built)
+        return ring
+
+
+def known_ring(view: ListenerView, ring: str) -> str:
+    """Return ``ring`` if a named ring of ``view`` has this name, and "" for the default ring.
+    Raises :class:`NoRingError` for any other name."""
+    rings = view.state.rings
+    if ring in rings:
+        return ring
+    if ring in ("", "default"):
+        return ""
+    advice = "Call wait_ready() first"
+    if view.confirmed:
+        advice = "Create it with `trex ring create NAME --prefix PREFIX`"
+    raise NoRingError(
+        f"there is no ring {ring!r} as of slot {view.applied} (named rings: "
+        f"{', '.join(rings) or 'none'}). {advice}"
+    )
+
+
+class RingsByName(Mapping[str, Ring]):
+    """Named rings by name, ascending. Each use calls ``state`` or ``ring`` again."""
+
+    def __init__(self, state: Callable[[], MetadataState], ring: Callable[[str], Ring]) -> None:
+        self._state = state
+        self._ring = ring
+
+    def __getitem__(self, name: str) -> Ring:
+        return self._ring(name)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._state().rings
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._state().rings)
+
+    def __len__(self) -> int:
+        return len(self._state().rings)
+
+    def __repr__(self) -> str:
+        return f"RingsByName({list(self)})"
