@@ -6,7 +6,7 @@ The judge of ``tests.simulator.staleness`` checks both rules after every event o
 import pytest
 
 from tests.simulator.staleness.judge import OLD_S
-from tests.simulator.staleness.world import FAULTS, cut, open_world, play
+from tests.simulator.staleness.world import FAULTS, cut, hang, open_world, play
 
 LONG_S = OLD_S + 2
 at_rest_and_with_writes = pytest.mark.parametrize("writes_per_s", [0, 3], ids=["rest", "writes"])
@@ -64,3 +64,22 @@ def test_listeners_keep_their_feeds_while_no_voter_has_a_majority():
         world.run(LONG_S)
         assert all(each.freshness.age_ms(each.local.now_ms) > 1000 * OLD_S for each in world.listeners)
         assert counts(world, "feeds") == before
+
+
+@pytest.mark.parametrize("earlier", ["nothing", "dead-archive-of-leader", "no-majority"])
+def test_the_first_heartbeat_of_a_voter_may_have_waited_too(earlier):
+    """At rest a follower is seldom heard, so a listener may not know that voter's clock."""
+    with open_world(seed=5) as world:
+        if earlier in FAULTS:
+            FAULTS[earlier](world)
+            world.run(6)
+            world.heal()
+        else:
+            world.run(10)
+            world.add_listeners()
+        world.run(1.5)
+        hang(*world.listeners)
+        world.writes_per_s = 3
+        world.run(5)
+        world.heal()
+        world.run(1)
