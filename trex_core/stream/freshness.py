@@ -35,6 +35,8 @@ LED_MS: Final = 1_000
 """A voter that has heard from its leader within this time still has a leader."""
 WAITING_MAX: Final = 64
 """Maximum number of confirmations that wait for their slots."""
+BACKLOG_MS: Final = 200
+"""A process that has hung reads the waiting datagrams within this much running time."""
 DRIFT: Final = 0.001
 """The share by which the clocks of two machines may run apart."""
 
@@ -92,29 +94,40 @@ def age_in(tip: StreamTip) -> int:
 
 class _TipDates:
     """Estimates when the heartbeats of one voter were sent (A3). A heartbeat that was sent 1 s
-    after the previous one, but is read 30 s after it, has waited somewhere for 29 s."""
+    after the previous one, but is read 30 s after it, has waited somewhere for 29 s.
 
-    def __init__(self) -> None:
+    The first heartbeats may all have waited, and nothing shows for how long. So they are dated at
+    ``started_ms``, when the listener started.
+    """
+
+    def __init__(self, started_ms: int) -> None:
         self.boot = 0
+        self._started_ms = started_ms
+        self._first_read_ms = started_ms
+        self._seemed_late = False
         self._clock_ms = 0
         """The voter's clock in the previous heartbeat."""
         self._sent_ms: float | None = None
         """When the previous heartbeat was sent, by the local clock."""
 
     def sent_ms(self, digest: VoterDigest, now_ms: int) -> int:
-        """When the heartbeat with ``digest`` was sent at the latest, by the local clock."""
+        """When the heartbeat with ``digest`` was sent, by the local clock."""
         passed_ms = digest.clock_ms - self._clock_ms
         has_rebooted = digest.boot > self.boot and passed_ms < 0
         if self._sent_ms is None or has_rebooted or not digest.clock_ms:
-            self._sent_ms = now_ms
+            self._sent_ms = self._first_read_ms = now_ms
         else:
             self._sent_ms = min(now_ms, self._sent_ms + passed_ms * (1 + DRIFT))
         self.boot, self._clock_ms = digest.boot, digest.clock_ms
+        self._seemed_late = now_ms - self._sent_ms > BACKLOG_MS
+        if digest.clock_ms and now_ms - self._first_read_ms < BACKLOG_MS:
+            return self._started_ms
         return int(self._sent_ms)
 
     def forget(self) -> None:
-        """Take the next heartbeat for a prompt one."""
-        self._sent_ms = None
+        """Take the next heartbeat for the first one, if the previous one seemed to be late."""
+        if self._seemed_late:
+            self._sent_ms = None
 
 
 class ListenerFreshness(Freshness):
@@ -137,7 +150,7 @@ class ListenerFreshness(Freshness):
     def hear_tip(self, voter: int, tip: StreamTip, now_ms: int) -> int:
         """Take a verified heartbeat of ``voter``. Returns the present age of its slot, or NEVER."""
         digest = tip.digest
-        dates = self._dates.setdefault((voter, digest.incarnation), _TipDates())
+        dates = self._dates.setdefault((voter, digest.incarnation), _TipDates(self._started_ms))
         if digest.incarnation and digest.boot < dates.boot:
             return NEVER  # a replay
         sent_ms, age_ms = dates.sent_ms(digest, now_ms), age_in(tip)

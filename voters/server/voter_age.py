@@ -9,16 +9,12 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import Final
 
 from msgspec.structs import replace
 
 from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
-from trex_paxos.core.stream.freshness import Freshness
+from trex_paxos.core.stream.freshness import BACKLOG_MS, Freshness
 from trex_paxos.core.wire.messages import Heartbeat
-
-BACKLOG_MS: Final = 200
-"""A voter that has hung reads the waiting datagrams within this much running time."""
 
 
 class VoterAge(Freshness):

@@ -86,14 +86,23 @@ def test_heartbeats_that_waited_for_a_suspended_listener_keep_their_age(listener
     assert listener.hear_tip(1, tip(clock_ms=560_000, boot=2), 60_000) == 0
 
 
+def test_the_first_heartbeats_of_a_voter_may_have_waited_since_the_start(listener):
+    assert listener.hear_tip(1, tip(clock_ms=501_000), 60_000) == 60_000
+    assert listener.hear_tip(1, tip(clock_ms=502_000), 60_001) == 60_001
+    listener.hear_answer(2, slot=0, age_ms=100, asked_ms=60_500)
+    assert listener.hear_tip(1, tip(clock_ms=561_000), 61_000) == 0
+
+
 def test_a_slow_clock_of_a_voter_adds_no_age(listener):
+    listener.hear_tip(1, tip(clock_ms=1), 1)
     for second in range(1, 5000):
         assert listener.hear_tip(1, tip(clock_ms=int(second * 999.5)), second * 1000) <= 1
 
 
-def test_a_rebooted_voter_confirms_at_once_and_its_earlier_heartbeats_do_not(listener):
+def test_a_rebooted_voter_confirms_again_and_its_earlier_heartbeats_do_not(listener):
     before = tip(clock_ms=500_000)
     listener.hear_tip(1, before, 0)
+    listener.hear_tip(1, tip(clock_ms=8_000, boot=2), 29_000)
     assert listener.hear_tip(1, tip(clock_ms=9_000, boot=2), 30_000) == 0
     assert listener.hear_tip(1, before, 50_000) == NEVER
     assert listener.age_ms(50_000) == 20_000
@@ -103,7 +112,8 @@ def test_a_poll_ends_the_doubt_about_a_voter_whose_clock_stood_still(listener):
     listener.hear_tip(1, tip(clock_ms=1_000), 0)
     assert listener.hear_tip(1, tip(clock_ms=2_000), 60_000) > 58_000
     listener.hear_answer(2, slot=0, age_ms=100, asked_ms=60_000)
-    assert listener.hear_tip(1, tip(clock_ms=3_000), 61_000) == 0
+    listener.hear_tip(1, tip(clock_ms=3_000), 61_000)
+    assert listener.hear_tip(1, tip(clock_ms=4_000), 62_000) == 0
 
 
 @pytest.mark.parametrize(
