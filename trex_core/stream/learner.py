@@ -189,6 +189,8 @@ class LearnerState(msgspec.Struct, frozen=True):
     stand_in: int = 0
     """The voter that is asked first until ``stand_in_until_ms``."""
     stand_in_until_ms: int = 0
+    was_prompt: bool = False
+    """True if the latest catch-up answer came promptly, with no sign of overrun archives."""
 
 
 class StreamIn(msgspec.Struct, frozen=True, gc=False):
@@ -523,11 +525,14 @@ class _LearnerTurn:
         many listeners may be connecting at once.
 
         Without a stream there is no other sign. A single slow answer may be a coincidence, and so
-        counts less.
+        counts less. After a prompt answer it does not count: one process has probably hung, and a
+        long pause would let the copy grow old.
         """
-        if not self.state.heard and self.now - answered.due_ms >= QUEUED_MS:
+        is_slow = self.now - answered.due_ms >= QUEUED_MS
+        if is_slow and not self.state.heard and not self.state.was_prompt:
             again = self.state.overrun_ms > 0
             self.set(overrun_ms=OVERRUN_TURNS_MS if again else OVERRUN_TURNS_MS // 3)
+        self.set(was_prompt=not is_slow and not self.state.overrun_ms)
 
     def voters_turn(self) -> None:
         """Continue the catch-up with a voter after one answer from a listener, which may be slow on
