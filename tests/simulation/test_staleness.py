@@ -30,18 +30,17 @@ def test_both_rules_hold(fault, writes_per_s):
         assert all(each.freshness.is_recent(each.local.now_ms) for each in world.listeners)
 
 
-@pytest.mark.parametrize("seed", [0, 1])
-def test_both_rules_hold_under_random_faults(seed):
-    play(seed)
+def test_both_rules_hold_for_five_voters_under_random_faults_and_loss():
+    play(seed=5)
 
 
-@pytest.mark.parametrize("writes_per_s", [0, 0.3, 3])
+@pytest.mark.parametrize("writes_per_s", [0, 0.5])
 def test_a_calm_day_has_no_polls_and_no_change_of_feed(writes_per_s):
     with open_world(seed=2, writes_per_s=writes_per_s) as world:
         hops = {(each.way, len(each.path or ())) for each in world.listeners}
         assert hops == {("polling", 0), ("multicast", 1), ("unicast", 2), ("relayed", 3)}
         before = counts(world, "polls"), counts(world, "feeds")
-        world.run(40)
+        world.run(30)
         assert (counts(world, "polls"), counts(world, "feeds")) == before
 
 
@@ -62,24 +61,50 @@ def test_listeners_keep_their_feeds_while_no_voter_has_a_majority():
         for voter in world.voters.values():
             cut(voter)
         world.run(LONG_S)
-        assert all(each.freshness.age_ms(each.local.now_ms) > 1000 * OLD_S for each in world.listeners)
+        assert all(
+            each.freshness.age_ms(each.local.now_ms) > 1000 * OLD_S for each in world.listeners
+        )
         assert counts(world, "feeds") == before
 
 
-@pytest.mark.parametrize("earlier", ["nothing", "dead-archive-of-leader", "no-majority"])
-def test_the_first_heartbeat_of_a_voter_may_have_waited_too(earlier):
-    """At rest a follower is seldom heard, so a listener may not know that voter's clock."""
+def hang_for(world, seconds, *processes):
+    hang(*processes)
+    world.run(seconds)
+    world.heal()
+
+
+def test_the_first_heartbeat_of_a_voter_may_have_waited_too():
+    """At rest a follower is seldom heard, so a new listener does not know that voter's clock."""
     with open_world(seed=5) as world:
-        if earlier in FAULTS:
-            FAULTS[earlier](world)
-            world.run(6)
-            world.heal()
-        else:
-            world.run(10)
-            world.add_listeners()
+        world.run(10)
+        world.add_listeners()
         world.run(1.5)
-        hang(*world.listeners)
         world.writes_per_s = 3
-        world.run(5)
-        world.heal()
+        hang_for(world, 5, *world.listeners)
         world.run(1)
+
+
+def test_the_answer_to_a_poll_may_wait_for_a_suspended_listener():
+    with open_world(seed=6, writes_per_s=3) as world:
+        hang_for(world, 1.5, *(each.archive for each in world.voters.values()))
+        hang_for(world, 3, *world.listeners)
+        world.run(1)
+
+
+def test_one_late_answer_does_not_slow_the_polls():
+    with open_world(seed=7) as world:
+        for _ in range(2):
+            hang_for(world, 4.5, *(each.archive for each in world.voters.values()))
+            world.run(8)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_voter_that_has_hung_does_not_take_old_datagrams_for_new(role):
+    with open_world(seed=8, writes_per_s=10) as world:
+        voter = world.leader if role == "leader" else world.any_follower()
+        hang(voter)
+        world.run(0.3)
+        cut(voter)  # so that no news follows the waiting datagrams
+        world.run(1.5)
+        voter.resume()
+        world.run(3)

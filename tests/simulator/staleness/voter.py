@@ -108,7 +108,9 @@ class Voter(Process):
         self.world.judge.committed(run.last)
         if self.is_leading:
             ballot, chain = self.state.leader, run.chains[-1]
-            self._publish(StreamRun(ballot, run.first, run.chain_before, run.values, run.last, chain))
+            self._publish(
+                StreamRun(ballot, run.first, run.chain_before, run.values, run.last, chain)
+            )
 
     def _tip(self):
         state, now_ms = self.state, self.local.now_ms
@@ -146,7 +148,7 @@ class Voter(Process):
 
 
 class Archive(Process):
-    """Answers polls from its voter's log, and forwards the stream of all archives that it reaches."""
+    """Answers polls from its voter's log, and forwards the stream of the archives in reach."""
 
     def __init__(self, voter):
         super().__init__(voter.world, voter.local)

@@ -1,4 +1,4 @@
-"""A cluster with default timing, listeners of every way, and the faults that may age their rings."""
+"""A cluster with default timing, listeners of every way, and the faults that may age a ring."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from trex_paxos.core.wire.messages import NO_BALLOT, Kind, Value, encode_value
 
 WAYS = ("multicast", "unicast", "relayed", "polling")
 WRITE = Propose((encode_value(Value(Kind.NOOP, NO_BALLOT)),))
+LOSSES = (0, 0.01, 0.1)
 STEP_S = 0.05
 START_S = 6
 """Enough for an election, and for every listener to find its way."""
@@ -135,7 +136,7 @@ def play(seed):
     """Play four random faults, one after the other. Returns the judge."""
     with open_world(seed, voters=5 if seed % 2 else 3) as world:
         chance = world.clock.chance
-        world.loss = chance.choice((0, 0.01, 0.1))
+        world.loss = LOSSES[seed % len(LOSSES)]
         played = []
         try:
             for fault in chance.choices(list(FAULTS), k=4):
