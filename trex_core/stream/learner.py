@@ -554,7 +554,7 @@ class _LearnerTurn:
                 overrun_ms = self.overrun_ms(catching)
                 self.set(failures=self.state.failures + 1)
             self.set(overrun_ms=max(self.state.overrun_ms, overrun_ms))
-            turn_ms = self.turn_ms(max(self.turns_ms(), overrun_ms))
+            turn_ms = self.turn_ms(max(self.retry_turns_ms(), overrun_ms))
         self.set(catching=CatchingUp(0, self.now + wait, catching.attempt + 1, turn_ms))
 
     def is_on_stream(self, voter: int) -> bool:
@@ -580,6 +580,15 @@ class _LearnerTurn:
         connect at once; otherwise 0. Also 0 if this learner follows a voter by unicast.
         """
         return 0 if self.follows_archive() else turns_ms(self.state.crowd, len(self.config.voters))
+
+    def retry_turns_ms(self) -> int:
+        """The same after a request has failed.
+
+        While the stream is stale (A4), all listeners may ask again and again. A turn comes after
+        half of its time on average, so only twice the time keeps the archives at TURNS_PER_S.
+        """
+        is_stale = self.is_silent() and any(map(self.is_on_stream, self.config.voters))
+        return self.turns_ms() * (2 if is_stale else 1)
 
     def follows_archive(self) -> bool:
         """True if this learner follows a voter's archive by unicast.

@@ -658,6 +658,17 @@ def test_a_crowd_spreads_its_catch_ups_and_its_retries() -> None:
         assert max(Counter(each // 1000 for each in times).values()) <= 25
 
 
+def test_a_crowd_with_a_stale_stream_waits_a_whole_round_of_turns_on_average() -> None:
+    waits_ms = []
+    for number in range(200):
+        one = settled(f"n{number}")
+        now = until_it_asks(one)
+        one.take(StreamIn(2, tip(1, leading=False), now, is_stale=True))
+        one.take(CatchupIn(one.catchup[-1].helper, entries(2, 1, 1), now, is_stale=True))
+        waits_ms.append(until_it_asks(one) - now)
+    assert sum(waits_ms) / len(waits_ms) == pytest.approx(TURNS_MS, rel=0.15)
+
+
 def test_a_new_listener_in_a_crowd_asks_at_once() -> None:
     one = Driven()
     one.take(StreamIn(1, among(CROWD, 2900), 0))
