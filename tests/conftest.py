@@ -116,6 +116,14 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 
 @pytest.fixture(autouse=True)
+def host_names_are_forgotten() -> None:
+    """Tests give the same names different addresses, and the resolver belongs to the process."""
+    from trex_paxos.runtime.net import resolver
+
+    resolver._names.clear()
+
+
+@pytest.fixture(autouse=True)
 def signals_stay_unblocked() -> Iterator[None]:
     """Fail a test that leaves signals blocked: the processes of later tests would inherit that."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())

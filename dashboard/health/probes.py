@@ -56,14 +56,9 @@ from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.sockets import (
-    address_of,
-    join,
-    loopback_trouble,
-    send_on,
-    socket_for,
-    stream_address,
-)
+from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
+from trex_paxos.runtime.net.resolver import until_known
+from trex_paxos.runtime.net.sockets import join, send_on, socket_for
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.client import connect
@@ -109,6 +104,7 @@ async def gather(
     no_stream = why_no_stream(held.grant)
     mode = cluster.stream.mode
     ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
+    await until_known(voter.host for voter in cluster.voters)
     receivers = [_StreamProbe(cluster, held, way) for way in ways]
     ends_s = anyio.current_time() + listen_s
     machine = _MachineProbe(cluster)
@@ -206,13 +202,9 @@ class _VoterProbe:
         return max(STATUS_S, round(self._ends_s - anyio.current_time(), 1))
 
     async def _ask(self, voter: int) -> None:
-        host = self.today.voter(voter).host
-        address = await _resolved(host)
-        if address is None:
-            why = f"the name {host} has no address here"
-            self.replies[voter] = Reply(voter, None, 0, why)
-            return
-        there = _moved(self.today, voter, address)
+        there = self.today
+        host = there.voter(voter).host
+        await until_known([host])
         driver = Driver(there, self._credentials)
         began_s = time.monotonic()
         status, why = None, ""
@@ -334,30 +326,6 @@ def _machine_here(cluster: ClusterConfig, base: Path) -> str:
         except OSError:
             continue
     return ""
-
-
-async def _resolved(host: str) -> str | None:
-    """The address of ``host``; None if the name is not resolved within PROBE_S.
-
-    Connecting by name would wait for the name service without a limit.
-    """
-
-    def look_up() -> str | None:
-        try:
-            return address_of(host)
-        except OSError:
-            return None
-
-    return await _apart(look_up, None)
-
-
-def _moved(cluster: ClusterConfig, voter: int, address: str) -> ClusterConfig:
-    """A copy of ``cluster`` in which the host of ``voter`` is ``address``."""
-    voters = tuple(
-        msgspec.structs.replace(each, host=address) if each.id == voter else each
-        for each in cluster.voters
-    )
-    return msgspec.structs.replace(cluster, voters=voters)
 
 
 async def _ask_archive(

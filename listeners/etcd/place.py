@@ -16,7 +16,9 @@ from trex_paxos.core.stream.roster import ETCD_ADDRESS_BYTES_MAX
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
 from trex_paxos.listeners.etcd.api.members import ANY_HOSTS, EndpointPlace
 from trex_paxos.runtime.credentials import etcd_hosts
-from trex_paxos.runtime.net.sockets import addresses_of, interfaces, way_to_voters
+from trex_paxos.runtime.net.own_network import way_to_voters
+from trex_paxos.runtime.net.resolver import addresses_of
+from trex_paxos.runtime.net.sockets import interfaces
 
 
 def place_of(setup: EtcdSetup, ip: str, port: int, *, is_tls: bool) -> EndpointPlace:

@@ -11,28 +11,28 @@ import asyncio
 import logging
 import socket
 from collections import Counter
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
-from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.cluster import ClusterConfig, StreamConfig
 from trex_paxos.core.stream.read_batching import ReadBatching
 from trex_paxos.core.wire.messages import RECEIVED_BYTES_MAX
 from trex_paxos.listeners.source.network import NotYetSourceError, SourceError
 from trex_paxos.runtime.aio.lazy_timers import LazyTimer, call_about
-from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.runtime.net.sockets import (
-    ANY_INTERFACE,
+from trex_paxos.runtime.net.own_network import (
     JOIN_AGAIN_S,
-    AddressError,
-    join,
-    join_again,
+    START_WAIT_S,
+    Interface,
+    InterfaceWatch,
+    find_interface,
     missing_interface,
+)
+from trex_paxos.runtime.net.sockets import (
+    join,
     send_on,
     socket_for,
-    stream_address,
-    way_to_voters,
 )
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
@@ -46,10 +46,9 @@ STREAM, REPAIR, CARRIED = range(3)
 """The origin of a datagram: the stream's port, the repair port, or a unicast connection."""
 
 
-def _group_socket(group: str, port: int) -> socket.socket:
-    """A socket bound to the multicast ``group`` at ``port``. Raises ``OSError`` if it cannot be
-    bound."""
-    opened = socket_for(group)
+def _group_socket(stream: StreamConfig, port: int, interface: Interface) -> socket.socket:
+    """A socket at ``port`` that has joined the group on ``interface``. Raises ``OSError``."""
+    opened = socket_for(stream.group)
     try:
         opened.setblocking(False)
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -57,7 +56,9 @@ def _group_socket(group: str, port: int) -> socket.socket:
             opened.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
         except OSError:
             ask_buffer(opened, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        opened.bind((group, port))
+        opened.bind((stream.group, port))
+        join(opened, stream.group, interface.address)
+        send_on(opened, stream, interface.address)
     except OSError:
         opened.close()
         raise
@@ -125,90 +126,92 @@ class MulticastGroup:
         self.stream: Port | None = None
         self.repair: Port | None = None
         self.joined = True
-        """False from a failed first join until a later join succeeds."""
+        """False from a failed join until a later join succeeds."""
         self.reading = False
         """True while the sockets are being read, and so ``on_readable`` is called."""
         self._closed = False
-        self._interface = ANY_INTERFACE
+        self._watch = InterfaceWatch()
+        self._is_quiet = False
         self._received = self._send_errors = 0
         """The counters at the last check of :meth:`_stay_joined`."""
         self._trouble = ""
-        self._joining: asyncio.Future[None] | None = None
         self._timer: LazyTimer | None = None
-        self._has_sockets = False
         if cluster.stream.mode == "auto" and not IS_LINUX:
             self.joined = False  # only Linux sends from a socket that is bound to a group
         elif cluster.stream.mode != "unicast":
             self._join()
 
     def _join(self) -> None:
-        stream = self._cluster.stream
+        is_required = self._cluster.stream.mode == "multicast"
         try:
-            self.stream = Port(_group_socket(stream.group, stream.port), STREAM, self._counters)
-            self.repair = Port(
-                _group_socket(stream.group, stream.repair_port), REPAIR, self._counters
-            )
-            self._has_sockets = True
-            address = stream_address(self._cluster)
-            for port in self._ports:
-                join(port.socket, stream.group, address)
-                send_on(port.socket, stream, address)
-            self._interface = address
+            self._open(find_interface(self._cluster, None if is_required else START_WAIT_S))
         except OSError as error:
-            trouble = _cannot_join(self._cluster, error)
-            if stream.mode == "multicast":
+            if is_required:
                 self.close()
-                raise trouble from error
+                raise _cannot_join(self._cluster, error) from error
             self.joined = False
-            self._trouble = str(trouble)
-            log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": self._trouble})
+            self._note_failure(error)
         self._timer = call_about(JOIN_AGAIN_S, self._stay_joined)
+
+    def _open(self, interface: Interface) -> None:
+        """Replace the ports with new ones on ``interface``. Raises ``OSError``."""
+        with self._paused():
+            for port in self._ports:
+                port.socket.close()
+            self.stream = self.repair = None
+            self.joined = False
+            self.stream = self._open_port(STREAM, interface)
+            if not self._is_quiet:
+                self.repair = self._open_port(REPAIR, interface)
+        self.joined = True
+        self._watch.joined = interface
+        self._trouble = ""
+
+    def _open_port(self, origin: int, interface: Interface) -> Port:
+        stream = self._cluster.stream
+        number = stream.port if origin == STREAM else stream.repair_port
+        return Port(_group_socket(stream, number, interface), origin, self._counters)
+
+    def _note_failure(self, error: OSError) -> None:
+        self._watch.joined = None
+        why = str(_cannot_join(self._cluster, error))
+        if why != self._trouble:
+            log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": why})
+        self._trouble = why
 
     @property
     def _ports(self) -> tuple[Port, ...]:
-        """The open ports; empty unless both could be opened at the start."""
-        ports = (self.stream, self.repair) if self._has_sockets else ()
-        return tuple(port for port in ports if port is not None)
+        """The open ports."""
+        return tuple(port for port in (self.stream, self.repair) if port is not None)
+
+    @contextmanager
+    def _paused(self) -> Iterator[None]:
+        """Within the block, the loop watches no port, so ports may be opened and closed."""
+        was_reading = self.reading
+        self.pause()
+        try:
+            yield
+        finally:
+            if was_reading:
+                self.resume()
 
     def set_quiet(self, is_quiet: bool) -> None:
         """With ``is_quiet``, close the repair port, so that the other listeners' reports and the
         voters' extra heartbeats do not wake this process. Otherwise open the port again. Best
         effort: repeat the call later."""
-        is_joining = self._joining is not None and not self._joining.done()  # in another thread
-        if is_quiet == (self.repair is None) or is_joining or self._closed:
+        self._is_quiet = is_quiet
+        interface = self._watch.joined
+        if is_quiet == (self.repair is None) or interface is None or self._closed:
             return
-        if not (self._has_sockets and self.joined):
-            return
-        was_reading = self.reading
-        self.pause()
-        if self.repair is None:
-            self.repair = self._open_repair_port()
-        else:
-            self.repair.socket.close()
-            self.repair = None
-        if was_reading:
-            self.resume()
-
-    def _open_repair_port(self) -> Port | None:
-        stream = self._cluster.stream
-        with suppress(OSError), ExitStack() as opened:
-            sock = opened.enter_context(_group_socket(stream.group, stream.repair_port))
-            join(sock, stream.group, self._interface)
-            opened.pop_all()
-            return Port(sock, REPAIR, self._counters)
-        self._counters["receive_errors"] += 1
-        return None
-
-    def own_address(self) -> str:
-        """The address at which others reach this listener: the address of the stream's interface
-        or, if there is none, of the route to the voters. Raises ``OSError`` if there is no such
-        route either."""
-        if self._ports and self.joined:
-            return self._interface
-        try:
-            return stream_address(self._cluster)
-        except AddressError:
-            return way_to_voters(self._cluster)
+        with self._paused():
+            if self.repair is not None:
+                self.repair.socket.close()
+                self.repair = None
+                return
+            try:
+                self.repair = self._open_port(REPAIR, interface)
+            except OSError:
+                self._counters["receive_errors"] += 1
 
     def resume(self) -> None:
         """Start or continue reading."""
@@ -245,35 +248,23 @@ class MulticastGroup:
         if self._timer is not None:
             self._timer.cancel()
         self.pause()
-        for port in (self.stream, self.repair):
-            if port is not None:
-                port.socket.close()
+        for port in self._ports:
+            port.socket.close()
 
     def _stay_joined(self) -> None:
-        """Rejoin the group whenever the stream has been silent for a while or sending fails: the
-        interface may have been recreated or have a new address."""
-        received, send_errors = self._counters["datagrams"], self._counters["send_errors"]
-        lost = received == self._received or send_errors != self._send_errors
-        if lost and (self._joining is None or self._joining.done()):
-            # In a thread: "auto" may have to wait for the name service.
-            self._joining = self._loop.run_in_executor(None, call_for_future, self._join_again)
-        self._received, self._send_errors = received, send_errors
+        """Open the ports again if the network has changed, or if they do not work."""
         self._timer = call_about(JOIN_AGAIN_S, self._stay_joined)
-
-    def _join_again(self) -> None:
-        group, why = self._cluster.stream.group, ""
+        received, send_errors = self._counters["datagrams"], self._counters["send_errors"]
+        is_silent = self.reading and received == self._received
+        is_working = not is_silent and send_errors == self._send_errors
+        self._received, self._send_errors = received, send_errors
+        before = self._watch.joined
         try:
-            address = stream_address(self._cluster)
-            joined = False
-            for port in self._ports:
-                joined |= join_again(port.socket, group, self._interface, address)
-                send_on(port.socket, self._cluster.stream, address)
-            if joined:
-                self._interface = address
-                self.joined = True
-                log_event(LOG, logging.INFO, "listener.stream.joined", {"interface": address})
+            interface = find_interface(self._cluster, wait_s=0)
+            if self._watch.must_reopen(interface, is_working=is_working):
+                self._open(interface)
         except OSError as error:
-            why = str(missing_interface(self._cluster, error) or error)
-            if why != self._trouble and not self._closed:
-                log_event(LOG, logging.WARNING, "listener.stream.unavailable", {"why": why})
-        self._trouble = why
+            self._note_failure(error)
+            return
+        if interface != before:
+            log_event(LOG, logging.INFO, "listener.stream.joined", {"interface": interface.address})

@@ -89,6 +89,7 @@ from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import spell_out
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
+from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.runtime.portable import clock_ms
 
 TURN_DATAGRAMS_MAX: Final = 128
@@ -220,6 +221,7 @@ class Sockets:
         :class:`trex_paxos.listeners.source.network.Signed`."""
         assert self._source is not None, "stream() comes first"
         self._source.trust.use(voters)
+        prefetch(seat.host for seat in voters.seats if seat.host)
 
     async def help(self, revoked: Revoked) -> None:
         """Run the unicast subscription and, if enabled, the relay, until cancelled."""
@@ -349,6 +351,7 @@ class Source:
         self._refresh_s = 0.0
         self._expiry = Expiry(_CERTIFICATE_LOG, {"name": name}, part="listener")
         self._has_unicast = cluster.stream.mode != "multicast"
+        prefetch(voter.host for voter in cluster.voters)
         self._group = MulticastGroup(cluster, counters, self._drain)
         self._fanout = Fanout(
             self._identity,
@@ -374,19 +377,8 @@ class Source:
             self.trust, self._sealer, lambda data: self._group.send(data, STREAM, "repairs_told")
         )
         if helps:
-            try:
-                self.relay = Relay(
-                    cluster,
-                    credentials,
-                    self.trust,
-                    counters,
-                    self._group.own_address(),
-                    self._fanout,
-                )
-            except OSError as error:  # the listener works without a relay
-                fields = {"trex_fields": {"why": error.strerror or str(error)}}
-                LOG.warning("listener.relay.unavailable", extra=fields)
-        self._following.helps = self.helps
+            moved = self._following.relay_at
+            self.relay = Relay(cluster, credentials, self.trust, counters, self._fanout, moved)
         self._group.resume()
 
     @property

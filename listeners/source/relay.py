@@ -47,12 +47,15 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
 )
 from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
 from trex_paxos.runtime.net.fanout import Fanout
-from trex_paxos.runtime.net.sockets import ANY_INTERFACE, server_socket, source_towards
+from trex_paxos.runtime.net.own_network import JOIN_AGAIN_S, START_WAIT_S, own_address
+from trex_paxos.runtime.net.sockets import server_socket
 
 CONNECTIONS_MAX: Final = 8
 """Maximum number of clients served at a time; further ones are referred elsewhere. Connections
@@ -119,7 +122,7 @@ def _helped(holder: Holder, revoked: Revoked) -> bool:
 
 class Relay:
     """A listener's catch-up server, which serves the slots cached in ``trust`` and the stream of
-    ``fanout``, on an ephemeral port at ``interface``, the address of the stream's interface."""
+    ``fanout``, on an ephemeral port at the present address of the stream's interface."""
 
     def __init__(
         self,
@@ -127,11 +130,15 @@ class Relay:
         credentials: Credentials,
         trust: Trust,
         counters: Counter[str],
-        interface: str,
         fanout: Fanout,
+        moved: Callable[[str], None],
     ) -> None:
-        """Bind a free TCP port at the address ``interface``. ``fanout`` forwards the stream to
-        followers. Raises ``OSError`` if the port cannot be bound."""
+        """Bind a free TCP port now or, if that fails, later. ``fanout`` forwards the stream to
+        followers. ``moved`` is called with each new :attr:`address`."""
+        self.address = ""
+        """The address that this listener announces in its reports; "" until there is a port."""
+        self._cluster = cluster
+        self._moved = moved
         self._cluster_id = cluster.cluster_id_bytes
         self._identity = Identity(self._cluster_id)
         self._credentials = credentials
@@ -142,17 +149,43 @@ class Relay:
         self._served: set[CatchupPeer] = set()
         """Sessions that count against CONNECTIONS_MAX."""
         self._revoked: Revoked = frozenset
-        if interface == ANY_INTERFACE:
-            interface = source_towards(cluster.stream.group)
-        self._socket = server_socket(interface, 0, CONNECTIONS_WAITING_MAX)
+        self._socket: socket.socket | None = None
+        self._host = ""
+        self._trouble = ""
+        self._closed = False
+        self._bind_if_moved(START_WAIT_S)
+
+    def _bind_if_moved(self, wait_s: float) -> bool:
+        """Open a new port if this machine has a new address. Returns True if so; the caller then
+        closes the old port. A machine without a network keeps its port for the network's return."""
+        try:
+            host = own_address(self._cluster, wait_s)
+            if host == self._host or self._closed:
+                return False
+            self._socket = server_socket(host, 0, CONNECTIONS_WAITING_MAX)
+        except OSError as error:  # the listener works without a relay
+            why = error.strerror or str(error)
+            if why != self._trouble:
+                log_event(LOG, logging.WARNING, "listener.relay.unavailable", {"why": why})
+            self._trouble = why
+            return False
         # connections inherit this option
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.address: Final = with_port(*self._socket.getsockname()[:2])
-        """The address that this listener announces in its reports."""
+        self._host, self._trouble = host, ""
+        self.address = with_port(*self._socket.getsockname()[:2])
+        self._moved(self.address)
+        return True
+
+    async def _until_moved(self) -> None:
+        while not self._bind_if_moved(wait_s=0):
+            await sleep_about(JOIN_AGAIN_S)
+        log_event(LOG, logging.INFO, "listener.relay.opened", {"address": self.address})
 
     def close(self) -> None:
         """Close the port. Idempotent."""
-        self._socket.close()
+        self._closed = True
+        if self._socket is not None:
+            self._socket.close()
 
     async def serve(self, revoked: Revoked) -> None:
         """Serve until cancelled; then the port is closed."""
@@ -166,13 +199,17 @@ class Relay:
         def protocol() -> asyncio.StreamReaderProtocol:
             return asyncio.StreamReaderProtocol(request_reader(), connected)
 
+        while self._socket is None:
+            await self._until_moved()
+        limits = HandshakeLimits(HANDSHAKES_PER_S)
         async with asyncio.TaskGroup() as tasks:
-            limits = HandshakeLimits(HANDSHAKES_PER_S)
-            port = TlsAcceptor(self._socket, protocol, self._credentials.server, limits, self.count)
-            try:
-                await asyncio.Event().wait()
-            finally:
-                await port.aclose()
+            while True:
+                context = self._credentials.server
+                port = TlsAcceptor(self._socket, protocol, context, limits, self.count)
+                try:
+                    await self._until_moved()
+                finally:
+                    await port.aclose()
 
     # --- CatchupService ---------------------------------------------------------------------
 

@@ -29,6 +29,7 @@ from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_feed
+from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.portable import clock_ms
 
 SLOW_S: Final = 0.5
@@ -147,6 +148,13 @@ class UnicastSubscriber:
         """Record a voter's heartbeat that came by unicast."""
         self._fed_s = self._loop.time()
 
+    def relay_at(self, address: str) -> None:
+        """Record the new address of this listener's relay. An upstream node learns that address
+        only at the start of a connection, so the present connection is ended."""
+        self.helps = address
+        if self.feed is not None:
+            self.feed.leave()
+
     def leave(self) -> None:
         """Close the upstream connection. Data sent before still arrives."""
         feed, self.feed = self.feed, None
@@ -156,6 +164,9 @@ class UnicastSubscriber:
     async def run(self, revoked: Revoked) -> None:
         """Hold an upstream connection whenever unicast is chosen, until cancelled. After
         cancellation the connection stays open until :meth:`leave`."""
+        # A search that waits for the name server would take the archives for overloaded.
+        hosts = [voter.host for voter in self._voters().cluster.voters]
+        await until_known(hosts, spare=len(hosts) - 1)
         while True:
             if not self._is_unicast():
                 self._choice.rest()

@@ -11,20 +11,14 @@ from msgspec.structs import replace
 from tests.network import ip, make_interface, own_network
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.runtime.net import sockets
+from trex_paxos.runtime.net import resolver, sockets
+from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
+from trex_paxos.runtime.net.resolver import address_of, addresses_of
 from trex_paxos.runtime.net.sockets import (
     AddressError,
-    address_of,
-    addresses_of,
     interfaces,
-    join,
-    join_again,
-    leave,
-    loopback_trouble,
-    send_on,
     server_socket,
     socket_for,
-    stream_address,
 )
 
 GROUP = "239.255.9.9"
@@ -48,6 +42,7 @@ def names(monkeypatch):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(family, kind, 6, "", (found, port)) for kind in (1, 2, 3)]
 
+    monkeypatch.setattr(resolver, "QUICK_S", 60)
     monkeypatch.setattr(sockets.socket, "getaddrinfo", look_up)
     return known
 
@@ -55,7 +50,7 @@ def names(monkeypatch):
 def until_usable(*there: str) -> None:
     """The kernel takes a moment until it uses IPv6 on a new interface, and does not say when."""
     deadline_s = time.monotonic() + 60
-    while not all(map(sockets._has_route, there)):
+    while not all(map(sockets.has_route, there)):
         assert time.monotonic() < deadline_s
         time.sleep(0.005)
 
@@ -202,26 +197,6 @@ def test_one_file_finds_the_interface_of_each_machine(names):
             stream_address(cluster("db1", "db2", "db4", interface="auto"))
 
 
-def test_a_group_is_joined_again_however_often_its_interface_is_made_again():
-    with own_network(), socket.socket(type=socket.SOCK_DGRAM) as ear:
-        stream = cluster("127.0.0.1").stream
-        ear.bind((GROUP, 0))
-        ear.settimeout(5)
-        make_interface("10.9.0.1")
-        assert join(ear, GROUP, "10.9.0.1")
-        before = "10.9.0.1"
-        for count in range(25):  # the kernel allows a socket 20 memberships
-            address = f"10.9.0.{1 + count % 2}"
-            make_interface(address)
-            assert join_again(ear, GROUP, before, address)
-            assert not join_again(ear, GROUP, before, address), "nothing to do"
-            with socket.socket(type=socket.SOCK_DGRAM) as mouth:
-                send_on(mouth, stream, address)
-                mouth.sendto(b"%d" % count, (GROUP, ear.getsockname()[1]))
-            assert ear.recv(9) == b"%d" % count
-            before = address
-
-
 # --- the same with an IPv6 group ----------------------------------------------------------------
 
 
@@ -247,26 +222,3 @@ def test_an_interface_without_ipv6_multicast_is_an_error_that_says_so(interface)
     with pytest.raises(AddressError, match="the loopback interface does not have") as caught:
         stream_address(cluster("::1", interface=interface, group=GROUP_IPV6))
     assert "v0 fd00::1" in str(caught.value)
-
-
-def test_an_ipv6_group_is_joined_again_whenever_its_interface_is_made_again():
-    with own_network(), socket_for(GROUP_IPV6) as ear:
-        before = ""
-        for count in range(3):
-            make_interface("10.9.0.1")
-            ip("address add fd00::1/64 dev v0 nodad")
-            found = cluster("fd00::2", interface="v0", group=GROUP_IPV6)
-            address = stream_address(found)
-            if not before:
-                ear.bind((GROUP_IPV6, 0))
-                ear.settimeout(30)
-            assert join_again(ear, GROUP_IPV6, before, address)
-            assert not join_again(ear, GROUP_IPV6, address, address), "nothing to do"
-            with socket_for(GROUP_IPV6) as mouth:
-                send_on(mouth, found.stream, address)
-                mouth.sendto(b"%d" % count, (GROUP_IPV6, ear.getsockname()[1]))
-            assert ear.recv(9) == b"%d" % count
-            before = address
-        leave(ear, GROUP_IPV6, address)
-        with pytest.raises(OSError, match="assign"):  # none is left of an interface that is gone
-            leave(ear, GROUP_IPV6, address)

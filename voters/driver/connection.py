@@ -17,7 +17,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.access import voter_of, why_not_voter
-from trex_paxos.core.addresses import is_address, with_port
+from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
 from trex_paxos.core.wire.frames import (
     Channel,
@@ -37,11 +37,11 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     Status,
 )
-from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
+from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import AddressError, addresses_of
+from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters.driver.errors import (
     Failed,
     NoQuorum,
@@ -221,49 +221,6 @@ class _Link(asyncio.BufferedProtocol):
         self._abort()
 
 
-async def _connect(link: _Link, entry: VoterEntry, credentials: Credentials) -> None:
-    """Connect ``link`` to the voter at ``entry``, at the first of the voter's addresses that
-    answers. Raises ``OSError`` if none does. A renewed certificate is presented only if it has the
-    same name as before, because the client's session belongs to that name.
-    """
-    look_at(credentials)
-    addresses = [entry.host]
-    if not is_address(entry.host):
-        addresses = await call_aside(partial(addresses_of, entry.host))
-    while True:
-        try:
-            await asyncio.get_running_loop().create_connection(
-                lambda: link,
-                addresses.pop(0),
-                entry.client_port,
-                ssl=credentials.client,
-                server_hostname=entry.host,
-            )
-            return
-        except OSError:
-            if not addresses:
-                raise
-
-
-async def _connect_in_time(
-    link: _Link, entry: VoterEntry, credentials: Credentials, timeout_s: float
-) -> None:
-    """Connect ``link`` to the voter at ``entry``. Raises :class:`_LinkLost` with the reason if
-    there is no connection within ``timeout_s``."""
-    try:
-        with anyio.fail_after(timeout_s):
-            await _connect(link, entry, credentials)
-    except TimeoutError as error:
-        raise _LinkLost(f"no connection in {timeout_s:.3g} s") from error
-    except AddressError as error:
-        raise _LinkLost(str(error)) from error
-    except RuntimeError as error:  # resolving needs a thread, which cannot start during exit
-        raise _LinkLost(f"no connection: {error}") from error
-    except OSError as error:
-        known = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
-        raise _LinkLost(tls_trouble(error) or known or str(error) or "it hung up") from error
-
-
 def _why_not_of(link: _Link, entry: VoterEntry, cluster_id: bytes) -> str:
     """Why the other end of ``link`` is not the voter of ``entry``; "" if it is the right voter."""
     try:
@@ -273,20 +230,50 @@ def _why_not_of(link: _Link, entry: VoterEntry, cluster_id: bytes) -> str:
     return why_not_voter(who.grant, entry.id or voter_of(who.grant))
 
 
-async def _link_to(
-    entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
+async def _link_at(
+    address: str, entry: VoterEntry, cluster_id: bytes, credentials: Credentials
 ) -> _Link:
-    """A connection to the voter at ``entry``, which the caller must close. Raises
-    :class:`_LinkLost` if there is no connection in time, or if the other end is not that voter."""
+    """A connection to the voter of ``entry`` at one of its addresses. Raises ``OSError``, or
+    :class:`_LinkLost` if the other end is not that voter."""
     link = _Link(cluster_id)
     try:  # a caller that is cancelled while connecting may also leave a connection open
-        await _connect_in_time(link, entry, credentials, timeout_s)
+        await asyncio.get_running_loop().create_connection(
+            lambda: link,
+            address,
+            entry.client_port,
+            ssl=credentials.client,
+            server_hostname=entry.host,
+        )
         if why := _why_not_of(link, entry, cluster_id):
             raise _LinkLost(why)
     except BaseException:
         link.close()
         raise
     return link
+
+
+async def _link_to(
+    entry: VoterEntry, cluster_id: bytes, credentials: Credentials, timeout_s: float
+) -> _Link:
+    """A connection to the voter at ``entry``, which the caller must close. Raises
+    :class:`_LinkLost` if there is no connection in time, or if the other end is not that voter.
+    A renewed certificate is presented only if it has the same name as before, because the client's
+    session belongs to that name."""
+    connect = partial(_link_at, entry=entry, cluster_id=cluster_id, credentials=credentials)
+    try:
+        look_at(credentials)
+        with anyio.fail_after(timeout_s):
+            return await connect_to_any(entry.host, connect, _Link.close)
+    except TimeoutError as error:
+        why = unknown_name(entry.host) or f"no connection in {timeout_s:.3g} s"
+        raise _LinkLost(str(why)) from error
+    except AddressError as error:
+        raise _LinkLost(str(error)) from error
+    except RuntimeError as error:  # the loop may need a thread, which cannot start during exit
+        raise _LinkLost(f"no connection: {error}") from error
+    except OSError as error:
+        known = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
+        raise _LinkLost(tls_trouble(error) or known or str(error) or "it hung up") from error
 
 
 @asynccontextmanager
@@ -332,7 +319,8 @@ async def _ask_at(
     except (_LinkLost, TimeoutError) as error:
         if why := credentials.why_invalid():
             raise Unavailable(why) from error
-        raise unreachable(entry, str(error) or f"no answer in {deadline_s:.3g} s") from error
+        why = str(error) or str(unknown_name(entry.host) or f"no answer in {deadline_s:.3g} s")
+        raise unreachable(entry, why) from error
     if isinstance(reply, Refusal):
         raise _refused(reply)
     return reply

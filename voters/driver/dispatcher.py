@@ -28,6 +28,7 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
@@ -172,6 +173,7 @@ class Dispatcher:
             wanted = await self._wait_for_work()
             if why_not_here("client", contact.process):
                 return
+            prefetch(each.host for each in topology.places)
             attempt = await dialer.dial(place)
             place, voter, hint = attempt.place, attempt.place.id, 0
             try:

@@ -24,6 +24,7 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     Status,
 )
+from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer, Greet
@@ -126,7 +127,9 @@ class LocalReads:
             while not self._reads:
                 self._wake = anyio.Event()
                 await self._wake.wait()
-            for place in self._places():
+            places = self._places()
+            prefetch(place.host for place in places)
+            for place in places:
                 if not self._reads:
                     break
                 attempt = await dialer.dial(place)

@@ -31,7 +31,8 @@ from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.acceptor import GOODBYE_S, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import AddressError, address_of, server_socket
+from trex_paxos.runtime.net.resolver import address_of
+from trex_paxos.runtime.net.sockets import AddressError, server_socket
 from trex_paxos.runtime.net.tls_streams import close_once
 from trex_paxos.voters.config import StartError
 

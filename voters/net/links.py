@@ -22,7 +22,8 @@ from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
-from trex_paxos.runtime.net.sockets import AddressError, resolved
+from trex_paxos.runtime.net.resolver import resolved
+from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.runtime.portable import IS_LINUX
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
@@ -256,15 +257,10 @@ class PeerLink(asyncio.Protocol):
             backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
 
     async def _connect(self, place: Address) -> bool:
-        """Try to connect to ``place``. Returns True if the peer is there."""
+        """Try to connect to each address of ``place``. Returns True if the peer is there."""
         self._refused = False
         try:
-            address = (await resolved(place[0]), place[1])
-            self._lost.clear()
-            async with asyncio.timeout(CONNECT_S_MAX):
-                await asyncio.get_running_loop().create_connection(
-                    lambda: self, *address, ssl=self._credentials.client
-                )
+            found = await resolved(place[0])
         except AddressError as error:
             self._count("peer_udp.host_unknown")
             if self._logged != str(error):
@@ -272,6 +268,22 @@ class PeerLink(asyncio.Protocol):
                 fields = {"voter": self._me, "peer": self._peer, "why": self._logged}
                 log(logging.WARNING, "voter.peer.unknown", **fields)
             return False
+        addresses = [(each, place[1]) for each in found]
+        refused = []
+        for address in sorted(addresses, key=lambda each: each != self._reached):
+            if await self._connect_at(address):
+                return True
+            refused.append(self._refused)
+        self._refused = all(refused)
+        return False
+
+    async def _connect_at(self, address: Address) -> bool:
+        self._refused = False
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                await asyncio.get_running_loop().create_connection(
+                    lambda: self, *address, ssl=self._credentials.client
+                )
         except (OSError, TimeoutError) as error:
             self.close()  # at a timeout, uvloop may drop a finished handshake and tell nobody
             self.connection_lost(None)
@@ -281,6 +293,7 @@ class PeerLink(asyncio.Protocol):
             return False
         if self._holder is None:  # the wrong certificate, or already disconnected
             return False
+        self._lost.clear()  # only now: the end of the previous attempt may have come late
         self._reached, self._logged = address, ""
         return True
 

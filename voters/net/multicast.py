@@ -42,16 +42,14 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.net.fanout import Detail
-from trex_paxos.runtime.net.sockets import (
-    ANY_INTERFACE,
+from trex_paxos.runtime.net.own_network import (
     JOIN_AGAIN_S,
-    join,
-    join_again,
+    Interface,
+    InterfaceWatch,
+    find_interface,
     missing_interface,
-    send_on,
-    socket_for,
-    stream_address,
 )
+from trex_paxos.runtime.net.sockets import ANY_INTERFACE, join, send_on, socket_for
 from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
@@ -107,35 +105,35 @@ def multicast_receiver(
     return sock
 
 
-Group = tuple[socket.socket, socket.socket, str]
+Group = tuple[socket.socket, socket.socket, Interface]
 """The socket that sends to the stream's multicast group, the socket that receives from listeners,
-and the address of their interface."""
+and their interface."""
 
 
-async def _open_group(cluster: ClusterConfig) -> Group:
-    """Open the multicast group's sockets. Returns the sending socket, the socket that receives from
-    listeners, and their interface's address. Raises :class:`NotYetStartError` if this machine lacks
-    the interface or, in mode "auto", lacks multicast, and :class:`StartError` for other failures.
-    """
-    stream = cluster.stream
+def _open_on(interface: Interface, stream: StreamConfig) -> Group:
+    """Open the multicast group's sockets on ``interface``. Raises ``OSError``."""
+    address = interface.address
     with ExitStack() as opened:
-        try:
-            address = await call_in_pool(stream_address, cluster)
-            sender = opened.enter_context(multicast_sender(stream, address))
-            repairs = multicast_receiver(stream, stream.repair_port, REPAIR_BUFFER_BYTES, address)
-        except OSError as error:
-            missing = missing_interface(cluster, error)
-            if missing is not None:
-                raise NotYetStartError(str(missing)) from error
-            why = (
-                f"The multicast group {stream.group}, port {stream.repair_port} (stream.port + 1), "
-                f"cannot be used on interface {stream.interface}: {error.strerror or error}"
-            )
-            if stream.mode == "auto" and error.errno not in _NOT_ALLOWED:
-                raise NotYetStartError(why) from error
-            raise StartError(f"{why}. Check [stream] in the cluster file") from error
+        sender = opened.enter_context(multicast_sender(stream, address))
+        repairs = multicast_receiver(stream, stream.repair_port, REPAIR_BUFFER_BYTES, address)
         opened.pop_all()
-    return sender, repairs, address
+    return sender, repairs, interface
+
+
+def _cannot_join(cluster: ClusterConfig, error: OSError) -> StartError:
+    """Explain ``error``. The result is a :class:`NotYetStartError` if this machine lacks the
+    interface or, in mode "auto", lacks multicast."""
+    stream = cluster.stream
+    missing = missing_interface(cluster, error)
+    if missing is not None:
+        return NotYetStartError(str(missing))
+    why = (
+        f"The multicast group {stream.group}, port {stream.repair_port} (stream.port + 1), "
+        f"cannot be used on interface {stream.interface}: {error.strerror or error}"
+    )
+    if stream.mode == "auto" and error.errno not in _NOT_ALLOWED:
+        return NotYetStartError(why)
+    return StartError(f"{why}. Check [stream] in the cluster file")
 
 
 async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, str]:
@@ -146,11 +144,13 @@ async def open_group_if_possible(cluster: ClusterConfig) -> tuple[Group | None, 
     if cluster.stream.mode == "unicast":
         return None, ""
     try:
-        return await _open_group(cluster), ""
-    except NotYetStartError as error:
-        if cluster.stream.mode == "multicast":
-            raise
-        return None, str(error)
+        interface = await call_in_pool(find_interface, cluster)
+        return _open_on(interface, cluster.stream), ""
+    except OSError as error:
+        trouble = _cannot_join(cluster, error)
+        if cluster.stream.mode == "multicast" or not isinstance(trouble, NotYetStartError):
+            raise trouble from error
+        return None, str(trouble)
 
 
 class StreamSockets:
@@ -179,10 +179,10 @@ class StreamSockets:
         self._opened = ExitStack()
         self._multicast: socket.socket | None = None
         self._repairs: socket.socket | None = None
-        self._interface = ""
+        self._watch = InterfaceWatch()
         self._pair: ArchiveChannel | None = None
         self._repairs_taken = 0
-        """Number of listeners' datagrams received on the repair port."""
+        """Number of datagrams received on the repair port."""
         self._send_failed = False
         """True if sending to the group has failed since the last check."""
         self._why_not_joined = ""
@@ -207,15 +207,16 @@ class StreamSockets:
         self._sealer.use(keys.first)
         self._opener.use(keys)
 
-    def _add_reader(self, sock: socket.socket) -> None:
-        self._loop.add_reader(sock, self._on_input)
-        self._opened.callback(self._loop.remove_reader, sock)
-
     def _use_group(self, group: Group) -> None:
-        self._multicast, self._repairs, self._interface = group
-        for sock in group[:2]:
-            self._opened.callback(sock.close)
-        self._add_reader(self._repairs)
+        self._multicast, self._repairs, self._watch.joined = group
+        self._loop.add_reader(self._repairs, self._on_input)
+
+    def _close_group(self) -> None:
+        if self._multicast is not None and self._repairs is not None:
+            self._loop.remove_reader(self._repairs)
+            self._repairs.close()
+            self._multicast.close()
+        self._multicast = self._repairs = None
 
     def use_pair(self, pair: ArchiveChannel) -> None:
         """From now on, pass stream datagrams to the archive process, and receive the datagrams of
@@ -223,7 +224,8 @@ class StreamSockets:
         """
         self._pair = pair
         self._opened.callback(pair.close)
-        self._add_reader(pair.socket)
+        self._loop.add_reader(pair.socket, self._on_input)
+        self._opened.callback(self._loop.remove_reader, pair.socket)
 
     def publish(self, body: bytes) -> None:
         """Send one encoded stream message of at most DATAGRAM_BODY_BYTES_MAX bytes to the multicast
@@ -289,7 +291,7 @@ class StreamSockets:
         try:
             if self._repairs is not None:
                 for data in waiting(self._repairs, datagrams_max // 2):
-                    self._repairs_taken += not is_from_voter(data)
+                    self._repairs_taken += 1
                     yield data
             if pair is not None:
                 for data in waiting(pair.socket, datagrams_max // 2):
@@ -301,9 +303,8 @@ class StreamSockets:
             self._count("repair.receive_failed")
 
     async def _stay_joined(self, why: str) -> None:
-        """Rejoin the multicast group whenever the repair port has been silent for a while or
-        sending fails: the interface may have been recreated or have a new address. ``why`` is the
-        reason why the first join failed; "" if that join succeeded.
+        """Keep the multicast group joined while the network changes. ``why`` is the reason why the
+        first join failed; "" if that join succeeded.
         """
         logged = ""
         while True:
@@ -312,28 +313,23 @@ class StreamSockets:
             logged = why
             taken = self._repairs_taken
             await asyncio.sleep(JOIN_AGAIN_S)
-            if taken != self._repairs_taken and not self._send_failed:
-                continue
+            is_working = taken != self._repairs_taken and not self._send_failed
             self._send_failed = False
-            why = await self._join_again()
+            why = self._check_group(is_working=is_working)
 
-    async def _join_again(self) -> str:
-        """Rejoin the multicast group. Returns why that failed, or ""."""
-        stream, before = self._cluster.stream, self._interface
+    def _check_group(self, *, is_working: bool) -> str:
+        """Open the group's sockets again if necessary. Returns why that failed, or ""."""
+        before = self._watch.joined
         try:
-            if self._multicast is None or self._repairs is None:
-                self._use_group(await _open_group(self._cluster))
-            else:
-                address = await call_in_pool(stream_address, self._cluster)
-                send_on(self._multicast, stream, address)
-                if not join_again(self._repairs, stream.group, before, address):
-                    return ""
-                self._interface = address
+            interface = find_interface(self._cluster, wait_s=0)
+            if self._watch.must_reopen(interface, is_working=is_working):
+                self._close_group()
+                self._use_group(_open_on(interface, self._cluster.stream))
         except OSError as error:
-            return str(missing_interface(self._cluster, error) or error)
-        except StartError as error:
-            return str(error)
-        log(logging.INFO, "voter.stream.joined", voter=self._voter, interface=self._interface)
+            self._watch.joined = None
+            return str(_cannot_join(self._cluster, error))
+        if interface != before:
+            log(logging.INFO, "voter.stream.joined", voter=self._voter, interface=interface.address)
         return ""
 
     async def aclose(self) -> None:
@@ -341,4 +337,5 @@ class StreamSockets:
         if self._rejoining is not None:
             self._rejoining.cancel()
             await asyncio.gather(self._rejoining, return_exceptions=True)
+        self._close_group()
         self._opened.close()

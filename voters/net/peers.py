@@ -64,7 +64,8 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.net.sockets import loopback_trouble, resolved
+from trex_paxos.runtime.net.own_network import loopback_trouble
+from trex_paxos.runtime.net.resolver import address_to_bind, resolved
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
@@ -95,7 +96,7 @@ async def _peer_socket(me: VoterEntry) -> socket.socket:
     """
     with ExitStack() as opened:
         try:
-            address = await resolved(me.bind_host)
+            address = address_to_bind(await resolved(me.bind_host))
             sock = opened.enter_context(udp_socket(address))
             sock.bind((address, me.peer_port))
         except OSError as error:

@@ -25,7 +25,6 @@ import os
 import signal
 import ssl
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
@@ -35,10 +34,13 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotYetValidError
+from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
 from trex_paxos.runtime.logs import log_event, log_uncaught
-from trex_paxos.runtime.net.sockets import AddressError, address_of, stream_address
+from trex_paxos.runtime.net.own_network import stream_address
+from trex_paxos.runtime.net.resolver import prefetch, resolved
+from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.runtime.systemd import feed_watchdog, notify
 from trex_paxos.version import VERSION
 
@@ -148,28 +150,11 @@ async def look_up(cluster: ClusterConfig, host: str = "") -> None:
     An unresponsive name server blocks for many seconds. The lookup therefore runs in a daemon
     thread, so that SIGTERM can end the process meanwhile.
     """
-    loop = asyncio.get_running_loop()
-    answered: asyncio.Future[OSError | None] = loop.create_future()
-
-    def answer(found: OSError | None) -> None:
-        if not answered.done():
-            answered.set_result(found)
-
-    def ask() -> None:
-        found = None
-        try:
-            if host:
-                address_of(host)
-            if cluster.stream.mode == "multicast":
-                stream_address(cluster)
-        except OSError as error:
-            found = error
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(answer, found)
-
-    threading.Thread(target=ask, daemon=True).start()
-    if error := await answered:
-        raise error
+    prefetch(voter.host for voter in cluster.voters)
+    if host:
+        await resolved(host)
+    if cluster.stream.mode == "multicast":
+        await call_aside(lambda: stream_address(cluster))
 
 
 async def _serve(

@@ -53,6 +53,7 @@ from trex_paxos.dashboard.health.doctor import (
 )
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
+from trex_paxos.runtime.net import resolver
 from trex_paxos.voters.driver.errors import Unavailable
 
 ORDER = [
@@ -401,7 +402,10 @@ async def test_work_that_hangs_is_not_waited_for(monkeypatch):
 async def test_a_name_service_that_hangs_is_not_waited_for(monkeypatch, nobody):
     never = threading.Event()
     monkeypatch.setattr(probes, "PROBE_S", 0.2)
-    monkeypatch.setattr(probes.socket, "getaddrinfo", lambda *_args, **_more: never.wait())
+    monkeypatch.setattr(resolver, "FIRST_S", 0.2)
+    monkeypatch.setattr(probes, "STATUS_S", 0.2)
+    late = socket.getaddrinfo("127.0.0.1", None)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_more: never.wait() and late)
     text = nobody.read_text().replace('host = "127.0.0.1"', 'host = "voter.example"')
     cluster = parse_cluster(text)
     assert {each.host for each in cluster.voters} == {"voter.example"}
@@ -411,17 +415,6 @@ async def test_a_name_service_that_hangs_is_not_waited_for(monkeypatch, nobody):
     (line, *_), code = said(found, "voters")
     assert code == NO_LEADER and len(said(found, "voters")[0]) == 4 and line.level == "bad"
     assert all("voter.example has no address here" in each.why for each in found.replies)
-
-
-async def test_a_voter_is_found_by_its_ipv4_address_where_its_name_has_others_too(monkeypatch):
-    def look_up(host, _port, family=0, **_more):
-        assert host == "voter.example"
-        ours = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("192.0.2.7", 0))
-        other = (socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", 0, 0, 0))
-        return [ours] if family == socket.AF_INET else [other, ours]
-
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    assert await probes._resolved("voter.example") == "192.0.2.7"
 
 
 def test_the_receive_buffer_is_the_one_of_a_listener_that_is_not_root():

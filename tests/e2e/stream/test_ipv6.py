@@ -17,7 +17,7 @@ import pytest
 from tests.command import trex
 from tests.conftest import ROOT
 from tests.e2e.harness import LocalCluster, config_of, put
-from trex_paxos.runtime.net.sockets import addresses_of
+from trex_paxos.runtime.net.resolver import addresses_of
 from trex_paxos.voters.driver.driver import open_driver
 
 SOON_S = 90.0

@@ -60,24 +60,13 @@ async def backbone():
         made.close()
 
 
-async def test_where_it_helps_is_an_address_that_others_can_reach(backbone, monkeypatch):
-    monkeypatch.setattr(
-        trex_paxos.listeners.source.relay, "source_towards", lambda _group: "127.0.0.3"
-    )
-    trust = trusting(backbone)
-    for interface, host in (("127.0.0.2", "127.0.0.2"), ("0.0.0.0", "127.0.0.3")):
-        relay = relay_of(backbone, trust, Counter(), interface)
-        assert relay.address.startswith(f"{host}:")
-        relay.close()
-
-
-def relay_of(backbone, trust, counters, interface):
+def relay_of(backbone, trust, counters):
     """A relay that would carry the stream, if it got any."""
     identity = Identity(backbone.cluster.cluster_id_bytes)
     fanout = Fanout(
         identity, Counter().update, followers_max=8, path=lambda: (HELPER,), up=lambda *_: None
     )
-    return Relay(backbone.cluster, held(backbone.cluster), trust, counters, interface, fanout)
+    return Relay(backbone.cluster, held(backbone.cluster), trust, counters, fanout, lambda _: None)
 
 
 def following(backbone, name, **arguments):
@@ -294,7 +283,7 @@ async def test_a_snapshot_is_only_believed_as_a_voter_offers_it(backbone):
 @asynccontextmanager
 async def relaying(backbone, trust, counters, *, revoked=frozenset):
     """A relay that serves what ``trust`` holds."""
-    relay = relay_of(backbone, trust, counters, "127.0.0.1")
+    relay = relay_of(backbone, trust, counters)
     task = asyncio.create_task(relay.serve(revoked))
     try:
         yield relay

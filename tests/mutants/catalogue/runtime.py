@@ -13,7 +13,7 @@ CATCHUP_CLIENT = "src/trex_paxos/runtime/net/catchup_client.py"
 CATCHUP_SERVER = "src/trex_paxos/runtime/net/catchup_server.py"
 FANOUT = "src/trex_paxos/runtime/net/fanout.py"
 PORTABLE = "src/trex_paxos/runtime/portable.py"
-SOCKETS = "src/trex_paxos/runtime/net/sockets.py"
+RESOLVER = "src/trex_paxos/runtime/net/resolver.py"
 UNIX = "src/trex_paxos/runtime/net/unix.py"
 
 STOPPED = "runtime/test_stop_iteration.py::test_the_task_that_waits_gets_an_error"
@@ -191,7 +191,7 @@ MUTANTS = (
     one(
         "late-name-service-moves-a-voter",
         "a name means the same address to a voter as to others, however early it asked",
-        SOCKETS,
+        RESOLVER,
         "    if others and not found:\n",
         "    if not others:\n",
         "runtime/test_sockets.py::test_a_name_service_that_comes_up_meanwhile_gives_the_same_address_as_later",
@@ -199,8 +199,8 @@ MUTANTS = (
     one(
         "ipv6-comes-first",
         "a name that has addresses of both kinds means its IPv4 address where there is a way to it",
-        SOCKETS,
-        "    if any(map(_has_route, found)):\n        return found\n",
+        RESOLVER,
+        '    if any(map(has_route, found)):\n        return found, ""\n',
         "",
         "runtime/test_sockets.py::test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_is_a_way",
     ),

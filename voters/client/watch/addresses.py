@@ -30,7 +30,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_not_good
 from trex_paxos.runtime.credentials import Credentials, TlsFault, date, tls_fault, tls_trouble
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.net.tls_streams import open_tls
+from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
 from trex_paxos.voters.driver.errors import Unauthorized
 
 VARIABLE: Final = "TREX_VIA"
@@ -127,7 +127,7 @@ class PortDialer:
         if not address.port:
             return await asyncio.open_unix_connection(address.path)
         if not address.is_tls:
-            return await asyncio.open_connection(address.host, address.port)
+            return await open_plain(address.host, address.port)
         held = self._credentials
         assert held is not None
         with suppress(ConfigError):  # in the middle of a renewal the old files stay in use

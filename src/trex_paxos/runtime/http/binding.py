@@ -19,7 +19,8 @@ from trex_paxos.core.addresses import is_loopback, split_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls, Tokens
-from trex_paxos.runtime.net.sockets import address_of, server_socket
+from trex_paxos.runtime.net.resolver import address_of
+from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.runtime.net.unix import private_socket, remove_own
 
 UNIX: Final = "unix:"

@@ -10,6 +10,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import anyio
@@ -27,11 +28,12 @@ from trex_paxos.core.wire.frames import (
 )
 from trex_paxos.core.wire.messages import CatchupMessage
 from trex_paxos.runtime.credentials import other_end
-from trex_paxos.runtime.net.sockets import resolved
+from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
+from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.net.tls_streams import open_tls
 
 CONNECT_S: Final = 2.0
-"""Seconds to resolve one address, connect to it and finish the TLS handshake."""
+"""Seconds to connect to a host and finish the TLS handshake."""
 _READ_BYTES: Final = 1 << 18
 
 Check = Callable[[Holder], str]
@@ -45,8 +47,19 @@ async def connect_checked(
     """Open a TLS connection, and return the streams and the holder of the server's certificate.
     Raises ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if the certificate is
     rejected. ``check`` returns why that certificate is rejected, or ""."""
-    async with asyncio.timeout(timeout_s):
-        reader, writer = await open_tls(await resolved(host), port, context)
+    await until_known([host])
+    connect = partial(_connect_at, port=port, context=context, cluster_id=cluster_id, check=check)
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await connect_to_any(host, connect, lambda opened: opened[1].transport.abort())
+    except TimeoutError as error:
+        raise unknown_name(host) or error from None
+
+
+async def _connect_at(
+    address: str, port: int, context: ssl.SSLContext, cluster_id: bytes, check: Check
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
+    reader, writer = await open_tls(address, port, context)
     try:
         holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
         if why := check(holder):

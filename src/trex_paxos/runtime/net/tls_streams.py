@@ -4,11 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from functools import partial
+from typing import TypeAlias
+
+from trex_paxos.runtime.net.connecting import connect_to_any
+
+Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def open_tls(
-    host: str, port: int, context: ssl.SSLContext
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+def _abort(streams: Streams) -> None:
+    streams[1].transport.abort()
+
+
+async def open_plain(host: str, port: int) -> Streams:
+    """A connection without TLS to any address of ``host``. Raises ``OSError``."""
+    return await connect_to_any(host, partial(asyncio.open_connection, port=port), _abort)
+
+
+async def open_tls(host: str, port: int, context: ssl.SSLContext) -> Streams:
+    """A TLS connection to any address of ``host``. Raises ``OSError``."""
+    connect = partial(_open_tls_at, host=host, port=port, context=context)
+    return await connect_to_any(host, connect, _abort)
+
+
+async def _open_tls_at(address: str, host: str, port: int, context: ssl.SSLContext) -> Streams:
     """Like ``asyncio.open_connection``, but safe to cancel at any moment.
 
     On a busy machine the handshake can end before the connecting task runs again. If that task was
@@ -20,7 +39,7 @@ async def open_tls(
     protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: made.append(writer))
     try:
         await asyncio.get_running_loop().create_connection(
-            lambda: protocol, host, port, ssl=context
+            lambda: protocol, address, port, ssl=context, server_hostname=host
         )
     except BaseException:
         if made:

@@ -1,0 +1,112 @@
+"""Connecting to a host at whichever of its addresses works.
+
+The addresses are tried in order. While an attempt is slow, the next begins beside it, as in
+RFC 8305. Addresses that the resolver learns meanwhile are tried too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, TypeVar
+
+import anyio
+
+from trex_paxos.core.addresses import is_address
+from trex_paxos.runtime.net.resolver import QUICK_S, name_of
+
+NEXT_S: Final = 0.25
+"""Seconds without an answer after which the next address is tried in parallel."""
+MOVED_S: Final = 1.0
+"""When all known addresses have failed, the host may have moved. A running lookup is then awaited
+until it is this many seconds old."""
+
+T = TypeVar("T")
+
+
+async def connect_to_any(
+    host: str, connect: Callable[[str], Awaitable[T]], close: Callable[[T], None]
+) -> T:
+    """Call ``connect`` with the addresses of ``host``, and return the first connection. ``close``
+    gets any further connection. If all attempts fail, raises the error of the best address, or
+    ``AddressError`` if there is no address. The caller sets the time limit."""
+    if is_address(host):
+        return await connect(host)
+    race = _Race(host, connect, close)
+    try:
+        return await race.run()
+    finally:
+        race.abandon()
+
+
+def unknown_name(host: str) -> OSError | None:
+    """The error to report in place of a timeout, if ``host`` had no address to connect to."""
+    if is_address(host) or name_of(host).addresses:
+        return None
+    return name_of(host).error()
+
+
+class _Race(Generic[T]):
+    """The attempts of one call of :func:`connect_to_any`."""
+
+    def __init__(
+        self, host: str, connect: Callable[[str], Awaitable[T]], close: Callable[[T], None]
+    ) -> None:
+        self._name = name_of(host)
+        self._ipv6 = name_of(host, only_ipv6=True)
+        self._has_asked_ipv6 = False
+        self._connect = connect
+        self._close = close
+        self._attempts: dict[str, asyncio.Future[T]] = {}
+        self._changed = asyncio.Event()
+
+    async def run(self) -> T:
+        self._name.refresh()
+        await self._name.wait(QUICK_S)
+        with self._name.waking(self._changed), self._ipv6.waking(self._changed):
+            while True:
+                self._changed.clear()
+                for address, attempt in self._attempts.items():
+                    if attempt.done() and attempt.exception() is None:
+                        return self._attempts.pop(address).result()
+                with anyio.move_on_after(self._advance()):
+                    await self._changed.wait()
+
+    def _advance(self) -> float | None:
+        """Take the next step, and return how long to wait for news (None: without a limit). Raises
+        the error if nothing is left to wait for."""
+        # Read before the addresses, because a lookup may end at any moment.
+        is_pending, is_ipv6_pending = self._name.is_pending, self._ipv6.is_pending
+        addresses = (*self._name.addresses, *self._ipv6.addresses)
+        for address in addresses:
+            if address not in self._attempts:
+                attempt = asyncio.ensure_future(self._connect(address))
+                attempt.add_done_callback(lambda _: self._changed.set())
+                self._attempts[address] = attempt
+                return NEXT_S
+        if not addresses and not is_pending:
+            raise self._name.error()
+        if not self._has_asked_ipv6:  # only now, since most hosts answer at their first address
+            self._has_asked_ipv6 = True
+            self._ipv6.refresh()
+            return 0
+        is_connecting = not all(attempt.done() for attempt in self._attempts.values())
+        if is_connecting or (is_pending and not self._name.addresses):
+            return None
+        if is_pending and (left_s := self._name.left_s(MOVED_S)):
+            return left_s
+        if is_ipv6_pending and (left_s := self._ipv6.left_s(QUICK_S)):
+            return left_s
+        error = self._attempts[addresses[0]].exception()
+        assert error is not None, "a success ends the race"
+        raise error
+
+    def abandon(self) -> None:
+        """End the attempts that were not returned, and close their connections."""
+        for attempt in self._attempts.values():
+            attempt.add_done_callback(self._discard)
+            attempt.cancel()
+
+    def _discard(self, attempt: asyncio.Future[T]) -> None:
+        if not attempt.cancelled() and attempt.exception() is None:
+            self._close(attempt.result())
