@@ -1,10 +1,12 @@
 """A web application on several machines. Each machine caches the profiles of its own users."""
 
 import logging
+import math
 import os
 import signal
+import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from urllib.parse import quote
 
 import anyio
@@ -30,7 +32,7 @@ async def load_profile(user: str) -> str:
 
 def owner_of(listener: Listener, user: str) -> Owner | None:
     """The machine that owns ``user``; None while no owner is known."""
-    return next(iter(listener.owners(user)), None) if listener.ready else None
+    return next(iter(listener.last_known().owners(user)), None)
 
 
 async def drop_what_moves(listener: Listener) -> None:
@@ -55,7 +57,7 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
             httpx.AsyncClient(timeout=2) as peers,
             anyio.create_task_group() as tasks,
         ):
-            with suppress(DeadlineError):  # without voters, it answers by itself until they return
+            with suppress(DeadlineError):  # without voters, go on with the last known ring
                 await listener.wait_ready(5)
             tasks.start_soon(drop_what_moves, listener)
             yield {"listener": listener, "peers": peers}
@@ -88,5 +90,9 @@ async def profile(request: Request, user: str, forwarded: bool = False) -> dict[
 if __name__ == "__main__":
     # The machine is the member, not each worker. So the parent of the workers registers it.
     host, _, port = ADDRESS.rpartition(":")
-    with connect_blocking(deadline_s=60) as client, client.registered(NAME, address=ADDRESS):
+    with connect_blocking(deadline_s=60) as client, ExitStack() as membership:
+        member = client.registered(NAME, address=ADDRESS, deadline_s=math.inf)
+        joining = threading.Thread(target=membership.enter_context, args=[member], daemon=True)
+        joining.start()
+        joining.join(5)  # without voters, serve now and join later
         uvicorn.run("app:app", host=host, port=int(port), workers=2)

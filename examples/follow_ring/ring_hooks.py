@@ -1,5 +1,6 @@
 """The same for Flask or Django. This is gunicorn's configuration, and the views import it."""
 
+import math
 import os
 import signal
 import threading
@@ -22,7 +23,7 @@ membership = ExitStack()
 
 def owner_of(key: str) -> Owner | None:
     """For the views: the first owner of ``key``; None while no owner is known."""
-    return next(iter(listener.owners(key)), None) if listener.status.ready else None
+    return next(iter(listener.last_known().owners(key)), None)
 
 
 def drop_what_moves() -> None:
@@ -42,7 +43,10 @@ def drop_what_moves() -> None:
 def on_starting(_server: object) -> None:
     """In the parent, before it opens its port: register the machine."""
     client = membership.enter_context(connect_blocking(deadline_s=60))
-    membership.enter_context(client.registered(NAME, address=ADDRESS))
+    member = client.registered(NAME, address=ADDRESS, deadline_s=math.inf)
+    joining = threading.Thread(target=membership.enter_context, args=[member], daemon=True)
+    joining.start()
+    joining.join(5)  # without voters, serve now and join later
 
 
 def post_fork(_server: object, _worker: object) -> None:

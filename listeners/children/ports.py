@@ -32,6 +32,7 @@ from trex_paxos.listeners.children.etcd_launcher import (
     etcd_child,
 )
 from trex_paxos.listeners.children.group_vitals import GroupFigures
+from trex_paxos.listeners.children.last_state import StateSender
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
 from trex_paxos.listeners.children.ring_vitals import RingFigures
 from trex_paxos.listeners.listener import (
@@ -139,6 +140,7 @@ class Ports:
         """Until cancelled, send the listener's figures to the process that serves metrics and
         health, and put the states of the HTTP port and the etcd port into the listener's reports to
         the voters."""
+        last_state = StateSender(replica_of(listener))
         while True:
             etcd = self._endpoint.vitals if self._endpoint else None
             http, _, rest = self._of_http[0].removesuffix(b"\n").partition(b" ")
@@ -154,6 +156,8 @@ class Ports:
                 report_etcd(listener, state, etcd.address, etcd.group)
             if self._service:
                 report_http(listener, EtcdState.SILENT if self._service.is_down else int(http or 0))
+                child_waits = int(http or 0) == EtcdState.STARTS
+                last_state.send_if_needed(self._service, child_waits=child_waits)
                 rings, groups = self._rings.newest, self._groups.newest
                 own = listener.vitals(replica_of(listener).certificate_until_s())
                 vitals = replace(own, etcd=etcd, rings=rings, groups=groups)

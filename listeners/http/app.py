@@ -24,6 +24,7 @@ from starlette.types import ASGIApp
 
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.age import AGE_HEADER, own_age, with_age
 from trex_paxos.listeners.http.events import EVENTS, events
 from trex_paxos.listeners.http.generators import for_generators
 from trex_paxos.listeners.http.history import StoredChanges
@@ -43,6 +44,7 @@ from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.http_nodes.key_nodes import KEY_NODES, key_nodes
 from trex_paxos.listeners.http_nodes.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
+from trex_paxos.runtime.http.auth import SQL_PATH
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
 
@@ -160,8 +162,10 @@ async def _stopped(_request: Request, error: Exception) -> Response:
     return RefusedError(503, "stopped", str(error)).response()
 
 
-async def _failed(_request: Request, error: Exception) -> Response:
-    return RefusedError(500, "internal", f"{type(error).__name__}. The log says more").response()
+async def _failed(listener: Listener, _request: Request, error: Exception) -> Response:
+    age = {AGE_HEADER: own_age(listener)}  # this response passes no middleware
+    why = f"{type(error).__name__}. The log says more"
+    return RefusedError(500, "internal", why, age).response()
 
 
 def application(listener: Listener, sql: Path | None = None) -> Starlette:
@@ -196,7 +200,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             partial(_changes, StoredChanges(listener, client)),
         ),
         (
-            Operation("POST", "/v1/sql", query.__doc__, Level, responses.SqlAnswer, body=Select),
+            Operation("POST", SQL_PATH, query.__doc__, Level, responses.SqlAnswer, body=Select),
             query,
         ),
         *writes.served,
@@ -217,7 +221,13 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
         async def handle(request: Request) -> ASGIApp:
             check_body_headers(request.headers)
             method = "GET" if request.method == "HEAD" else request.method
-            return await answers[method](watch, request)
+            watch.check_running()
+            try:
+                return await answers[method](watch, request)
+            except Exception:
+                if method == "GET" or path == SQL_PATH:  # 503 would deny the effect of a write
+                    watch.check_running()
+                raise
 
         pattern = re.sub(r"{(\w+)}", rf"{{\1:{_ANY_TEXT}}}", path)
         return Route(pattern, handle, methods=list(answers))
@@ -227,11 +237,14 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             *map(route, dict.fromkeys(operation.path for operation, _ in served)),
             Route("/v1/openapi.json", openapi),
         ],
-        middleware=[Middleware(ending_with_server)],
+        middleware=[
+            Middleware(with_age, lambda _path: own_age(listener)),
+            Middleware(ending_with_server),
+        ],
         exception_handlers={
             RefusedError: _refused,
             HTTPException: partial(_unserved, bool(writes.served)),
             ListenerStoppedError: _stopped,
-            Exception: _failed,
+            Exception: partial(_failed, listener),
         },
     )

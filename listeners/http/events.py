@@ -10,7 +10,6 @@ heartbeats advance the client's last event id.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -23,7 +22,7 @@ from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.history import NotStoredError, StoredChanges
 from trex_paxos.listeners.http.parameters import Since
 from trex_paxos.listeners.http.watch import LOOKED_MAX, Watch
-from trex_paxos.listeners.listener import Listener, ListenerStoppedError
+from trex_paxos.listeners.listener import Listener, ListenerStoppedError, replica_of
 from trex_paxos.runtime.http.read_access import ReadAccess
 
 EVENTS: Final = "text/event-stream"
@@ -43,20 +42,25 @@ async def events(
     watch: Watch, stored: StoredChanges, since: int, about: Since, access: ReadAccess
 ) -> AsyncIterator[bytes]:
     """An event stream of the changes after slot ``since`` (0: the whole state first) that match
-    ``about`` and are readable with ``access``. The stream ends when the listener is closed, and
-    raises the error that stopped the listener.
+    ``about`` and are readable with ``access``. The stream ends when the listener is closed or
+    has failed. The client then connects again, and is told why.
 
     If the listener has just started, the stream itself waits until the listener is ready, because a
     browser does not reconnect after an error response.
     """
     yield b"retry: %d\nid: %d\n\n" % (RETRY_MS, since)
-    with suppress(ListenerStoppedError):
+    try:
         while not await watch.is_ready():
             yield b": no voter was heard yet\n\n"
         while (is_ours := await watch.is_ours(since)) is None:
             yield b": the voters have not confirmed this slot yet\n\n"
         async for piece in _following(watch, stored, since if is_ours else 0, about, access):
             yield piece
+    except ListenerStoppedError:
+        pass
+    except Exception as error:
+        if error is not replica_of(watch.listener).failure:
+            raise
 
 
 async def _following(

@@ -8,16 +8,27 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from trex_paxos.listeners.http.age import AGE_HEADER
 from trex_paxos.listeners.http.parameters import ReadParameters
 from trex_paxos.runtime.http.errors import JSON, Failure
 from trex_paxos.version import VERSION
 
 _REFERENCE: Final = "#/components/schemas/{name}"
+_AGE: Final = {
+    AGE_HEADER: {
+        "description": "How old the listener's state may be, in seconds; `unconfirmed` if the "
+        "listener has not caught up since its start.",
+        "schema": {"type": "string"},
+    }
+}
 _SLOT: Final = {
     "X-TRex-Slot": {"description": "The slot of the answer.", "schema": {"type": "integer"}}
 }
 
-_UNCHANGED: Final = {"description": "Nothing of it has changed since the slot in If-None-Match."}
+_UNCHANGED: Final = {
+    "description": "Nothing of it has changed since the slot in If-None-Match.",
+    "headers": _AGE,
+}
 
 
 class Operation(NamedTuple):
@@ -47,6 +58,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     by_type = dict(zip(map(id, types), schemas, strict=True))
     failure = {
         "description": "No answer. `error` says why, for programs.",
+        "headers": _AGE,
         "content": {JSON: {"schema": by_type[id(Failure)]}},
     }
     paths: dict[str, dict[str, object]] = {}
@@ -62,7 +74,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
             "description": more,
             "parameters": parameters,
             "responses": {
-                "200": {"description": "The answer.", "headers": _SLOT, "content": content},
+                "200": {"description": "The answer.", "headers": _SLOT | _AGE, "content": content},
                 **({"304": _UNCHANGED} if issubclass(each.question, ReadParameters) else {}),
                 "default": failure,
             },

@@ -57,6 +57,11 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     ] = "30s"
 
     @property
+    def accepts_unconfirmed(self) -> bool:
+        """True if a listener that has not caught up since its start may answer."""
+        return False
+
+    @property
     def wait_s(self) -> float:
         """``wait`` in seconds, at most WAIT_S_MAX."""
         number = self.wait.rstrip("ms")
@@ -73,6 +78,18 @@ class ReadParameters(Level, frozen=True, kw_only=True):
             "when `wait` is over."
         ),
     ] = None
+    last_known: Annotated[
+        bool,
+        Meta(
+            description="Answer also if the listener has not caught up since its start. The "
+            "header `X-TRex-Age` is then `unconfirmed`."
+        ),
+    ] = False
+
+    @property
+    def accepts_unconfirmed(self) -> bool:
+        """True with ``last_known``, unless the read must be linearizable."""
+        return self.last_known and self.read == "local"
 
 
 class OfPrefix(ReadParameters, frozen=True, kw_only=True):

@@ -25,11 +25,13 @@ from starlette.types import Receive, Scope, Send
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.listeners.children.callers import RecordingGuard, first_caller_to_end
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
+from trex_paxos.listeners.children.last_state import STATE_MARK, StateReceiver
 from trex_paxos.listeners.children.launcher import HttpSetup, decode_setup
+from trex_paxos.listeners.http.age import own_age, reported_age, with_age
 from trex_paxos.listeners.http.app import Writes, application_with
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener, replica_of
-from trex_paxos.runtime.http.auth import OPEN_PATHS, Guarded
+from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
 from trex_paxos.runtime.http.binding import proofs
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, Tokens, port_trouble
@@ -66,6 +68,11 @@ async def guarded(
         is_health = scope["path"] in (*OPEN_PATHS, STATUS)
         await (health if is_health else api)(scope, receive, send)
 
+    def age_at(path: str) -> str:
+        if monitor is not None and path in (*OPEN_PATHS, STATUS, SQL_PATH):
+            return reported_age(monitor.vitals)
+        return own_age(listener)
+
     replica, callers = replica_of(listener), setup.site.callers
     is_plain = callers.is_plain(sock)
     guard = RecordingGuard(
@@ -82,7 +89,7 @@ async def guarded(
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
     )
-    async with serving(Guarded(either, guard, watch.ready), sock, tls):
+    async with serving(with_age(Guarded(either, guard, watch.ready), age_at), sock, tls):
         yield
 
 
@@ -94,6 +101,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     tokens: Tokens | None = None
     tls: Tls | None = None
     report: Callable[[bytes], None] | None = None
+    last_state = StateReceiver()
 
     def state() -> int:
         if site.fd < 0:
@@ -107,6 +115,9 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
         return writes.state() if writes else EtcdState.ONLY_READS
 
     def take(line: bytes) -> None:
+        if line.startswith(STATE_MARK) and listener is not None:
+            last_state.take(line, replica_of(listener))
+            return
         http, until_s = state(), tls.validity.until_s if tls else 0
         with suppress(ValueError):  # the listener may still run an older version
             vitals = decode_vitals(line)
@@ -123,6 +134,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     async with AsyncExitStack() as stack:
         if site.health >= 0:
             app = open_to_all(monitor.application(status=False))
+            app = with_age(app, lambda _path: reported_age(monitor.vitals))
             await stack.enter_async_context(serving(app, socket.socket(fileno=site.health)))
         if site.fd >= 0:
             sock = socket.socket(fileno=site.fd)

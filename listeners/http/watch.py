@@ -17,7 +17,7 @@ import anyio.lowlevel
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.listeners.changes import CompactedError, SlotChanges, Subscription
 from trex_paxos.listeners.http.parameters import Level
-from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError
+from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.runtime.http.errors import RefusedError, slot_headers
 
 READY_S: Final = 10.0
@@ -41,6 +41,21 @@ class Watch:
         self._waiting: dict[asyncio.Event, Touches] = {}
         self._looking: asyncio.Task[None] | None = None
 
+    def check_running(self) -> None:
+        """Raise :class:`RefusedError` (503) if the listener has failed or was closed."""
+        if replica_of(self.listener).has_ended:
+            failure = self.listener.status.failure
+            why = f"has stopped: {failure}" if failure else "was closed"
+            raise RefusedError(503, "stopped", f"listener {self.listener.name} {why}")
+
+    async def _has_state(self, wait_s: float) -> None:
+        """As :meth:`ready`, but a state that no voter has confirmed is enough."""
+        slot = max(1, replica_of(self.listener).least_slot)
+        try:
+            await self.listener.wait_applied(slot, min(wait_s, READY_S))
+        except DeadlineError:
+            await self.ready(0)
+
     async def ready(self, wait_s: float = READY_S) -> None:
         """Wait until a listener that has just started has caught up. Raises :class:`RefusedError`
         (503) after ``wait_s`` seconds, or after READY_S if that is less."""
@@ -61,7 +76,10 @@ class Watch:
         """Wait until the state is as fresh as ``level`` requires. ``until_s`` is the deadline on
         the loop's clock. Raises :class:`RefusedError` (503) if the state is not that fresh in time.
         """
-        await self.ready(level.wait_s)
+        if level.accepts_unconfirmed and not self.listener.ready:
+            await self._has_state(level.wait_s)
+        else:
+            await self.ready(level.wait_s)
         slot = level.at_least
         try:
             if level.read == "linearizable":

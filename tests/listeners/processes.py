@@ -38,8 +38,10 @@ def credentials(backbone: Backbone) -> dict[str, str]:
 
 
 @asynccontextmanager
-async def listener_process(backbone: Backbone, folder: Path, **environment: str):
-    """A ``trex-listener`` process that was ready, and a way to await its next log event."""
+async def listener_process(
+    backbone: Backbone, folder: Path, awaited: str = "listener.ready", **environment: str
+):
+    """A ``trex-listener`` process that has logged ``awaited``, and a way to await an event."""
     file = write_cluster_file(backbone, folder)
     process = await anyio.open_process(
         [
@@ -70,7 +72,7 @@ async def listener_process(backbone: Backbone, folder: Path, **environment: str)
                 held += await lines.receive()
 
     try:
-        await until("listener.ready")
+        await until(awaited)
         yield process, until
     finally:
         with suppress(ProcessLookupError):

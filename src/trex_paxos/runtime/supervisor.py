@@ -65,8 +65,14 @@ class Supervisor:
         """Write ``line`` once to the child's standard input. Drop the line if no child runs, or
         earlier lines are still buffered: another will follow."""
         pipe = self._open_pipe()
-        if pipe is not None and not pipe.transport.get_write_buffer_size():
+        if pipe is not None and self.takes_reports:
             pipe.write(line)
+
+    @property
+    def takes_reports(self) -> bool:
+        """True if :meth:`report` would not drop a line now."""
+        pipe = self._open_pipe()
+        return pipe is not None and not pipe.transport.get_write_buffer_size()
 
     def _write_line(self) -> None:
         if (pipe := self._open_pipe()) is not None:

@@ -13,6 +13,7 @@ import httpx
 
 from tests.e2e.docs.test_workers import PATH, SOON_S, start  # noqa: F401 - a fixture
 from tests.readme import README, blocks
+from tests.waiting import until
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 PAGE = README.parent / "docs" / "guides" / "follow-the-ring.md"
@@ -127,8 +128,5 @@ def test_requests_follow_the_ring_through_a_stop_a_return_and_a_death(tmp_path, 
 
         os.killpg(voters.pid, signal.SIGKILL)
         assert set(machines_of(ports[0])) == {"app-1", "app-3"}
-        since = machines[0].line_count
-        worker = machines[0].wait_for_line(r"^(\d+) members", SOON_S)[1]
-        os.kill(int(worker), signal.SIGKILL)
-        machines[0].wait_for_line("Application startup complete", SOON_S, since)
-        assert "app-1" in machines_of(ports[0])
+        wait_started(background(lines[1]))
+        until(lambda: set(machines_of(ports[1])) == {"app-1", "app-3"})

@@ -275,6 +275,8 @@ def test_a_forked_child_reads_nothing_before_it_has_caught_up(stage_of):
                 with pytest.raises(NotReadyError, match="forked"):
                     read()
             assert not replica.status.ready
+            view = replica.last_known()
+            assert view.applied > 0 and not view.confirmed
 
         with forked(child):
             pass

@@ -63,7 +63,7 @@ class Guarded:
                 allow_origins=tuple(guard.origins),
                 allow_methods=methods,
                 allow_headers=("authorization", "if-none-match", "last-event-id"),
-                expose_headers=("etag", "retry-after", "x-trex-slot"),
+                expose_headers=("etag", "retry-after", "x-trex-slot", "x-trex-age"),
             )
             for methods in map(_reading_methods, ("/", SQL_PATH))
             if guard.origins
