@@ -17,6 +17,7 @@ an ignored interrupt        the query is stuck: it gives up its place and gets t
 a query that wants memory   the store's ``memory_limit``, no spilling to disk.  DuckDB counts sorts,
                             joins and aggregates, but not a single huge string or list
                             (``repeat('x', 4000000000)``): :func:`contain_memory` stops those
+a query that holds space    interrupted before the file outgrows its bound: see ``store.space``
 a huge result               rows and bytes are counted while they are fetched, not afterwards
 a deeply nested value       the socket refuses more than NESTING_MAX levels
 another local user          directory 0700, socket 0600, and the peer's uid is checked
@@ -133,8 +134,8 @@ class SqlTooLargeError(SqlError):
 
 
 class SqlMemoryError(SqlError):
-    """The query needs more memory than the store's limit, or the store needed that memory
-    itself."""
+    """The query needs more memory than the store's limit, or the store needed the memory or the
+    disk space that the query held."""
 
 
 class SqlBusyError(SqlError):
@@ -142,7 +143,7 @@ class SqlBusyError(SqlError):
 
 
 class SqlUnavailableError(SqlError):
-    """The listener is not running, is stopping, cannot read its disk, or closed the connection."""
+    """The listener is not running, is stopping or closed the connection, or its store stopped."""
 
 
 class HistoryError(SqlError):
@@ -158,9 +159,10 @@ class HistoryError(SqlError):
 # --- what is asked and answered ----------------------------------------------------------------
 
 
-ReadLevel: TypeAlias = Literal["local", "linearizable"]
+ReadLevel: TypeAlias = Literal["local", "linearizable", "stale"]
 """How fresh a result is: "local" reflects what the listener has, and "linearizable" includes every
-write that was acknowledged to any client before the query."""
+write that was acknowledged to any client before the query. "stale" is as "local", but a store that
+has stopped answers with what it holds, where "local" fails."""
 
 
 class QueryResult(msgspec.Struct, frozen=True):
@@ -461,9 +463,9 @@ class Queries:
         return msgspec.structs.replace(result, lag=max(result.lag, self._tip() - result.slot))
 
     def relieve(self) -> None:
-        """Interrupt all running queries because the store needs their memory, and wait up to
-        RELIEVE_S until they have stopped. This is ``Store.relieve``, called in the store's
-        thread."""
+        """Interrupt all running queries because the store needs their memory or disk space, and
+        wait up to RELIEVE_S until they have stopped. This is ``Store.relieve``, called in the
+        store's thread."""
         running = tuple(self._running)
         for query in running:
             query.interrupt(for_the_store=True)
@@ -612,7 +614,8 @@ class _Running:
             self.error = error if isinstance(error, SqlError) else SqlMemoryError(str(error))
             if self._for_the_store:
                 self.error = SqlMemoryError(
-                    "the query was interrupted, because the store needed its memory; try again"
+                    "the query was interrupted, because the store needed its memory or had to "
+                    "free disk space; try again"
                 )
         except Exception as error:  # noqa: BLE001 - whatever it is, it is an answer to one query
             self.error = SqlUnavailableError(f"{type(error).__name__}: {error}")

@@ -14,9 +14,9 @@ The store guarantees:
    Without a backfill, or if the log no longer reaches back, they keep their rows and go on after a
    recorded gap (``history``). ``voters`` may lack the voters of the gap.
 5. A disk that is full, read-only or unavailable stops nothing: the listener continues in memory,
-   queries read what was stored, and ``writer`` resumes when the disk accepts data.
+   what was stored can be read, and ``writer`` resumes when the disk accepts data.
 6. A running listener's store is only a copy. ``file`` sets a damaged store aside.
-7. Rows of history are deleted only by their limit, or to leave a voter its space (``space``).
+7. Rows of history are deleted only by their limit, or to make room for new rows (``space``).
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ from trex_paxos.core.wire.messages import Era, Eras, Genesis, Kind, Seat, encode
 from trex_paxos.listeners.machines import is_more_than_metadata
 from trex_paxos.listeners.options import HISTORY_BYTES
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
+from trex_paxos.listeners.store.blocks import state_on_disk_bytes
 from trex_paxos.listeners.store.budget import RANGE_BYTES, state_bytes
 from trex_paxos.listeners.store.file import (
     FORMAT,
@@ -110,7 +111,8 @@ from trex_paxos.listeners.store.schema import (
     state_after,
     voter_json,
 )
-from trex_paxos.listeners.store.space import Disk, Space, state_on_disk_bytes
+from trex_paxos.listeners.store.shrinking import moves
+from trex_paxos.listeners.store.space import Disk, Space
 from trex_paxos.runtime.logs import log_event
 
 MEMORY_ATTEMPTS: Final = 4
@@ -169,8 +171,8 @@ class Store:
     ) -> None:
         self.path: Final = file.path
         self.relieve: Callable[[], None] = lambda: None
-        """Called when a transaction failed for lack of memory or disk space, before the file is
-        reopened. The callback should interrupt user queries, and return when they have ended."""
+        """Called when the store needs the memory or the disk space that user queries hold. The
+        callback should interrupt the queries, and return when they have ended."""
         self._file: Final = file
         self._in_files: Final = {seat.id: seat for seat in voters}
         self._slot = 0
@@ -181,6 +183,9 @@ class Store:
         self._has_default: bool | None = None
         """As in ``internal.retention``; None if the file lacks that table."""
         self._space: Final = Space(file, journal)
+        self._moves: Iterator[list[Statement]] | None = moves(file, self._space)
+        """The steps left to make the file smaller, in case the limit was lowered."""
+        self._has_stuck_query = False
         self._garbage_bytes = 0
         """The approximate size of the rows deleted from the state since the state was last written
         whole.
@@ -310,7 +315,7 @@ class Store:
     @property
     def is_untidy(self) -> bool:
         """True if :meth:`tidy` has work to do, even if no slot is written."""
-        return self._space.is_shrinking and not self._file.needs_opening()
+        return self._moves is not None and not self._file.needs_opening()
 
     @property
     def wanted_from(self) -> int:
@@ -534,6 +539,7 @@ class Store:
             return  # the next transaction opens the file
         try:
             with translating_errors(self.path):
+                self._end_long_queries()
                 oldest = space.oldest_that_fits()
                 if self._filled is None and self._is_surplus(self.wanted_from):
                     oldest = max(oldest, self.wanted_from)
@@ -541,23 +547,40 @@ class Store:
                     statements = list(forget(self.held, oldest, file.level))
                     self._commit(statements, self._slot, self._filled)
                     self._read_history()
-                if space.is_shrinking:
-                    self._shrink()
+                    if space.is_frozen and not file.is_lent:
+                        file.checkpoint()  # so that the next rows find free blocks
+                self._shrink()
         except StoreMovedError:
             raise
         except (StoreError, *OUT_OF_MEMORY) as error:
-            space.stop_shrinking()
+            self._moves = None
             if not isinstance(error, StoreDiskError):  # the writer reports the disk
                 log_event(_log, logging.WARNING, "listener.store.untidy", {"why": str(error)})
             if file.needs_opening():
                 self._commit((), self._slot, self._filled)  # this reopens the file for the queries
 
+    def _end_long_queries(self) -> None:
+        """Interrupt the queries if they keep the file from staying within its bound."""
+        self._has_stuck_query = False
+        if self._space.needs_checkpoint() and not self._file.checkpoint():
+            self.relieve()
+            self._has_stuck_query = not self._file.checkpoint()
+
     def _shrink(self) -> None:
         """Do one step of giving unused space back to the file system."""
-        self._file.checkpoint()
-        if statements := self._space.next_move():
+        if self._moves is None or not self._file.checkpoint():
+            return
+        if statements := next(self._moves, None):
             self._commit(statements, self._slot, self._filled)
             self._file.checkpoint()
+        else:
+            self._moves = None
+
+    def resume(self) -> None:
+        """Find out, without a slot to store, whether storing works again. Errors are those of
+        :meth:`write`."""
+        self._make_room()
+        self._commit((), self._slot, self._filled)
 
     def _make_room(self) -> None:
         """Before a transaction, remove the history that is beyond the limits. Raises
@@ -565,6 +588,11 @@ class Store:
         """
         self.tidy()
         self._space.check_reserve(is_bounded=not self.keeps_history)
+        if self._has_stuck_query and self._file.is_lent:
+            raise StoreDiskError(
+                f"{self.path} is not written, because a query that cannot be interrupted would "
+                "make it larger than its limit. Wait until the query ends, or restart the listener"
+            )
 
     def connect(self) -> AbstractContextManager[Connection]:
         """See :meth:`StoreFile.connect`. Any thread may call this."""

@@ -179,6 +179,11 @@ class StoreFile:
         return self._lent > 0
 
     @property
+    def log_bytes(self) -> int:
+        """The size of the write-ahead log."""
+        return _size_of(self._wal)
+
+    @property
     def memory_advice(self) -> str:
         """What to do if the store lacks memory."""
         option = "--memory (in a program: ListenerOptions.memory)"
@@ -314,17 +319,20 @@ class StoreFile:
         found = "FROM duckdb_tables() WHERE schema_name = 'internal' AND table_name = $1"
         return bool(self.rows(found, name))
 
-    def checkpoint(self) -> None:
-        """Write a checkpoint, which frees the blocks of deleted rows. A running query may still
-        need these blocks, so this waits up to LET_GO_S for queries to end. Raises DuckDB's
-        errors."""
+    def checkpoint(self) -> bool:
+        """Write a checkpoint, which empties the write-ahead log and frees the blocks of deleted
+        rows. A query that began before the last transaction prevents that. Returns False if such a
+        query still runs after LET_GO_S. Raises DuckDB's errors."""
         with self._gate:
             self._gate.wait_for(lambda: self._lent == 0, LET_GO_S)
             try:
                 self._writer.execute("CHECKPOINT store")
-            except BaseException:
+            except BaseException as error:
+                if self.is_lent and isinstance(error, duckdb.TransactionException):
+                    return False
                 self._failed = True
                 raise
+        return True
 
     def transact(self, statements: Iterable[Statement]) -> None:
         """Run ``statements`` in one transaction. Raises DuckDB's errors, and
@@ -577,6 +585,14 @@ _in_use: Final[set[Path]] = set()
 """The files that are open in this process. DuckDB's own lock only excludes other processes."""
 
 
+def _thread_settings(threads: int) -> dict[str, int]:
+    """DuckDB's settings for that many threads. DuckDB 2 has a second pool, by default of four
+    threads for each core. Their stacks alone can use up the address space of a listener."""
+    if duckdb.__version__.startswith("1."):
+        return {"threads": threads}
+    return {"threads": threads, "async_threads": threads}
+
+
 def _attached(
     path: Path, memory_bytes: int, threads: int, options: str = f"ROW_GROUP_SIZE {ROW_GROUP_ROWS}"
 ) -> duckdb.DuckDBPyConnection:
@@ -585,7 +601,7 @@ def _attached(
     root = duckdb.connect(
         ":memory:",
         config={
-            "threads": threads,
+            **_thread_settings(threads),
             "memory_limit": f"{memory_bytes}B",
             "temp_directory": "",
             # A checkpoint would merge small row groups, and read 2,048 large values at once: up to
@@ -627,7 +643,8 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
     for leftover in (beside, _wal_of(beside), _wal_of(path)):
         leftover.unlink(missing_ok=True)
     with duckdb.connect(
-        str(beside), config={"storage_compatibility_version": STORAGE_VERSION}
+        str(beside),
+        config={"storage_compatibility_version": STORAGE_VERSION, **_thread_settings(1)},
     ) as connection:
         connection.begin()
         for sql in (*CREATE, *ADD_VOTERS, *MACROS):
@@ -682,6 +699,9 @@ _DAMAGE: Final = (
     "data may be corrupt",
     "WAL does not match database file",
     "Failed to read WAL of version",
+    # After an interrupted checkpoint, DuckDB 1.5 writes a log that DuckDB 2 cannot read.
+    "WAL checkpoint marker must be at the end",
+    "WAL cannot contain more than one checkpoint marker",
     "Failed to deserialize",
     "Serialization Error",
 )

@@ -162,6 +162,9 @@ class StoreWriter:
                 try:
                     if self._is_due():
                         await self._store_next()
+                    elif self._is_stopped_at_rest:
+                        await self._thread.run(self._in_thread, self._store.resume, SPARE_BYTES)
+                        self._succeeded()
                     elif self._store.is_untidy:
                         await self._thread.run(self._store.tidy)
                     if self._older is not None:
@@ -293,9 +296,20 @@ class StoreWriter:
         due_s = self._due_s()
         return due_s is not None and anyio.current_time() >= due_s
 
+    @property
+    def _is_stopped_at_rest(self) -> bool:
+        """True if the store has stopped, and no waiting transaction will try the disk again."""
+        has_work = self._due_s() is not None or self._older is not None or self._lacks_whole
+        return self.refusal is not None and not has_work
+
     async def _wait_for_work(self) -> None:
         """Wait until new slots are due, or the backfill or the store has work."""
-        while not (self._is_due() or self._older is not None or self._store.is_untidy):
+        while not (
+            self._is_due()
+            or self._older is not None
+            or self._store.is_untidy
+            or self._is_stopped_at_rest
+        ):
             await self._wake.wait(self._due_s())
 
     async def _store_next(self) -> None:

@@ -71,6 +71,24 @@ def test_a_torn_log_costs_only_what_came_after_the_checkpoint(path, caplog):
     assert contents(path.parent)[f"{FILE}.damaged.wal"] == torn
 
 
+@pytest.mark.parametrize("interruptions", [1, 2])
+def test_a_log_that_goes_on_after_an_interrupted_checkpoint_stops_no_start(path, interruptions):
+    log = path.with_name(LOG)
+    before = log.read_bytes()
+    with duckdb.connect(path) as connection:
+        connection.execute("UPDATE internal.cursor SET tip = tip + 1")
+        committed = log.read_bytes()
+        connection.execute("SET debug_checkpoint_abort = 'before_header'")
+        with pytest.raises(duckdb.Error, match="aborted"):
+            connection.execute("CHECKPOINT")
+    marker, transaction = log.read_bytes()[len(committed) :], committed[len(before) :]
+    assert marker and transaction
+    log.write_bytes(before + marker * interruptions + transaction)  # as DuckDB 1.5.3 leaves it
+    with closing(open_store(path)) as store:
+        assert store.slot >= CHECKPOINT
+        assert (store.history_from_slot, store.refusal) == (1, None)
+
+
 def test_a_damaged_file_is_set_aside_and_replaces_no_earlier_one(path, caplog):
     whole = path.read_bytes()
     aside = {

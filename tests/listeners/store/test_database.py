@@ -469,6 +469,21 @@ async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monk
     assert_holds(store, feed)
 
 
+def test_duckdb_gets_few_threads_on_a_large_machine(path, monkeypatch):
+    monkeypatch.setenv("SLURM_CPUS_ON_NODE", "64")  # DuckDB takes this for the number of cores
+    pools = "SELECT max(value::INT) FROM duckdb_settings() WHERE name ~ '(async_)?threads'"
+    connect, largest = duckdb.connect, []
+
+    def watched(*arguments, **options):
+        connection = connect(*arguments, **options)
+        largest.extend(connection.execute(pools).fetchone())
+        return connection
+
+    monkeypatch.setattr(duckdb, "connect", watched)
+    open_store(path).close()
+    assert largest == [1, 1]
+
+
 def test_a_store_can_be_opened_on_a_full_disk(path):
     feed = Feed()
     with full_disk():

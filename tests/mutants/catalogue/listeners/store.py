@@ -8,6 +8,7 @@ DATABASE = "listeners/store/database.py"
 FILE = "listeners/store/file.py"
 SCHEMA = "listeners/store/schema.py"
 HISTORY = "listeners/store/history.py"
+SHRINKING = "listeners/store/shrinking.py"
 SPACE = "listeners/store/space.py"
 WRITER = "listeners/store/writer.py"
 
@@ -45,9 +46,33 @@ MUTANTS = (
         "listeners/store/test_space.py::test_a_store_that_must_lose_nothing_stops_at_the_reserve",
     ),
     one(
+        "a-short-disk-erases-history",
+        "a store that is short of space drops only what its new rows need",
+        SPACE,
+        "            self._frozen_bytes = held_bytes\n",
+        "            self._frozen_bytes = room_bytes\n",
+        "listeners/store/test_space.py::test_a_store_that_is_short_of_space_drops_only_what_new_rows_need",
+    ),
+    one(
+        "history-stays-frozen",
+        "a store drops no history once its disk has space again",
+        SPACE,
+        "            self._frozen_bytes = None\n        if file.size_bytes <= room_bytes:\n",
+        "            pass\n        if False:\n",
+        "listeners/store/test_space.py::test_a_store_that_is_short_of_space_drops_only_what_new_rows_need",
+    ),
+    one(
+        "a-small-store-drops-history",
+        "a small store keeps its history within the reserve",
+        SPACE,
+        "        return max(least_bytes, ",
+        "        return max(0, ",
+        "listeners/store/test_space.py::test_a_small_store_works_until_a_voter_would_stop",
+    ),
+    one(
         "a-move-deletes-its-copies",
         "making the file smaller loses no row",
-        SPACE,
+        SHRINKING,
         " AND rowid <= $1",
         " AND $1 >= 0",
         "listeners/store/test_space.py::test_a_lowered_limit_gives_the_space_back_without_a_write",
