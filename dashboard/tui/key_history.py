@@ -94,7 +94,7 @@ async def read_written(listener: Listener, key: str, slot: int) -> KeyWritten:
     """What ``slot`` wrote to ``key``. Raises ``SqlError`` if the history no longer has that write,
     and one of FAILURES if the query fails."""
     sql = _VALUE.format(key=_hex(key), slot=slot)
-    for text, data, lease in (await listener.sql(sql, deadline_s=DEADLINE_S)).rows:
+    for text, data, lease in (await listener.sql(sql, read="stale", deadline_s=DEADLINE_S)).rows:
         return KeyWritten(data if text is None else text, slot, lease or 0)
     raise SqlError(f"the history no longer has slot {slot:,}")
 

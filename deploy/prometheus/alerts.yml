@@ -166,7 +166,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Listener {{ $labels.instance }} is behind or cannot store
+          summary: Listener {{ $labels.instance }} is not ready
           description: 'Its `/readyz` says why.'
       - alert: TrexListenerRingOld
         expr: trex_listener_age_seconds > 10
@@ -176,6 +176,14 @@ groups:
         annotations:
           summary: Listener {{ $labels.instance }} routes by a ring that may be {{ $value | humanizeDuration }} old
           description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` says why.
+      - alert: TrexListenerStoreStopped
+        expr: trex_store_failed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The store of listener {{ $labels.instance }} has stopped
+          description: Its SQL fails, and it serves all else from memory. The event `listener.store.refused` in its log says why.
       - alert: TrexListenerDiskLow
         expr: trex_store_free_bytes - trex_store_reserve_bytes < 0.15 * trex_store_size_bytes + 128 * 2^20
         for: 10m
@@ -183,7 +191,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of listener {{ $labels.instance }} is nearly full
-          description: Its store.duckdb will drop old history or stop storing, to leave a voter its space. Free some space, or restart the listener with a lower `--history`.
+          description: Its store.duckdb will stop growing, to leave a voter its space. Then new history replaces the oldest, or SQL fails. Free some space, or restart the listener with a lower `--history`.
       - alert: TrexListenerDiffers
         expr: max by (listener) (trex_listener_diverged_slot) > 0
         labels:

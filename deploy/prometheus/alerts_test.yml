@@ -478,6 +478,21 @@ tests:
             exp_annotations:
               summary: Workers of group bad keep dying
               description: One is probably in a crash loop. `trex doctor` names the last that has died.
+  - name: a store stops, and goes on
+    interval: 1m
+    input_series:
+      - series: trex_store_failed{job="trex-listeners", instance="full"}
+        values: 0 1 1 1 0
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexListenerStoreStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-listeners, instance: full}
+            exp_annotations:
+              summary: The store of listener full has stopped
+              description: Its SQL fails, and it serves all else from memory. The event `listener.store.refused` in its log says why.
+      - eval_time: 4m
+        alertname: TrexListenerStoreStopped
   - name: the disk of a store fills up
     interval: 1m
     input_series:
@@ -502,7 +517,7 @@ tests:
           - exp_labels: {severity: warning, job: trex-listeners, instance: full}
             exp_annotations:
               summary: The disk of listener full is nearly full
-              description: Its store.duckdb will drop old history or stop storing, to leave a voter its space. Free some space, or restart the listener with a lower `--history`.
+              description: Its store.duckdb will stop growing, to leave a voter its space. Then new history replaces the oldest, or SQL fails. Free some space, or restart the listener with a lower `--history`.
   - name: the certificate of a client ends, and is renewed
     interval: 1m
     input_series:

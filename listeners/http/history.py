@@ -15,8 +15,8 @@ import msgspec
 
 from trex_paxos.listeners.changes import Lagged
 from trex_paxos.listeners.http import responses
-from trex_paxos.listeners.http.parameters import Level, Since
-from trex_paxos.listeners.http.queries import SqlSocketClient
+from trex_paxos.listeners.http.parameters import Since
+from trex_paxos.listeners.http.queries import SqlLevel, SqlSocketClient
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import SqlError
 from trex_paxos.runtime.http.read_access import ReadAccess
@@ -90,7 +90,8 @@ class StoredChanges:
         """The rows of ``sql``, once ``slot`` is stored. Raises :class:`NotStoredError` if the query
         fails or has no rows.
         """
-        level = Level(at_least=slot, wait=f"{QUERY_S}s")
+        # Later slots do not matter here, so a store that has stopped after ``slot`` may answer.
+        level = SqlLevel(read="stale", at_least=slot, wait=f"{QUERY_S}s")
         try:
             with anyio.fail_after(QUERY_S):
                 async with self._turn:

@@ -88,13 +88,12 @@ class Space:
         if disk is None or self._journal is None:
             return
         needed_bytes = disk.reserve_bytes
-        voter_stops_bytes = self._journal.free_bytes_min
         size_bytes = self._file.size_bytes
         has_reached_limit = size_bytes >= (self.history_bytes or math.inf)
-        if size_bytes < SMALL_BYTES:  # a quarter more, so that the next write stops no voter
-            needed_bytes = min(needed_bytes, voter_stops_bytes * 5 // 4)
+        if (self._frozen_bytes or size_bytes) < SMALL_BYTES:
+            needed_bytes = self._small_reserve_bytes(disk)
         elif is_bounded or self.may_drop or has_reached_limit:
-            needed_bytes = min(needed_bytes, 2 * voter_stops_bytes)
+            needed_bytes = min(needed_bytes, 2 * self._journal.free_bytes_min)
         if disk.free_bytes < needed_bytes:
             raise StoreDiskError(
                 f"{self._file.path} is not written, because its disk has less than "
@@ -102,6 +101,11 @@ class Space:
                 "Free some space, or start the listener with a lower --history, which deletes "
                 "old history"
             )
+
+    def _small_reserve_bytes(self, disk: Disk) -> int:
+        """What a small store leaves free: a quarter more than the space at which a voter stops."""
+        assert self._journal is not None, "the reserve is known"
+        return min(disk.reserve_bytes, self._journal.free_bytes_min * 5 // 4)
 
     @property
     def is_frozen(self) -> bool:
@@ -147,7 +151,7 @@ class Space:
         """True if the store is about to outgrow its bound, because queries have kept DuckDB from
         making its checkpoint. Until then all new rows stay in the write-ahead log."""
         file, limit_bytes = self._file, self.history_bytes
-        if limit_bytes is None or file.log_bytes <= HEADROOM_BYTES // 4:
+        if limit_bytes is None or file.log_bytes <= HEADROOM_BYTES * 3 // 8:
             return False
         history_bytes = min(limit_bytes * 11 // 10, self._frozen_bytes or math.inf)
         # During the checkpoint, the rows of the log are on the disk twice.
@@ -161,6 +165,9 @@ class Space:
         state_bytes = state_on_disk_bytes(file) + file.state_bytes
         # A large state must not leave a small store without history.
         least_bytes = SMALL_BYTES if file.size_bytes < SMALL_BYTES else SMALL_BYTES // 2
+        # Replacing old rows in time is better than growing until the store has to stop.
+        spare_bytes = disk.free_bytes - self._small_reserve_bytes(disk) - HEADROOM_BYTES // 2
+        least_bytes = min(least_bytes, max(0, file.size_bytes + spare_bytes))
         return max(least_bytes, (file_bytes - state_bytes - HEADROOM_BYTES) * 9 // 10)
 
     def _warn_of_drop(self, kept_bytes: int) -> None:

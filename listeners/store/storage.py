@@ -13,7 +13,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.vitals import StoreVitals
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.machines import followed_by
-from trex_paxos.listeners.sql.queries import Queries
+from trex_paxos.listeners.sql.queries import Queries, SqlUnavailableError
 from trex_paxos.listeners.store.backfill import Backfill
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.load import Stored
@@ -42,6 +42,16 @@ class Storage:
     def may_skip(self) -> bool:
         """True if slots can be skipped without losing history that the user wants."""
         return self.backfill is not None or not self.store.keeps_history
+
+    def check_stored(self, slot: int) -> None:
+        """Raise :class:`SqlUnavailableError` if the store has stopped before the applied ``slot``.
+        Call this after :meth:`StoreWriter.flush`."""
+        if self.store.slot < slot:
+            raise SqlUnavailableError(
+                f"the store has stopped at slot {self.store.slot} of {slot}: "
+                f"{self.writer.refusal}. To accept an old answer, give --read stale (in a program "
+                "or over HTTP: read=stale)"
+            )
 
     def vitals(self) -> StoreVitals:
         """The figures of the store and its disk, for the metrics."""

@@ -419,7 +419,6 @@ def _listener(vitals: ListenerVitals) -> Iterator[Check]:
     if vitals.applied == vitals.tip:
         behind = f"no leader or majority has confirmed that slot {vitals.applied} is the newest"
     yield Check("applied", "" if vitals.ready else behind)
-    yield Check("store", vitals.store_error or "")
     why = NO_METADATA if vitals.machine == OWN_MACHINE else ""
     since = vitals.differs_since
     yield Check("state", f"it {listener_words(since)}" if since else why)

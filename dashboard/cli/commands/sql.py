@@ -49,11 +49,11 @@ def sql(
         ),
     ] = None,
     read: Annotated[
-        Literal["local", "linearizable"],
+        Literal["local", "linearizable", "stale"],
         typer.Option(
             "--read", envvar="TREX_READ",
             help="linearizable: include every write that was acknowledged before. Such a read "
-            "asks a majority of the voters.",
+            "asks a majority of the voters. stale: accept old rows from a store that has stopped.",
         ),
     ] = "local",
 ) -> None:  # fmt: skip

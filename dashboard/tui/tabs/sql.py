@@ -338,7 +338,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     async def _load_schema(self, listener: Listener) -> None:
         """Load the schema and the oldest slot of the history, once."""
         with suppress(*_FAILURES):
-            found = await listener.sql(_OLDEST, deadline_s=DEADLINE_S)
+            found = await _rows_of(listener, _OLDEST)
             if found.rows and isinstance(found.rows[0][0], int):
                 self._oldest = found.rows[0][0]
             self._prompt.schema = await _schema_of(listener)
@@ -380,7 +380,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         slot = self._slider.slot
         asked = _Asked(sql, now if slot is None else min(slot, now), now)
         try:
-            result = await listener.sql(filled(sql, asked.slot, asked.now), deadline_s=DEADLINE_S)
+            result = await _rows_of(listener, filled(sql, asked.slot, asked.now))
         except _FAILURES as error:
             self._ended()
             self._fail(str(error), advice_on(error))
@@ -406,6 +406,8 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
                 outcome.append((" (now): move the slider into the past", "dim"))
         if result.lag > 0:
             outcome.append((f", {plural(result.lag, 'slot')} behind the tip", "dim"))
+            if self._listener is not None and (why := self._listener.status.store_error):
+                outcome.append((f". The store has stopped: {visible(why)}", "warn"))
         self._outcome = tuple(outcome)
         self._draw_status()
 
@@ -460,7 +462,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self._slider.set_moment(None)
             return
         with suppress(*_FAILURES):
-            found = await listener.sql(filled(_MOMENT, slot, slot), deadline_s=DEADLINE_S)
+            found = await _rows_of(listener, filled(_MOMENT, slot, slot))
             self._slider.set_moment(_moment_of(slot, found))
 
     # --- words
@@ -608,6 +610,11 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
             self.notify(f"copied {part}{plural(len(text), 'character')}", timeout=2)
 
 
+async def _rows_of(listener: Listener, sql: str) -> QueryResult:
+    """Run a query. Old rows are accepted, because the status line says if the store has stopped."""
+    return await listener.sql(sql, read="stale", deadline_s=DEADLINE_S)
+
+
 def _newest_slot(listener: Listener) -> int:
     """The slot that a query would see now; 0 if the listener has no DuckDB file.
 
@@ -621,20 +628,20 @@ def _newest_slot(listener: Listener) -> int:
 async def _schema_of(listener: Listener) -> Schema:
     """Query the listener's schema. Raises the errors of a query."""
     columns: dict[str, tuple[str, ...]] = {}
-    found = await listener.sql(_SCHEMA_COLUMNS, deadline_s=DEADLINE_S)
+    found = await _rows_of(listener, _SCHEMA_COLUMNS)
     for table, column in found.rows:
         columns[str(table)] = (*columns.get(str(table), ()), str(column))
     macros: dict[str, tuple[str, ...]] = {}
-    found = await listener.sql(_SCHEMA_MACROS, deadline_s=DEADLINE_S)
+    found = await _rows_of(listener, _SCHEMA_MACROS)
     now = str(listener.stored or 0)
     for name, parameters in found.rows:
         macros[str(name)] = tuple(map(str, parameters))
         columns[str(name)] = ()
         with suppress(SqlError):  # fails for a macro whose parameters are not slots
             slots = ", ".join(now for _ in parameters)
-            empty = await listener.sql(f"FROM {name}({slots}) LIMIT 0", deadline_s=DEADLINE_S)
+            empty = await _rows_of(listener, f"FROM {name}({slots}) LIMIT 0")
             columns[str(name)] = empty.columns
-    found = await listener.sql(_SCHEMA_FUNCTIONS, deadline_s=DEADLINE_S)
+    found = await _rows_of(listener, _SCHEMA_FUNCTIONS)
     return Schema(columns, macros, tuple(str(row[0]) for row in found.rows))
 
 

@@ -102,7 +102,7 @@ def failed(vitals, after_ms=0) -> list[str]:
         (replace(LISTENER_A, http=EtcdState.STARTS), 0, ["http"]),
         (replace(LISTENER_A, http=EtcdState.ONLY_READS), 0, []),
         (replace(LISTENER_A, age_ms=OLD_MS), 0, []),
-        (replace(LISTENER_A, store_error="the disk is full"), 0, ["store"]),
+        (replace(LISTENER_A, store_error="the disk is full"), 0, []),  # that fails only SQL
     ],
 )
 def test_who_is_ready(vitals, after_ms, names):

@@ -471,7 +471,8 @@ async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monk
 
 def test_duckdb_gets_few_threads_on_a_large_machine(path, monkeypatch):
     monkeypatch.setenv("SLURM_CPUS_ON_NODE", "64")  # DuckDB takes this for the number of cores
-    pools = "SELECT max(value::INT) FROM duckdb_settings() WHERE name ~ '(async_)?threads'"
+    pools = """SELECT max(value::INT) FROM duckdb_settings()
+        WHERE name IN ('threads', 'async_threads')"""
     connect, largest = duckdb.connect, []
 
     def watched(*arguments, **options):

@@ -10,6 +10,7 @@ SCHEMA = "listeners/store/schema.py"
 HISTORY = "listeners/store/history.py"
 SHRINKING = "listeners/store/shrinking.py"
 SPACE = "listeners/store/space.py"
+STORAGE = "listeners/store/storage.py"
 WRITER = "listeners/store/writer.py"
 
 MUTANTS = (
@@ -68,6 +69,14 @@ MUTANTS = (
         "        return max(least_bytes, ",
         "        return max(0, ",
         "listeners/store/test_space.py::test_a_small_store_works_until_a_voter_would_stop",
+    ),
+    one(
+        "a-stopped-store-answers",
+        "a query fails rather than lack what was applied",
+        STORAGE,
+        "        if self.store.slot < slot:\n",
+        "        if False:\n",
+        "listeners/store/test_stopped.py::test_a_stopped_store_gives_old_rows_only_to_who_accepts_them",
     ),
     one(
         "a-move-deletes-its-copies",
