@@ -276,6 +276,7 @@ class Call(NamedTuple):
         """
         import anyio
 
+        from trex_paxos.runtime.net.resolver import until_known
         from trex_paxos.voters.client import connect
 
         cluster, base = self.read_cluster()
@@ -285,6 +286,9 @@ class Call(NamedTuple):
 
         async def run() -> None:
             nonlocal outcome
+            # A dead name server alone would use up the default deadline.
+            hosts = [voter.host for voter in cluster.voters]
+            await until_known(hosts, spare=(len(hosts) - 1) // 2)
             async with connect(cluster, credentials, deadline_s=self.deadline_s) as client:
                 try:
                     if (rows := await work(client)) is not None:

@@ -235,11 +235,13 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.admin.authority import read_authority
     from trex_paxos.dashboard.health.revoked import read_revoked
+    from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import TrexError, Unauthorized, Unavailable
 
     async def ask() -> frozenset[str]:
         driver = Driver(cluster, folder)
+        await until_known(voter.host for voter in cluster.voters)
         found = await driver.statuses(REVOKED_S)
         if all(isinstance(each, Unavailable) for each in found.values()):
             raise Unavailable("no voter answered")

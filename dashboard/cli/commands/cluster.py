@@ -55,8 +55,21 @@ leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
 
 
 async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
-    """The status of each voter. A silent minority is not awaited for the whole deadline."""
-    return await driver.statuses(deadline_s, STATUS_S * max(1.0, deadline_s / DEADLINE))
+    """The status of each voter. A silent minority is not awaited for the whole deadline, which
+    begins when the name server has answered."""
+    from trex_paxos.runtime.net.connecting import unknown_name
+    from trex_paxos.runtime.net.resolver import until_known
+
+    enough_s = STATUS_S * max(1.0, deadline_s / DEADLINE)
+    hosts = {voter.host for voter in driver.cluster.voters}
+    await until_known(hosts)
+    found = await driver.statuses(deadline_s, enough_s)
+    # The answers may name voters that the cluster file lacks.
+    new_hosts = {voter.host for voter in driver.cluster.voters} - hosts
+    if any(map(unknown_name, new_hosts)):
+        await until_known(new_hosts)
+        found = await driver.statuses(deadline_s, enough_s)
+    return found
 
 
 @app.command()
@@ -273,12 +286,14 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
     from trex_paxos.dashboard.admin.successor import Witness
     from trex_paxos.dashboard.health.revoked import read_revoked
     from trex_paxos.runtime.cluster_file import ADMIN
+    from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
     folder, revoked = old.base / FOLDER / ADMIN, None
     try:
         driver = Driver(old.config, folder)
+        await until_known(voter.host for voter in old.config.voters)
         found = await driver.statuses(OLD_S)
     except (TrexError, ConfigError):
         return []
