@@ -30,6 +30,7 @@ RETURNED = {
 INTERNAL = {
     "BlockingClient": "client run",
     "BlockingDriver": "client run",
+    "BlockingListener": "revoked vitals",
     "ClusterConfig": "cluster_id_bytes with_seats",
     "Driver": "behind change_seats lose opened",
     "HeldClaim": "release",

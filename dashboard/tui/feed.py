@@ -25,6 +25,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.nodes.status import status_of
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import (
     Ballot,
     ListenerReport,
@@ -56,7 +57,7 @@ from trex_paxos.dashboard.tui.recording import (
     TipFrame,
 )
 from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges, Subscription
-from trex_paxos.listeners.listener import Listener, open_listener, state_to_replay
+from trex_paxos.listeners.listener import Listener, open_listener, replica_of, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.receiver import Keep
 from trex_paxos.listeners.store.schema import describe_value
@@ -374,6 +375,12 @@ async def following(
         raise raised
 
 
+def shown_state(listener: Listener) -> MetadataState:
+    """The newest state of ``listener``, also after a failure: the dashboard names the failure, and
+    goes on showing what it knew."""
+    return replica_of(listener).state
+
+
 # --- live -------------------------------------------------------------------------------------
 
 
@@ -520,7 +527,7 @@ def _followed(now_ms: int, listener: Listener) -> Followed:
         -1 if status.stored is None else status.stored,
         status.tip,
         status.ready,
-        len(listener.state.members),
+        len(shown_state(listener).members),
         status.counters,
     )
 

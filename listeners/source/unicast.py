@@ -97,9 +97,9 @@ class UnicastSubscriber:
             lost = self._mode.is_lost(self._loop.time())
             return "catch-up only: no multicast arrives" if lost else "multicast"
         why = [self._mode.why]
-        if self.feed is not None:
+        if (feed := self.feed) is not None:  # read once, because other threads ask too
             way = f"unicast through {self._choice.place}"
-            if others := len(self.feed.path) - 1:
+            if others := len(feed.path) - 1:
                 way += f" (listeners on the way from the voter: {others})"
         else:
             way = "multicast" if self._mode.is_unheard and self.has_multicast else "catch-up only"

@@ -221,10 +221,12 @@ class BlockingClient(Threaded[Client]):
         )
         return for_threads(self, thread.within(block))
 
-    def keep_alive(self, lease: int, ttl_ms: int) -> AbstractContextManager[HeldLease]:
+    def keep_alive(
+        self, lease: int, ttl_ms: int, sent_s: float | None = None
+    ) -> AbstractContextManager[HeldLease]:
         """As :meth:`Client.keep_alive`."""
         thread = self._thread()
-        return thread.within(thread.value.keep_alive(lease, ttl_ms))
+        return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s))
 
 
 class BlockingBarrier:

@@ -42,6 +42,10 @@ class BlockingDriver(Threaded[Driver]):
     hand_over = blocking(Driver.hand_over)
     snapshot_now = blocking(Driver.snapshot_now)
     raise_level = blocking(Driver.raise_level)
+    levels = blocking(Driver.levels)
+    status_at = blocking(Driver.status_at)
+    changed = blocking(Driver.changed)
+    renew = blocking(Driver.renew)
 
 
 def open_driver_blocking(

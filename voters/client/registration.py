@@ -448,6 +448,11 @@ class BlockingRegistration:
         """The exception with which ``on_joined`` has last ended, or None."""
         return self._of.failure
 
+    @property
+    def is_removed(self) -> bool:
+        """True if the member was removed, and so does not join again."""
+        return self._of.is_removed
+
     def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
         """As :meth:`Registration.wait_lost`."""
         return self._run(lambda: self._of.wait_lost(losses, deadline_s=deadline_s))

@@ -128,6 +128,11 @@ class BlockingReplica(BlockingListener, Generic[T]):
     def _replica(self) -> ReadReplica[T]:
         return cast("ReadReplica[T]", self._listener)
 
+    @property
+    def deadline_s(self) -> float:
+        """As :attr:`ReadReplica.deadline_s`."""
+        return self._replica.deadline_s
+
     def _on_loop(self, query: Target, forked: Target) -> Target:
         thread = self._thread
 
