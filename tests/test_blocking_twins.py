@@ -52,7 +52,7 @@ LEFT_OUT = {
     "BlockingClient": {ASYNCHRONOUS: "driver"},
     "BlockingDriver": {
         INTERNAL: "behind change_seats lose opened",
-        "a plain value, which `driver.client` has": "cluster deadline_s eras round_trip_s uncertain",
+        "`driver.client` has this plain value": "cluster deadline_s eras round_trip_s uncertain",
         "a known gap: only BlockingClient watches the connection": "state states",
     },
     "BlockingPartition": {"the function runs in a thread already": "run_in_thread"},

@@ -29,7 +29,7 @@ from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import Did, Event, RingsJudged, View, reduce
 from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.ending import ending_with_terminal
-from trex_paxos.dashboard.tui.feed import Feed, shown_state
+from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
 from trex_paxos.dashboard.tui.group_watch import GroupWatch
 from trex_paxos.dashboard.tui.ring_watch import RingWatch
@@ -256,7 +256,7 @@ class DashApp(App[None]):
             return
         for event in self.feed.take():
             self.view = reduce(self.view, event)
-        state = shown_state(self.feed.listener)
+        state = last_state(self.feed.listener)
         if self._rings.takes(state):
             self.run_worker(self._rings.judge(), group="rings", exit_on_error=True)
         if self._groups.takes(state, self.view):

@@ -375,7 +375,7 @@ async def following(
         raise raised
 
 
-def shown_state(listener: Listener) -> MetadataState:
+def last_state(listener: Listener) -> MetadataState:
     """The newest state of ``listener``, also after a failure: the dashboard names the failure, and
     goes on showing what it knew."""
     return replica_of(listener).state
@@ -527,7 +527,7 @@ def _followed(now_ms: int, listener: Listener) -> Followed:
         -1 if status.stored is None else status.stored,
         status.tip,
         status.ready,
-        len(shown_state(listener).members),
+        len(last_state(listener).members),
         status.counters,
     )
 

@@ -9,8 +9,8 @@ from trex_paxos.core.stream.proof import ContradictionError
 from trex_paxos.runtime.logs import log_event, logs_to_stderr, spell_out
 
 LOG: Final = logging.getLogger("trex.listener")
-_FAILURE_LOG: Final = LOG.getChild("failure")
-_FAILURE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
+FAILURE_LOG: Final = LOG.getChild("failure")
+FAILURE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 
 
 def log(level: int, event: str, **fields: object) -> None:
@@ -24,4 +24,4 @@ def log_failure(name: str, failure: Exception) -> None:
     ends with the error, and a contradiction is logged with its evidence."""
     if not logs_to_stderr() and not isinstance(failure, ContradictionError):
         why = f"{type(failure).__name__}: {failure}"
-        log_event(_FAILURE_LOG, logging.ERROR, "listener.failed", {"name": name, "why": why})
+        log_event(FAILURE_LOG, logging.ERROR, "listener.failed", {"name": name, "why": why})

@@ -121,14 +121,17 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
 
     import anyio
 
+    from trex_paxos.listeners.following.logs import FAILURE_LOG, LOG
     from trex_paxos.listeners.listener import DeadlineError
     from trex_paxos.listeners.source.network import SourceError
+    from trex_paxos.runtime.logs import event_of
 
     def is_news(record: logging.LogRecord) -> bool:
-        return record.msg != "listener.metadata.absent"  # an error message reports this event
+        # An error message reports these events.
+        return event_of(record) not in ("listener.metadata.absent", "listener.failed")
 
-    log = logging.getLogger("trex.listener")
-    log.addFilter(is_news)
+    for log in (LOG, FAILURE_LOG):
+        log.addFilter(is_news)
     try:
         anyio.run(_watch, call, since, kind, prefix, count)
     except SourceError as error:
@@ -141,7 +144,8 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
             "interface` in the cluster file)",
         )
     finally:
-        log.removeFilter(is_news)
+        for log in (LOG, FAILURE_LOG):
+            log.removeFilter(is_news)
 
 
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:

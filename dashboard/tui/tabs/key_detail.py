@@ -16,7 +16,7 @@ from textual.worker import Worker
 from trex_paxos.core.metadata.commands import BytesEntry, text_bytes
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.fmt import count, moment, one_line, size, written_by
-from trex_paxos.dashboard.tui.feed import shown_state
+from trex_paxos.dashboard.tui.feed import last_state
 from trex_paxos.dashboard.tui.key_history import (
     FAILURES,
     VERSIONS_MAX,
@@ -97,7 +97,7 @@ class KeyDetail(Vertical):
 
     def show_key(self, key: str, listener: Listener, now_ms: int) -> None:
         """Show ``key`` from the listener's state, and read the key's history if necessary."""
-        self._listener, self._state, self._now_ms = listener, shown_state(listener), now_ms
+        self._listener, self._state, self._now_ms = listener, last_state(listener), now_ms
         self._choose(key)
         self._read(listener, key)
         self._draw()

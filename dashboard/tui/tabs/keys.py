@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.commands import KEY_BYTES_MAX, BytesEntry, prefix_
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import age, as_markdown, count, not_text, one_line, plural, size
 from trex_paxos.dashboard.health.view import View
-from trex_paxos.dashboard.tui.feed import Feed, shown_state
+from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.key_history import PREVIEW_CHARS
 from trex_paxos.dashboard.tui.key_tree import KeySearch, KeyTree, TreeRow
 from trex_paxos.dashboard.tui.tabs.key_detail import KeyDetail
@@ -176,13 +176,13 @@ all keys at a past slot, use the slider of the SQL tab.
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
         """True if there is a configuration key."""
-        return bool(shown_state(feed.listener).config)
+        return bool(last_state(feed.listener).config)
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw the keys of the listener's state."""
         self._listener, self._state, self._now_ms = (
             feed.listener,
-            shown_state(feed.listener),
+            last_state(feed.listener),
             view.now_ms,
         )
         self._refilter()
@@ -280,7 +280,7 @@ all keys at a past slot, use the slider of the SQL tab.
     def explain(self, subject: Subject, view: View, feed: Feed) -> str | None:  # noqa: ARG002
         """Explain a key or a prefix, using the listener's state rather than the view. Returns
         Markdown, or None for any other subject."""
-        state, name = shown_state(feed.listener), subject.name
+        state, name = last_state(feed.listener), subject.name
         if subject.kind == "prefix":
             keys = state.keys.count(name, prefix_end(name), len(state.keys))
             return (

@@ -10,7 +10,7 @@ from trex_paxos.core.metadata.claims import NO_CLAIMS, Claims
 from trex_paxos.core.metadata.commands import Claim
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 from trex_paxos.dashboard.health.view import View
-from trex_paxos.dashboard.tui.feed import Feed, shown_state
+from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.widgets.lines import Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
@@ -59,11 +59,11 @@ To take a lock from its holder: `trex lease revoke LEASE`.
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
         """True if a lock or an election is held."""
-        return bool(shown_state(feed.listener).claims.rows)
+        return bool(last_state(feed.listener).claims.rows)
 
     def show(self, view: View, feed: Feed) -> None:  # noqa: ARG002
         """Draw who holds and who waits for each lock or election, from the listener's state."""
-        claims = shown_state(feed.listener).claims
+        claims = last_state(feed.listener).claims
         if claims is not self._claims:
             self._claims = claims
             self._turns = _turns(claims)
@@ -92,7 +92,7 @@ To take a lock from its holder: `trex lease revoke LEASE`.
         view. Returns Markdown, or None for any other subject."""
         if subject.kind != "claim":
             return None
-        claim = shown_state(feed.listener).claims.rows.get(int(subject.name))
+        claim = last_state(feed.listener).claims.rows.get(int(subject.name))
         if claim is None:
             return f"# claim {subject.name}\n\nIt has ended."
         return _explained(claim)

@@ -23,7 +23,7 @@ from trex_paxos.core.metadata.rings.ring import key_token, member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
 from trex_paxos.dashboard.health.view import View
-from trex_paxos.dashboard.tui.feed import Feed, shown_state
+from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.placement import (
     NOWHERE,
     Passing,
@@ -246,13 +246,13 @@ selected. A click on the band selects the first owner there.
 
     def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
         """True if there is a member or a named ring."""
-        return bool(shown_state(feed.listener).members or shown_state(feed.listener).rings)
+        return bool(last_state(feed.listener).members or last_state(feed.listener).rings)
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw the members and the ring of the newest state, as soon as the layout is computed."""
         self._view = view
-        if shown_state(feed.listener) is not self._state:
-            had_rings, self._state = bool(self._state.rings), shown_state(feed.listener)
+        if last_state(feed.listener) is not self._state:
+            had_rings, self._state = bool(self._state.rings), last_state(feed.listener)
             if had_rings != bool(self._state.rings):
                 self.refresh_bindings()
             self._draw_summary()
@@ -567,7 +567,7 @@ selected. A click on the band selects the first owner there.
         None for any other subject."""
         if subject.kind != "member":
             return None
-        state, placement = shown_state(feed.listener), self._placement
+        state, placement = last_state(feed.listener), self._placement
         name = ring_name_of(state.rings, subject.name)
         if name != placement.name and subject.name in state.members:
             return (
