@@ -56,7 +56,7 @@ def server(monkeypatch):
     made = NameServer()
     monkeypatch.setattr(socket, "getaddrinfo", made)
     monkeypatch.setattr(resolver, "QUICK_S", 0.01)
-    monkeypatch.setattr(connecting, "QUICK_S", 0.01)
+    monkeypatch.setattr(resolver, "SLOW_S", LONG_S)
     monkeypatch.setattr(connecting, "NEXT_S", 0.01)
     assert addresses_of("db") == [OLD]
     yield made
@@ -77,6 +77,13 @@ def test_a_quick_answer_replaces_the_old_addresses_at_once(server, monkeypatch):
     monkeypatch.setattr(resolver, "QUICK_S", LONG_S)
     server.known["db"] = [NEW]
     assert addresses_of("db") == [NEW]
+
+
+def test_nobody_waits_for_a_name_server_that_was_slow_before(server, monkeypatch):
+    monkeypatch.setattr(resolver, "QUICK_S", LONG_S)
+    monkeypatch.setattr(resolver, "SLOW_S", 0)
+    server.awake.clear()
+    assert addresses_of("db") == [OLD]
 
 
 def test_callers_share_one_lookup_and_periodic_checks_start_none(server):
@@ -137,7 +144,7 @@ async def hang(_address):
 @pytest.mark.parametrize("fail", [refuse, hang])
 @pytest.mark.parametrize("good", [NEW, "::1"])
 async def test_a_connection_tries_every_address(server, monkeypatch, fail, good):
-    monkeypatch.setattr(connecting, "QUICK_S", LONG_S)
+    monkeypatch.setattr(resolver, "QUICK_S", LONG_S)
     server.known["db"] = [OLD, good]
 
     async def connect(address):

@@ -43,6 +43,7 @@ def names(monkeypatch):
         return [(family, kind, 6, "", (found, port)) for kind in (1, 2, 3)]
 
     monkeypatch.setattr(resolver, "QUICK_S", 60)
+    monkeypatch.setattr(resolver, "SLOW_S", 60)
     monkeypatch.setattr(sockets.socket, "getaddrinfo", look_up)
     return known
 

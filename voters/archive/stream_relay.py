@@ -31,6 +31,7 @@ from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import Follow, ListenerReport
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout, FollowerFeed, open_feed
+from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import (
@@ -114,6 +115,7 @@ class StreamRelay:
     def use(self, archives: Mapping[int, Places]) -> None:
         """Set the addresses of the other voters' archives."""
         self._archives = archives
+        prefetch(host for places in archives.values() for host, _ in places)
         self._moved.set()
 
     def revoke(self, serials: frozenset[str]) -> None:

@@ -13,7 +13,7 @@ from typing import Final, Generic, TypeVar
 import anyio
 
 from trex_paxos.core.addresses import is_address
-from trex_paxos.runtime.net.resolver import QUICK_S, name_of
+from trex_paxos.runtime.net.resolver import name_of
 
 NEXT_S: Final = 0.25
 """Seconds without an answer after which the next address is tried in parallel."""
@@ -62,7 +62,7 @@ class _Race(Generic[T]):
 
     async def run(self) -> T:
         self._name.refresh()
-        await self._name.wait(QUICK_S)
+        await self._name.wait(self._name.patience_s)
         with self._name.waking(self._changed), self._ipv6.waking(self._changed):
             while True:
                 self._changed.clear()
@@ -95,7 +95,7 @@ class _Race(Generic[T]):
             return None
         if is_pending and (left_s := self._name.left_s(MOVED_S)):
             return left_s
-        if is_ipv6_pending and (left_s := self._ipv6.left_s(QUICK_S)):
+        if is_ipv6_pending and (left_s := self._ipv6.left_s(self._ipv6.patience_s)):
             return left_s
         error = self._attempts[addresses[0]].exception()
         assert error is not None, "a success ends the race"

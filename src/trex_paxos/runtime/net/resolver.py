@@ -25,6 +25,8 @@ from trex_paxos.runtime.net.sockets import AddressError, has_route, is_own
 
 QUICK_S: Final = 0.1
 """Seconds after the start of a lookup from which callers get the last good addresses."""
+SLOW_S: Final = 1.0
+"""After a lookup that took this many seconds, callers do not even wait QUICK_S for the next."""
 FIRST_S: Final = 6.0
 """Seconds that :func:`until_known` gives a name's first lookup. The C library waits 5 s for a dead
 name server, and then asks the next one."""
@@ -67,6 +69,7 @@ class Name:
         self._host = host
         self._only_ipv6 = only_ipv6
         self._trouble = ""
+        self._took_s = 0.0
         self.forget_lookup()
 
     def forget_lookup(self) -> None:
@@ -80,6 +83,11 @@ class Name:
     def is_pending(self) -> bool:
         """True while a lookup runs."""
         return not self._ended.is_set()
+
+    @property
+    def patience_s(self) -> float:
+        """How long a new answer is worth waiting for, if there are old addresses."""
+        return QUICK_S if self._took_s < SLOW_S else 0.0
 
     def left_s(self, limit_s: float) -> float:
         """Seconds until the latest lookup is ``limit_s`` old; 0 if that time has passed."""
@@ -123,6 +131,7 @@ class Name:
             self._end()
 
     def _end(self) -> None:
+        self._took_s = time.monotonic() - self._began_s
         self._ended.set()
         for wake in self._wakers.copy():
             wake()
@@ -219,7 +228,7 @@ def addresses_of(host: str) -> list[str]:
         return [host]
     name = name_of(host)
     name.refresh()
-    name.wait_blocking(QUICK_S if name.addresses else None)
+    name.wait_blocking(name.patience_s if name.addresses else None)
     return name.result()
 
 
@@ -229,7 +238,7 @@ async def resolved(host: str) -> list[str]:
         return [host]
     name = name_of(host)
     name.refresh()
-    await name.wait(QUICK_S if name.addresses else None)
+    await name.wait(name.patience_s if name.addresses else None)
     return name.result()
 
 
