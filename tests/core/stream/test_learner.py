@@ -790,6 +790,8 @@ def test_without_a_stream_it_asks_for_the_tip_right_after_a_snapshot() -> None:
     ("took_ms", "spread_ms"),
     [
         ([QUEUED_MS - 1] * 2, 0),
+        ([0, QUEUED_MS], 0),
+        ([0, QUEUED_MS, QUEUED_MS], OVERRUN_TURNS_MS // 3),
         ([QUEUED_MS], OVERRUN_TURNS_MS // 3),
         ([QUEUED_MS] * 2, OVERRUN_TURNS_MS),
     ],
