@@ -21,6 +21,7 @@ from trex_paxos.core.wire.messages import VOTER_ID_MAX, StreamTip
 from trex_paxos.listeners.following.learning import Learning
 from trex_paxos.listeners.source import unicast
 from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S
+from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.net import catchup_client
 from trex_paxos.runtime.net.fanout import CONNECT_S, FollowerFeed
 
@@ -95,15 +96,12 @@ class Listener(Process):
         self.run(self._start)
 
     def _start(self):
-        ids = self.world.voter_ids
         self._subscriber = unicast.UnicastSubscriber(
-            SimpleNamespace(
-                cluster_id_bytes=self.world.cluster_id, stream=SimpleNamespace(mode="auto")
-            ),
+            self.world.cluster,
             SimpleNamespace(client=None, why_invalid=lambda: ""),
             self.name,
             self.id,
-            voters=lambda: SimpleNamespace(ids=ids, archives=lambda voter: [("127.0.0.1", voter)]),
+            voters=lambda: Voters(self.world.cluster),
             take=self._take,
             moved=self._moved,
             joined=lambda: True,

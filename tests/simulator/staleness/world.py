@@ -9,7 +9,7 @@ from tests.partitions.simulation.clock import Clock
 from tests.simulator.staleness.judge import Judge
 from tests.simulator.staleness.listener import Listener, installed
 from tests.simulator.staleness.voter import Voter
-from trex_paxos.core.cluster import TimingConfig
+from trex_paxos.core.cluster import ClusterConfig, StreamConfig, TimingConfig, VoterEntry
 from trex_paxos.core.paxos.state import Propose
 from trex_paxos.core.wire.messages import NO_BALLOT, Kind, Value, encode_value
 
@@ -36,6 +36,19 @@ class World:
         self.clock = Clock(seed)
         self.judge = Judge(self.clock)
         self.voter_ids = tuple(range(1, voters + 1))
+        entries = tuple(
+            VoterEntry(
+                each,
+                "127.0.0.1",
+                peer_port=100 + each,
+                client_port=200 + each,
+                archive_port=each,
+                directory=f"voter-{each}",
+            )
+            for each in self.voter_ids
+        )
+        stream = StreamConfig(group="239.0.0.1", port=300)
+        self.cluster = ClusterConfig("simulated", self.cluster_id.hex(), entries, stream)
         self.voters = {each: Voter(self, each) for each in self.voter_ids}
         self.nodes = {each.id: each.archive for each in self.voters.values()}
         """Archives and listeners by port. An archive's port is the id of its voter."""
