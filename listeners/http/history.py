@@ -15,8 +15,8 @@ import msgspec
 
 from trex_paxos.listeners.changes import Lagged
 from trex_paxos.listeners.http import responses
-from trex_paxos.listeners.http.parameters import Since
-from trex_paxos.listeners.http.queries import SqlLevel, SqlSocketClient
+from trex_paxos.listeners.http.parameters import Level, Since
+from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import SqlError
 from trex_paxos.runtime.http.read_access import ReadAccess
@@ -91,7 +91,7 @@ class StoredChanges:
         fails or has no rows.
         """
         # Later slots do not matter here, so a store that has stopped after ``slot`` may answer.
-        level = SqlLevel(read="stale", at_least=slot, wait=f"{QUERY_S}s")
+        level = Level(read="stale", at_least=slot, wait=f"{QUERY_S}s")
         try:
             with anyio.fail_after(QUERY_S):
                 async with self._turn:

@@ -39,10 +39,11 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """How fresh a response must be."""
 
     read: Annotated[
-        Literal["local", "linearizable"],
+        Literal["local", "linearizable", "stale"],
         Meta(
             description="`linearizable`: the answer has everything that was acknowledged before "
-            "the request."
+            "the request. `stale`: answer also if the listener has not caught up since its start, "
+            "or from the old rows of a store that has stopped."
         ),
     ] = "local"
     at_least: Annotated[
@@ -55,11 +56,6 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             pattern="^[0-9]{1,6}(ms|s|m)?$",
         ),
     ] = "30s"
-
-    @property
-    def accepts_unconfirmed(self) -> bool:
-        """True if a listener that has not caught up since its start may answer."""
-        return False
 
     @property
     def wait_s(self) -> float:
@@ -78,18 +74,6 @@ class ReadParameters(Level, frozen=True, kw_only=True):
             "when `wait` is over."
         ),
     ] = None
-    last_known: Annotated[
-        bool,
-        Meta(
-            description="Answer also if the listener has not caught up since its start. The "
-            "header `X-TRex-Age` is then `unconfirmed`."
-        ),
-    ] = False
-
-    @property
-    def accepts_unconfirmed(self) -> bool:
-        """True with ``last_known``, unless the read must be linearizable."""
-        return self.last_known and self.read == "local"
 
 
 class OfPrefix(ReadParameters, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import anyio
@@ -26,7 +26,6 @@ from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import (
     QUERIES_MAX,
     SQL_BYTES_MAX,
-    ReadLevel,
     SqlBusyError,
     SqlDeadlineError,
     SqlError,
@@ -72,18 +71,6 @@ _REASONS: Final[Mapping[type[SqlError], tuple[int, str]]] = {
 }
 
 
-class SqlLevel(Level, frozen=True, kw_only=True):
-    """How fresh the result of a query must be."""
-
-    read: Annotated[
-        ReadLevel,
-        msgspec.Meta(
-            description="`linearizable`: the answer has everything that was acknowledged before "
-            "the request. `stale`: a store that has stopped answers with its old rows."
-        ),
-    ] = "local"  # type: ignore[assignment]
-
-
 class _Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Like :class:`trex_paxos.listeners.sql.unix_socket.RowsReply`, with the rows still encoded.
     Decoding a large result at once would delay other requests."""
@@ -113,7 +100,7 @@ class SqlSocketClient:
 
     async def answer(self, _watch: Watch, request: Request) -> ASGIApp:
         """Run one SELECT on the tables of the listener."""
-        level = asked(request, SqlLevel)
+        level = asked(request, Level)
         select = select_of(await body_of(request, BODY_BYTES_MAX, BODY_S))
         caller = _caller(request)
         try:
@@ -122,7 +109,7 @@ class SqlSocketClient:
             status, reason = _REASONS.get(type(error), (500, "sql_failed"))
             raise RefusedError(status, reason, str(error)) from error
 
-    async def rows(self, listener: Listener, sql: str, level: SqlLevel) -> list[list[Any]]:
+    async def rows(self, listener: Listener, sql: str, level: Level) -> list[list[Any]]:
         """The rows of one of the service's own queries, with JSON values decoded. ``level`` says
         how fresh the rows must be, and how long to wait. If ``listener`` has a store itself, no
         socket is needed. Raises :class:`SqlError`."""
@@ -143,7 +130,7 @@ class SqlSocketClient:
             for row in rows
         ]
 
-    async def _run(self, sql: str, level: SqlLevel, caller: str = "") -> bytes:
+    async def _run(self, sql: str, level: Level, caller: str = "") -> bytes:
         """Run the query, and return the socket's encoded reply. ``caller`` names the HTTP client;
         "" is the service itself. Raises :class:`SqlBusyError` if too many queries wait already, of
         that client or in all, and :class:`SqlDeadlineError` when the wait of ``level`` is over."""

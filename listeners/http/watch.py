@@ -76,7 +76,7 @@ class Watch:
         """Wait until the state is as fresh as ``level`` requires. ``until_s`` is the deadline on
         the loop's clock. Raises :class:`RefusedError` (503) if the state is not that fresh in time.
         """
-        if level.accepts_unconfirmed and not self.listener.ready:
+        if level.read == "stale" and not self.listener.ready:
             await self._has_state(level.wait_s)
         else:
             await self.ready(level.wait_s)

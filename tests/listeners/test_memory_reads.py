@@ -142,7 +142,7 @@ async def test_a_failed_listener_fails_every_read_and_request(backbone, caplog):
                 await anyio.wait_all_tasks_blocked()
                 await listener.wait_applied(commit(backbone, TOO_NEW), DEADLINE_S)
     assert statuses == {poll: 503, "/v1/changes": 200}
-    for path in (OWNER, f"{OWNER}&last_known=true", "/v1/changes"):
+    for path in (OWNER, f"{OWNER}&read=stale", "/v1/changes"):
         answer = await web.get(path)
         assert (answer.status_code, answer.json()["error"]) == (503, "stopped")
         assert "TooOld" in answer.json()["message"] and "x-trex-age" in answer.headers
@@ -177,7 +177,7 @@ async def test_http_does_not_give_an_empty_ring_as_the_last_known():
     async with cluster(heartbeat_s=0) as voters:
         voters.down = {1, 2, 3}
         async with following(voters) as listener:
-            answer = await mounted(listener).get(f"{OWNER}&last_known=true&wait=0")
+            answer = await mounted(listener).get(f"{OWNER}&read=stale&wait=0")
             assert answer.json()["error"] == "not_ready"
 
 
@@ -189,10 +189,10 @@ async def test_without_voters_each_http_process_gets_the_stored_ring(tmp_path):
             voters, tmp_path, "listener.started", TREX_LISTENER_HTTP=f"unix:{web.address}"
         ) as (_, until):
             child = await until("listener.http.ready")
-            await becomes(web, 200, f"{OWNER}&last_known=true")
+            await becomes(web, 200, f"{OWNER}&read=stale")
             os.kill(child["pid"], signal.SIGKILL)
             await until("listener.http.ready")
-            answer = await becomes(web, 200, f"{OWNER}&last_known=true")
+            answer = await becomes(web, 200, f"{OWNER}&read=stale")
             assert (answer.json["owner"], answer.headers["x-trex-age"]) == ("a", "unconfirmed")
             assert (await web.ask(f"{OWNER}&wait=0")).error == (503, "not_ready")
 

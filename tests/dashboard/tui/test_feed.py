@@ -54,7 +54,7 @@ from trex_paxos.dashboard.health.view import (
 )
 from trex_paxos.dashboard.tui import feed as feeds
 from trex_paxos.dashboard.tui import recording as recordings
-from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, open_feed
+from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, last_state, open_feed
 from trex_paxos.dashboard.tui.main import default_name
 from trex_paxos.dashboard.tui.recording import (
     EventFrame,
@@ -257,7 +257,7 @@ async def test_a_listener_that_fails_leaves_what_it_knew(backbone, tmp_path):
         stream(backbone, Value(Kind.ENGINE, BALLOT, command=bytes((0xC1, LEVEL + 1, 0x90))))
         events = await until(feed, lambda seen: bool(of(seen, Trouble)))
         assert "upgrade" in of(events, Trouble)[-1].text
-        assert feed.listener.state.config["a"].value == "1"
+        assert last_state(feed.listener).config["a"].value == "1"
         (later,) = [event for event in feed.take() if not isinstance(event, Followed)]
         assert isinstance(later, Clock)
 

@@ -70,4 +70,12 @@ MUTANTS = (
         "",
         "listeners/store/test_rings.py::test_the_tables_follow_rings_that_come_and_go",
     ),
+    one(
+        "listener-rings-after-failure",
+        "a listener that has failed gives no ring",
+        "listeners/reads.py",
+        "        replica.check()\n        return replica.view\n",
+        "        return replica.view\n",
+        "listeners/test_memory_reads.py::test_a_failed_listener_fails_every_read_and_request",
+    ),
 )
