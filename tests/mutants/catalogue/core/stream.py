@@ -530,8 +530,8 @@ MUTANTS = (
         "crowd-overruns-again",
         "starting listeners spread their retries after slow failures",
         LEARNER,
-        "max(self.turns_ms(), overrun_ms)",
-        "self.turns_ms()",
+        "max(self.retry_turns_ms(), overrun_ms)",
+        "self.retry_turns_ms()",
         "core/stream/test_learner.py::test_listeners_that_start_together_take_slow_failures_for_a_crowd",
     ),
     one(
