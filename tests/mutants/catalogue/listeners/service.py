@@ -24,8 +24,8 @@ MUTANTS = (
         "read-replica-applies-unconfirmed-stream",
         "nothing is applied before the machine is known",
         REPLICA,
-        "        if self.may_apply:\n            self._learn(StreamIn",
-        "        if message:\n            self._learn(StreamIn",
+        "        if self.may_apply:\n            is_stale =",
+        "        if message:\n            is_stale =",
         IN_A_LOOP + "test_nothing_is_applied_before_a_voter_with_data_has_named_the_machine",
     ),
     one(
