@@ -30,13 +30,14 @@ from trex_paxos.listeners.http.generators import for_generators
 from trex_paxos.listeners.http.history import StoredChanges
 from trex_paxos.listeners.http.openapi import Operation, document
 from trex_paxos.listeners.http.parameters import (
+    Level,
     Select,
     Since,
     asked,
     check_body_headers,
     converted,
 )
-from trex_paxos.listeners.http.queries import SqlLevel, SqlSocketClient
+from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
@@ -199,7 +200,7 @@ def application_with(writes: Writes, sql: Path | None) -> Starlette:
             partial(_changes, StoredChanges(listener, client)),
         ),
         (
-            Operation("POST", SQL_PATH, query.__doc__, SqlLevel, responses.SqlAnswer, body=Select),
+            Operation("POST", SQL_PATH, query.__doc__, Level, responses.SqlAnswer, body=Select),
             query,
         ),
         *writes.served,
