@@ -250,18 +250,20 @@ import socket, threading
 from trex_paxos import connect_blocking
 from trex_paxos.runtime.aio import loop_thread
 from trex_paxos.voters import Unavailable
-socket.getaddrinfo = lambda *_: print("asked") or threading.Event().wait()
+asked = threading.Event()
+socket.getaddrinfo = lambda *_: asked.set() or threading.Event().wait()
 for uvloop in (True, False):
     loop_thread.loop_options = lambda: {"use_uvloop": uvloop}
     try:
         connect_blocking(deadline_s=0.1).put("a", "b")
     except Unavailable:
         print("unavailable")
+asked.wait()
 """
     text = fake.text.replace('host = "127.0.0.1"', 'host = "slow.example"')
     async with started(tmp_path, text, folder(fake.config), code) as process:
         output = b"".join([part async for part in process.stdout])
-        assert (await process.wait(), output) == (0, b"asked\nunavailable\n" * 2)
+        assert (await process.wait(), output) == (0, b"unavailable\n" * 2)
 
 
 async def test_each_block_of_a_closed_client_is_unavailable_and_still_a_runtime_error(fake):
