@@ -332,8 +332,8 @@ MUTANTS = (
         "crowd-hides-its-relays",
         "a subscriber says where it relays",
         RECEIVER,
-        "self._following.helps = self.helps",
-        "pass",
+        "moved = self._following.relay_at",
+        "moved = lambda _address: None",
         "listeners/source/test_unicast.py::test_in_a_crowd_a_listener_gets_what_it_missed_from_the_relay_that_it_follows",
     ),
     one(
