@@ -16,7 +16,7 @@ from anyio.to_thread import run_sync
 
 from tests.credentials import folder
 from tests.listeners.backbone import BALLOT, DEADLINE_S, QUICK, backbone, cluster, following
-from tests.listeners.processes import listener_process
+from tests.listeners.processes import listener_process, sql_socket
 from tests.listeners.web import Web, becomes
 from tests.listeners.workload import engine, put
 from trex_paxos import open_listener_blocking
@@ -26,6 +26,7 @@ from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners import ListenerStoppedError, NotReadyError, TooOld
 from trex_paxos.listeners.http import application
+from trex_paxos.runtime.process import BROKEN
 
 __all__ = ["backbone"]
 TOO_NEW = Value(Kind.ENGINE, BALLOT, command=bytes((0xC1, LEVEL + 1, 0x90)))
@@ -205,3 +206,15 @@ async def test_without_voters_each_http_process_gets_the_stored_ring(tmp_path):
                 for host in ("localhost", "refused.example"):
                     async with web.open(path, host=host) as stream:
                         assert float(stream.answer.headers["x-trex-age"]) >= 0
+
+
+async def test_a_failed_process_ends_and_leaves_no_port_that_answers(backbone, tmp_path):
+    sockets = [tmp_path / "http", tmp_path / "etcd", sql_socket(tmp_path)]
+    ports = {"TREX_LISTENER_HTTP": f"unix:{sockets[0]}", "TREX_LISTENER_ETCD": f"unix:{sockets[1]}"}
+    async with listener_process(backbone, tmp_path, **ports) as (process, until):
+        await until("listener.http.ready")
+        await becomes(Web(sockets[0]), 200, OWNER)
+        commit(backbone, TOO_NEW)
+        ended = await until("listener.run.ended")
+        assert "upgrade" in ended["why"] and await process.wait() == BROKEN
+    assert not any(each.exists() for each in sockets)
