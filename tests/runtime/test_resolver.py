@@ -58,6 +58,7 @@ def server(monkeypatch):
     monkeypatch.setattr(resolver, "QUICK_S", 0.01)
     monkeypatch.setattr(resolver, "SLOW_S", LONG_S)
     monkeypatch.setattr(connecting, "NEXT_S", 0.01)
+    monkeypatch.setattr(connecting, "RECENT_S", 0)
     assert addresses_of("db") == [OLD]
     yield made
     made.finish()
@@ -163,6 +164,20 @@ async def test_a_move_that_is_learnt_late_helps_the_same_connection(server, monk
         server.awake.set()
         return address if address == NEW else await fail(address)
 
+    assert await connect_to_any("db", connect, pytest.fail) == NEW
+
+
+async def test_a_recent_answer_is_looked_up_again_only_if_it_fails(server, monkeypatch):
+    for limit in ("RECENT_S", "NEXT_S", "MOVED_S"):
+        monkeypatch.setattr(connecting, limit, LONG_S)
+
+    async def connect(address):
+        return address if address in server.known["db"] else await refuse(address)
+
+    assert await connect_to_any("db", connect, pytest.fail) == OLD
+    server.finish()
+    assert server.asked == 1
+    server.known["db"] = [NEW]
     assert await connect_to_any("db", connect, pytest.fail) == NEW
 
 

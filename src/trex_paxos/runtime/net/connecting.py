@@ -7,6 +7,7 @@ RFC 8305. Addresses that the resolver learns meanwhile are tried too.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
@@ -17,6 +18,8 @@ from trex_paxos.runtime.net.resolver import name_of
 
 NEXT_S: Final = 0.25
 """Seconds without an answer after which the next address is tried in parallel."""
+RECENT_S: Final = 1.0
+"""Addresses that are younger than this many seconds are looked up again only if none answers."""
 MOVED_S: Final = 1.0
 """When all known addresses have failed, the host may have moved. A running lookup is then awaited
 until it is this many seconds old."""
@@ -54,15 +57,19 @@ class _Race(Generic[T]):
     ) -> None:
         self._name = name_of(host)
         self._ipv6 = name_of(host, only_ipv6=True)
-        self._has_asked_ipv6 = False
+        self._unasked = [self._ipv6]
+        """What to look up if no address answers. Most hosts answer at their first address."""
         self._connect = connect
         self._close = close
         self._attempts: dict[str, asyncio.Future[T]] = {}
         self._changed = asyncio.Event()
 
     async def run(self) -> T:
-        self._name.refresh()
-        await self._name.wait(self._name.patience_s)
+        if time.monotonic() - self._name.answered_s < RECENT_S:
+            self._unasked.append(self._name)
+        else:
+            self._name.refresh()
+            await self._name.wait(self._name.patience_s)
         with self._name.waking(self._changed), self._ipv6.waking(self._changed):
             while True:
                 self._changed.clear()
@@ -86,9 +93,8 @@ class _Race(Generic[T]):
                 return NEXT_S
         if not addresses and not is_pending:
             raise self._name.error()
-        if not self._has_asked_ipv6:  # only now, since most hosts answer at their first address
-            self._has_asked_ipv6 = True
-            self._ipv6.refresh()
+        if self._unasked:
+            self._unasked.pop().refresh()
             return 0
         is_connecting = not all(attempt.done() for attempt in self._attempts.values())
         if is_connecting or (is_pending and not self._name.addresses):

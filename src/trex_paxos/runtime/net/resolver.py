@@ -65,6 +65,8 @@ class Name:
     def __init__(self, host: str, *, only_ipv6: bool) -> None:
         self.addresses: tuple[str, ...] = ()
         """The last good answer."""
+        self.answered_s = -math.inf
+        """When that answer came, by ``time.monotonic``."""
         self.first_used_s: Final = time.monotonic()
         self._host = host
         self._only_ipv6 = only_ipv6
@@ -126,7 +128,9 @@ class Name:
                 found, self._trouble = _ask(self._host, socket.AF_INET6)
             else:
                 found, self._trouble = _ask_ipv4_first(self._host)
-            self.addresses = tuple(found) or self.addresses
+            if found:
+                self.addresses = tuple(found)
+                self.answered_s = time.monotonic()
         finally:
             self._end()
 
