@@ -166,8 +166,8 @@ class Space:
         # A large state must not leave a small store without history.
         least_bytes = SMALL_BYTES if file.size_bytes < SMALL_BYTES else SMALL_BYTES // 2
         # Replacing old rows in time is better than growing until the store has to stop.
-        spare_bytes = disk.free_bytes - self._small_reserve_bytes(disk) - HEADROOM_BYTES // 2
-        least_bytes = min(least_bytes, max(0, file.size_bytes + spare_bytes))
+        spare_bytes = disk.free_bytes - self._small_reserve_bytes(disk) - HEADROOM_BYTES
+        least_bytes = min(least_bytes, max(SMALL_BYTES // 4, file.size_bytes + spare_bytes))
         return max(least_bytes, (file_bytes - state_bytes - HEADROOM_BYTES) * 9 // 10)
 
     def _warn_of_drop(self, kept_bytes: int) -> None:

@@ -148,7 +148,7 @@ def test_a_small_store_works_until_a_voter_would_stop(path, disk, limit):
     feed = Feed()
     with closing(open_store(path, history_bytes=limit, journal=JOURNAL)) as store:
         for _ in range(3):
-            leave_free(disk, store, 8 * MIB if limit else 3 * MIB)
+            leave_free(disk, store, 12 * MIB if limit else 3 * MIB)
             grow(store, feed, 1)
         leave_free(disk, store, JOURNAL.free_bytes_min)
         with pytest.raises(StoreDiskError, match="MiB free"):
