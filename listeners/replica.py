@@ -70,6 +70,7 @@ from trex_paxos.core.stream.learner import (
     TimeIs,
     first_state,
 )
+from trex_paxos.core.stream.listener_faults import names_too_few
 from trex_paxos.core.stream.proof import ContradictionError
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
@@ -393,6 +394,12 @@ class ListenerReplica:
         """True if the ring of ``member`` has live nodes whose programs send no stamps (the version
         of the sender's view of the ring) with their requests and answers."""
         return self._views.has_nodes_without_stamps(ring_name_of(self.state.rings, member))
+
+    @property
+    def has_old_file(self) -> bool:
+        """True if the cluster file names too few of today's voters."""
+        # A replica that is not ready may still be reading about the voters of the past.
+        return self.ready.is_set() and names_too_few(self._voters.cluster.voters, self.seats)
 
     @property
     def seats(self) -> tuple[Seat, ...]:

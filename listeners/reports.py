@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
+from trex_paxos.listeners.following.logs import log
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.kept_leases import is_kept
 from trex_paxos.runtime.process import product_version
@@ -26,6 +28,7 @@ class Reports:
         self._reporter = Reporter(self._started_ms)
         self._reported = False
         """True if a report has been sent."""
+        self._has_old_file = False
         self.etcd = self.http = 0
         """The states of the listener's etcd endpoint and HTTP service; 0 for a port that the
         listener does not have.
@@ -119,8 +122,20 @@ class Reports:
     def _report_if_due(self) -> None:
         replica = self._replica
         if self._reporter.due(replica.now_ms(), replica.listeners_known(), self._draw()):
+            self._check_file()
             self._report()
         self._schedule()
+
+    def _check_file(self) -> None:
+        has_old_file = self._replica.has_old_file
+        if has_old_file and not self._has_old_file:
+            log(
+                logging.WARNING,
+                "listener.cluster_file.old",
+                why="the file names too few of today's voters, so the next start may find none",
+                advice="bring the new cluster file and new credentials, and restart the listener",
+            )
+        self._has_old_file = has_old_file
 
     def end(self) -> None:
         """Stop reporting. Unless the replica failed, send a last report that this listener is
@@ -154,7 +169,7 @@ class Reports:
                 leaving=leaving,
                 helps=replica.source.helps,
                 level_known=LEVEL,
-                lost=bool(replica.trouble),
+                lost=replica.is_lost,
                 lacks_keys=replica.lacks_keys,
                 differs_since=replica.differences.since,
                 is_uncompared=replica.differences.is_uncompared,
@@ -169,6 +184,9 @@ class Reports:
                 certificate_until_s=replica.certificate_until_s(),
                 caller_until_s=self.first_caller[0],
                 caller=self.first_caller[1],
+                age_ms=replica.age_ms(),
+                is_store_stopped=storage is not None and storage.writer.refusal is not None,
+                has_old_file=self._has_old_file,
             )
         )
         self._reported = True

@@ -30,6 +30,7 @@ FEATURES = {
     "unicast": "e2e/stream/test_unicast.py::test_no_gap_lasts_when_archives_and_the_leader_are_killed",
     "listeners that help listeners": "e2e/stream/test_stream.py::test_when_every_voter_is_gone_a_new_listener_still_learns_all_from_another",
     "the age of a ring": "e2e/stream/test_age.py::test_a_listener_in_a_minority_says_so_and_routes_on",
+    "a listener of 0.5.0": "e2e/operations/test_old_listener.py::test_a_listener_of_0_5_0_follows_a_new_cluster",
     "IPv6": "e2e/stream/test_ipv6.py::test_a_cluster_on_the_ipv6_loopback_address",
     "HTTP": "e2e/docs/test_http_manual.py::test_its_commands_print_what_stands_below_them",
     "health and metrics": "e2e/operations/test_monitoring.py::test_probes_tell_who_has_a_quorum_and_who_is_stopped",

@@ -1,11 +1,14 @@
 """The feature levels of a cluster, and the features that begin at each level.
 
-Voters of different versions apply the same log, and must get the same results. So a change that an
-older version would misread, or would apply differently, begins at a new level, and a cluster rises
+Voters of different versions apply the same log, and must get the same results. So each change that
+an older version would misread, or would apply differently, began at a new level. A cluster rises
 to that level only when all nodes know the level. A released level never changes.
 
+Level 9 is the last, so that a listener of 0.5.0 follows every later cluster. New behaviour is a
+controller, which writes commands that exist.
+
 Level 1 has keys, members, the ring and leases. Each later feature has a name here, and code
-compares with that name. CONTRIBUTING.md has the steps for a new level. The level of a user's
+compares with that name. CONTRIBUTING.md has the steps for a controller. The level of a user's
 service (``@command(level=2)``) is another number.
 """
 

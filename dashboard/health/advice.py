@@ -18,9 +18,10 @@ import msgspec
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.certificates import of_listener
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
+from trex_paxos.core.stream.listener_faults import Fault, faults_of
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import certificates, rules, topics
+from trex_paxos.dashboard.health import certificates, listener_faults, rules, topics
 from trex_paxos.dashboard.health.rules import (
     GREETED_S,
     LINK_MS,
@@ -618,7 +619,10 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         each
         for each in view.listeners.values()
         if each.lags and not each.silent and not _is_lost(view, each)
+        if each.report.age_ms is None  # with an age, the finding is an old ring
     ]
+    running = [each for each in view.listeners.values() if not each.silent]
+    yield from _faulty_listeners(view, running + silent)
     yield from _listeners(
         [each for each in view.listeners.values() if each.report.differs_since and not each.silent],
         "listener_diverged",
@@ -698,6 +702,23 @@ def _about_listeners(view: View) -> Iterator[Finding]:
                 "Give each its own name. Otherwise nobody can tell their rows apart.",
                 "listener_twice", "used by several listeners",
             )  # fmt: skip
+
+
+def _faulty_listeners(view: View, listeners: Iterable[ListenerView]) -> Iterator[Finding]:
+    level = view.followed.level if view.followed else 0
+    faulty: dict[Fault, list[ListenerView]] = {fault: [] for fault in Fault}
+    for each in listeners:
+        for fault in faults_of(each.report, level, is_silent=each.silent):
+            faulty[fault].append(each)
+    for fault, which in faulty.items():
+        which.sort(key=lambda each: (each.report.applied, each.report.name))
+        text = listener_faults.TEXTS[fault]
+        describe = partial(_fault_words, fault)
+        yield from _listeners(which, f"listener_{fault}", text.state, describe, text.advice)
+
+
+def _fault_words(fault: Fault, _listener: ListenerView) -> str:
+    return listener_faults.TEXTS[fault].words
 
 
 def _child_state(listener: ListenerView, port: str) -> int:

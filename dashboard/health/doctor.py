@@ -27,12 +27,14 @@ from trex_paxos.dashboard.health import (
     certificates,
     feature_levels,
     group_words,
+    listener_faults,
     ring_words,
     rules,
     status_report,
     topics,
     uncompared,
 )
+from trex_paxos.dashboard.health.advice import findings
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
 from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Facts, Finding, Level
@@ -839,7 +841,18 @@ def _groups(evidence: Evidence) -> Iterator[Finding]:
 # --- listeners, versions, clocks, this process --------------------------------------------------
 
 
+def _unseen_faults(evidence: Evidence) -> Iterator[Finding]:
+    """The listeners' faults that only the voters know. The doctor hears too briefly to get the
+    reports of hundreds."""
+    statuses = [each.status for each in evidence.replies if isinstance(each.status, Status)]
+    seen = {(each.subject, each.code) for each in findings(evidence.view)}
+    for each in listener_faults.in_statuses(statuses):
+        if (each.subject, each.code) not in seen:
+            yield each
+
+
 def _listeners(evidence: Evidence) -> Iterator[Finding]:
+    yield from _unseen_faults(evidence)
     digests = [each.digest.listeners for each in evidence.view.voters if each.digest is not None]
     if not digests:
         why = _NOT_ALLOWED if evidence.no_stream else "not known: no voter sends heartbeats"

@@ -21,6 +21,7 @@ from trex_paxos.dashboard.health import (
     certificates,
     divergence,
     feature_levels,
+    listener_faults,
     rules,
     uncompared,
 )
@@ -134,6 +135,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines += _uncompared(found)
     lines += _differing_listeners(found)
     lines += _down_ports(found)
+    lines += _faulty_listeners(found)
     lines += [f"{cut[0].upper()}{cut[1:]}. {rules.REPAIR_CUT}" for cut in judged.cuts]
     lines += coming(eras_of(found))
     lines += _expiring(found)
@@ -212,6 +214,14 @@ def _differing_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[
     differing = dict(pair for each in statuses for pair in each.differing_listeners)
     for name, since in sorted(differing.items()):
         yield f"Listener {name} {alarms.listener_words(since)}. {alarms.LISTENER_ADVICE}"
+
+
+def _faulty_listeners(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
+    """A sentence for each fault of a listener, as the voters have heard."""
+    statuses = [each for each in found.values() if isinstance(each, Status)]
+    for each in listener_faults.in_statuses(statuses):
+        subject = each.subject
+        yield f"{subject[0].upper()}{subject[1:]} {each.words}. {each.advice}"
 
 
 def _down_ports(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:

@@ -17,8 +17,9 @@ from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
-from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS, mean_interval_ms
+from trex_paxos.core.stream.listener_faults import has_old_ring
 from trex_paxos.core.stream.roster import LISTENERS_MAX as ROSTER_MAX
+from trex_paxos.core.stream.roster import SILENT_INTERVALS, is_behind, mean_interval_ms
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
@@ -40,6 +41,8 @@ SECONDS_MAX: Final = 600
 """Seconds of history kept for rates and latencies."""
 LOG_MAX: Final = 2_000
 """Maximum number of lines in the event log."""
+OVERDUE_INTERVALS: Final = 2
+"""A listener's report is overdue after this many mean reporting intervals."""
 LISTENERS_MAX: Final = 4_096
 """Maximum number of listeners kept."""
 FSYNCS_MAX: Final = 120
@@ -163,6 +166,8 @@ class Followed(msgspec.Struct, frozen=True, tag=True):
     ready: bool
     members: int
     counters: dict[str, int]
+    level: int = 0
+    """The cluster's feature level; 0 in older recordings."""
 
 
 class Jumped(msgspec.Struct, frozen=True, tag=True):
@@ -1055,7 +1060,33 @@ def listener_silent_ms(view: View) -> int:
 
 def listener_lags(view: View, report: ListenerReport) -> bool:
     """True if a listener is behind, according to the listener's own report."""
-    return report.behind_ms >= BEHIND_MS or report.tip - report.applied > behind_slots(view)
+    if report.age_ms is None and report.tip - report.applied > behind_slots(view):
+        return True
+    return is_behind(report)
+
+
+def lag_slots(view: View, listener: ListenerView) -> int:
+    """The number of slots that ``listener`` lacks, counted from the cluster's newest slot.
+
+    A healthy listener applies more slots between two reports. So until its next report is overdue,
+    only the slots count that were committed at its last report.
+    """
+    report = listener.report
+    newest = report.tip
+    if has_old_ring(report) or is_overdue(listener, view.now_ms, listener_silent_ms(view)):
+        newest = max(newest, view.tip_slot)
+    return max(0, newest - report.applied)
+
+
+def is_overdue(listener: ListenerView, now_ms: int, silent_ms: int) -> bool:
+    """True if a report of ``listener`` is missing. ``silent_ms`` is :func:`listener_silent_ms`."""
+    return (now_ms - listener.heard_ms) * SILENT_INTERVALS > silent_ms * OVERDUE_INTERVALS
+
+
+def _lag_words(report: ListenerReport) -> str:
+    if has_old_ring(report):
+        return "has an old ring"
+    return f"is {fmt.plural(max(0, report.tip - report.applied), 'slot')} behind"
 
 
 def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool) -> View:
@@ -1079,11 +1110,10 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
         return _log(view, heard_ms, "info", name, "was stopped")
     lags = listener_lags(view, report)
     if known is not None:
-        if known.lags and not lags:
+        if known.lags and not lags and report.age_ms is None:
             lags = report.behind_ms > 0 and report.applied < report.tip
         if lags != known.lags:
-            lag = fmt.plural(max(0, report.tip - report.applied), "slot")
-            text = f"is {lag} behind" if lags else "has caught up"
+            text = _lag_words(report) if lags else "has caught up"
             view = _log(view, heard_ms, "warn" if lags else "good", name, text)
         elif known.silent:
             text = f"is back after {fmt.age(heard_ms - known.heard_ms)}"
@@ -1092,8 +1122,7 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
             text = "was too far behind and started again from a snapshot"
             view = _log(view, heard_ms, "warn", name, text)
     elif lags:
-        lag = fmt.plural(max(0, report.tip - report.applied), "slot")
-        view = _log(view, heard_ms, "warn", name, f"is {lag} behind")
+        view = _log(view, heard_ms, "warn", name, _lag_words(report))
     counted, asks = _repair_rate(known, report)
     heard = ListenerView(report, heard_ms, direct, lags, counted=counted, asks_per_min=asks)
     return _with(view, listeners=view.listeners.set(key, heard))

@@ -22,6 +22,7 @@ from trex_paxos.dashboard.health.topics import SIGNS, Finding
 from trex_paxos.dashboard.health.view import (
     Span,
     View,
+    lag_slots,
 )
 
 
@@ -216,7 +217,7 @@ def explain_listener(view: View, name: str, instance: int) -> str:
         lines.append("It is not known any more: it left, or was silent for long.")
         return "\n\n".join(lines)
     report = known.report
-    lag = max(0, report.tip - report.applied)
+    lag = lag_slots(view, known)
     lines.append(_list([each for each in findings(view) if each.subject == f"listener {name}"]))
     if report.gaps * 100 > report.applied > 0 or report.resets > 1:
         lines.append(

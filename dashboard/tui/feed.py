@@ -529,6 +529,7 @@ def _followed(now_ms: int, listener: Listener) -> Followed:
         status.ready,
         len(last_state(listener).members),
         status.counters,
+        last_state(listener).level,
     )
 
 

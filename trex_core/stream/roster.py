@@ -21,9 +21,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.addresses import is_address, split_port
+from trex_paxos.core.stream.freshness import NEVER
+from trex_paxos.core.stream.listener_faults import Fault, faults_of, has_old_ring
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
+    FaultyListeners,
     LeaseHolder,
     ListenerDigest,
     ListenerReport,
@@ -58,7 +61,7 @@ FORGET_INTERVALS: Final = 10
 FORGET_MS_MIN."""
 FORGET_MS_MIN: Final = 60_000
 BEHIND_MS: Final = 3_000
-"""A listener counts as behind if it reports not having been up to date for this many
+"""A listener that reports no age counts as behind if it has lacked slots for this many
 milliseconds.
 """
 NAME_BYTES_MAX: Final = 128
@@ -109,9 +112,17 @@ def sane(report: ListenerReport) -> bool:
         and len(report.etcd_address.encode(errors="replace")) <= ETCD_ADDRESS_BYTES_MAX
         and len(report.caller.encode(errors="replace")) <= NAME_BYTES_MAX
         and report.stored >= -1
+        and NEVER <= (report.age_ms or 0) <= _NUMBER_MAX
         and min(_numbers(report)) >= 0
         and max(report.stored, *_numbers(report)) <= _NUMBER_MAX
     )
+
+
+def is_behind(report: ListenerReport) -> bool:
+    """True if the listener is not up to date: by its age, unless its version reports none."""
+    if report.age_ms is None:
+        return report.behind_ms >= BEHIND_MS
+    return has_old_ring(report)
 
 
 def helper_address(text: str) -> tuple[str, int] | None:
@@ -267,7 +278,7 @@ class _KnownListener:
         self.heard_ms = now_ms
         self.interval_ms = mean_ms
         self.until_ms = now_ms + SILENT_INTERVALS * mean_ms  # surely not silent before
-        self.behind = report.behind_ms >= BEHIND_MS
+        self.behind = is_behind(report)
         self.lag = report.tip - report.applied
         self.row_bytes = len(encode_body(report)) + _ROW_BYTES
 
@@ -507,6 +518,24 @@ class Roster:
             if state == wanted
         }
         return sorted(found)
+
+    def faults(self, level: int, now_ms: int, names_max: int) -> tuple[FaultyListeners, ...]:
+        """The listeners' faults in a cluster at the feature level ``level``. A silent listener
+        does not count if another has reported under its name since."""
+        since_ms = now_ms - self.heard_all_ms(now_ms)
+        found: dict[Fault, set[str]] = {}
+        later: set[str] = set()
+        for (name, _), entry in reversed(self._entries.items()):
+            is_silent = entry.heard_ms < since_ms
+            if is_silent and name in later:
+                continue
+            later.add(name)
+            for fault in faults_of(entry.report, level, is_silent=is_silent):
+                found.setdefault(fault, set()).add(name)
+        return tuple(
+            FaultyListeners(fault.value, len(names), tuple(sorted(names)[:names_max]))
+            for fault, names in sorted(found.items())
+        )
 
     def applied(self) -> AppliedSlots:
         """A copy of the progress of all known listeners, the silent ones included."""

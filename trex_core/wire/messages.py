@@ -734,6 +734,20 @@ class ListenerReport(
     """
     caller_until_s: Number = 0
     """When the certificate of ``caller`` expires; 0: no caller's certificate is due for renewal."""
+    age_ms: Number | None = None
+    """The age of the listener's state (``stream.freshness``). None: not reported."""
+    is_store_stopped: bool = False
+    """True if the listener's store cannot write to its disk."""
+    has_old_file: bool = False
+    """True if the listener's cluster file names too few of today's voters."""
+
+
+class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How many listeners have one fault (``stream.listener_faults``), and the first few names."""
+
+    fault: str
+    total: Number
+    names: tuple[str, ...]
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -1526,6 +1540,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """
     are_credentials_refused: bool = False
     """True if the voter cannot use the files that are now in the credentials folder."""
+    listener_faults: tuple[FaultyListeners, ...] = ()
+    """The faults that the listeners' reports show."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -28,6 +28,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.levels import QUIET_LEVEL
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.paxos.state import Config, Follower, Leader, State, voters_now
+from trex_paxos.core.stream.listener_faults import faults_of
 from trex_paxos.core.stream.parts import held_parts
 from trex_paxos.core.stream.repair_cache import REPAIR_RANGES_MAX, PartPiece, Piece, RepairCache
 from trex_paxos.core.stream.roster import (
@@ -391,6 +392,9 @@ class StreamScheduler:
         self._pump_timer: asyncio.TimerHandle | None = None
         self._tips = TipSchedule()
         self._reports = TokenBucket(REPORTS_HEARD_PER_S, REPORTS_HEARD_PER_S)
+        self._may_have_fault = False
+        self._judged_level = 0
+        """The feature level at which the listeners' faults were last collected."""
         self._may_differ = False
         """True if a listener in the roster may differ from the voters."""
         self._may_have_down_port = False
@@ -441,6 +445,15 @@ class StreamScheduler:
         self._report.differing_listeners = tuple(differing[:NAMED_MAX])
         self._may_differ = bool(differing)
 
+    def note_faults(self, now_s: float, level: int) -> None:
+        """Put the listeners' faults into the status. ``level`` is the cluster's feature level."""
+        if not self._may_have_fault and level == self._judged_level:
+            return
+        faults = self._roster.faults(level, int(now_s * 1000), NAMED_MAX)
+        self._report.listener_faults = faults
+        self._may_have_fault = bool(faults)
+        self._judged_level = level
+
     def note_down_ports(self, now_s: float) -> None:
         """Put into the status the names of the running listeners with a port whose process is
         down.
@@ -474,6 +487,7 @@ class StreamScheduler:
         self._reports.spend(len(reports))
         for report in reports:
             self._listener_waits.heard(report)
+            self._may_have_fault |= any(faults_of(report, self._judged_level, is_silent=False))
             self._may_differ |= report.differs_since > 0
             self._may_have_down_port |= EtcdState.SILENT in (report.etcd, report.http)
             self._report.certificates.listener_reported(report, wall_ms())

@@ -32,6 +32,7 @@ from trex_paxos.core.wire.messages import (
     Ballot,
     ComparedSoFar,
     Divergence,
+    FaultyListeners,
     Fingerprints,
     Overload,
     PeerView,
@@ -160,6 +161,7 @@ class StatusReporter:
         self.overload: Overload | None = None
         self.agreed: Fingerprints | None = None
         self.differing_listeners: tuple[tuple[str, int], ...] = ()
+        self.listener_faults: tuple[FaultyListeners, ...] = ()
         self.down_ports: tuple[tuple[str, str], ...] = ()
         self.is_archive_down = False
         self.certificates: Final = CertificateWatch()
@@ -334,6 +336,7 @@ class StatusReporter:
             others=self._seats.others,
             divergence=self.divergence,
             snapshot_error=self.snapshot_error,
+            listener_faults=self.listener_faults,
             differing_listeners=self.differing_listeners,
             restored_slot=self._replica.hashes.restored,
             compared=self.compared,

@@ -650,7 +650,7 @@ class Voter(OwnClients):
         before = self.state
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
-            if self.config.level != (level := self._admin.levels.common()):
+            if self.config.level != (level := self._admin.levels.first()):
                 self.config = msgspec.structs.replace(self.config, level=level)
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
@@ -942,6 +942,7 @@ class Voter(OwnClients):
         self._archive.pair.confirm(self._report.age.confirmed)
         self._report.is_archive_down = self._archive.is_down
         self._stream.note_down_ports(self._turns.now_s)
+        self._stream.note_faults(self._turns.now_s, self.replica.level)
         self._report.measure()
         if disk_changed := self._checks.disk.run(self.state, self._report.free_bytes):
             self._events.append(disk_changed)

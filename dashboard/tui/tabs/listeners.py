@@ -21,9 +21,17 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from trex_paxos.core.stream.roster import BEHIND_MS, SILENT_INTERVALS
+from trex_paxos.core.stream.freshness import STALE_MS
+from trex_paxos.core.stream.listener_faults import has_old_ring, unconfirmed_ms
+from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.dashboard.fmt import age, count, plural
-from trex_paxos.dashboard.health.view import ListenerView, View, listener_silent_ms
+from trex_paxos.dashboard.health.view import (
+    ListenerView,
+    View,
+    is_overdue,
+    lag_slots,
+    listener_silent_ms,
+)
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, look, wrap
@@ -46,8 +54,6 @@ BEHIND_BAD_MS: Final = 10_000
 """A listener that has been behind for longer than this will not recover by repairs."""
 STARTING_S: Final = 10
 """Within this uptime, a listener that is not ready counts as starting, not as behind."""
-STALE_INTERVALS: Final = 2
-"""A report is shown as stale after this many mean reporting intervals."""
 
 
 class Standing(msgspec.Struct, frozen=True, gc=False):
@@ -81,13 +87,15 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
     """The state of ``listener`` at ``now_ms``: silent after ``limit_ms`` without a report."""
     report = listener.report
     unheard_ms = now_ms - listener.heard_ms
-    stale = unheard_ms * SILENT_INTERVALS > limit_ms * STALE_INTERVALS
+    stale = is_overdue(listener, now_ms, limit_ms)
     if report.leaving:
         return Standing(0, "-", "-", "left", "dim", stale)
     if unheard_ms > limit_ms:
         return Standing(6, "×", "✗", f"silent {age(unheard_ms)}", "bad", True)
     if not report.ready and report.uptime_s < STARTING_S:
         return Standing(2, "◦", "◦", "starting", "dim", stale)
+    if report.age_ms is not None:
+        return _standing_by_age(listener, stale=stale)
     behind_ms = report.behind_ms
     if behind_ms > BEHIND_BAD_MS:
         return Standing(5, "@", "✗", f"behind {age(behind_ms)}", "bad", stale)
@@ -98,9 +106,16 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
     return Standing(1, "·", "✓", "at tip", "ok", stale)
 
 
-def lag_slots(listener: ListenerView) -> int:
-    """The number of slots that the listener lacked at the last report."""
-    return max(0, listener.report.tip - listener.report.applied)
+def _standing_by_age(listener: ListenerView, *, stale: bool) -> Standing:
+    report = listener.report
+    age_ms = unconfirmed_ms(report)
+    if has_old_ring(report):
+        return Standing(5, "@", "✗", f"{age(age_ms)} old", "bad", stale)
+    if age_ms >= STALE_MS:
+        return Standing(4, "#", "!", f"{age(age_ms)} old", "warn", stale)
+    if report.applied < report.tip or not report.ready:
+        return Standing(3, "+", "·", f"{age(age_ms)} old", "note", stale)
+    return Standing(1, "·", "✓", "at tip", "ok", stale)
 
 
 COLUMNS: Final = (
@@ -134,7 +149,10 @@ def ordered(
         report = listener.report
         match order:
             case "lag":
-                return (-standings[key].rank, -report.behind_ms, -lag_slots(listener), key)
+                rank = standings[key].rank
+                # Healthy listeners differ only in when they reported: keep their rows in place.
+                applied = report.applied if rank > 1 else 0
+                return (-rank, -report.behind_ms, applied, key)
             case "repairs":
                 return (-report.repairs, key)
             case "version":
@@ -297,13 +315,15 @@ commit: what it misses, it repairs by itself. This tab shows what each one last 
 | State | |
 |---|---|
 | `✓ at tip` | the listener has applied every slot that it knows to be committed |
-| `· behind 80 ms` | something is missing since 80 ms: usually one lost datagram, being repaired |
-| `! behind 3.2 s` | over three seconds: it repairs much, or its machine is busy |
-| `✗ behind 12 s` | over ten seconds: repair does not help; look at its network and disk |
+| `· 80 ms old` | something is missing: usually one lost datagram, being repaired |
+| `! 3.2 s old` | no majority of the voters has confirmed its ring for three seconds |
+| `✗ 12 s old` | over ten seconds: look at its network and load |
+| `! behind 3.2 s` | a listener of 0.5.0 or older, which reports no age, has lacked slots so long |
 | `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
 | `◦ starting` | in its first seconds, not yet ready |
 
-**lag** is how many slots the listener lacked when it last spoke; **heard** how long ago that was
+**lag** is how many slots the listener lacked at its last report. If that report or its ring is old,
+the lag counts up to the cluster's newest slot. **heard** is how long ago the report came
 (`via`: a voter passed the report on). Listeners share one small rate of reports, however many there
 are, so each speaks more seldom the more there are. What is old is written `~` and dimmed: it may no
 longer be so.
@@ -446,6 +466,7 @@ One character for each listener, in order of name, so that each keeps its place:
         if listener is None or how is None:
             return tuple(("", "") for _ in COLUMNS)
         report = listener.report
+        lag = lag_slots(self._view, listener)
         old = "dim" if how.stale else ""
         name = f"{key[0]} (twice)" if key[0] in self._twice else key[0]
         version = report.version if report.version == self._version else f"≠{report.version}"
@@ -453,7 +474,7 @@ One character for each listener, in order of name, so that each keeps its place:
         return (
             (state, how.tone if not how.stale or how.rank == 6 else "dim"),
             (name, "warn" if key[0] in self._twice else old),
-            (count(lag_slots(listener)), old or ("warn" if lag_slots(listener) else "")),
+            (count(lag), old or ("warn" if lag else "")),
             (count(report.applied), old),
             ("here" if key[0] == self._here else self._heard(listener), old),
             (count(report.repairs), old),
@@ -497,9 +518,9 @@ One character for each listener, in order of name, so that each keeps its place:
             text += f", {count(ranks[2])} starting"
         text += self._voter_totals(len(everyone))
         listeners = self._view.listeners
-        worst = max(everyone, key=lambda key: lag_slots(listeners[key]))
-        if lag_slots(listeners[worst]):
-            lag = plural(lag_slots(listeners[worst]), "slot")
+        worst = max(everyone, key=lambda key: lag_slots(self._view, listeners[key]))
+        if lag_slots(self._view, listeners[worst]):
+            lag = plural(lag_slots(self._view, listeners[worst]), "slot")
             text += f"; largest lag {lag}, {line_of(worst[0])}"
         return text
 

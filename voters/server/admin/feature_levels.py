@@ -102,6 +102,12 @@ class LevelRaiser:
 
     # --- known levels -----------------------------------------------------------------------
 
+    def first(self) -> int:
+        """The feature level to which the first slot raises the cluster; 0: no raise. A seed keeps
+        its level, because its listeners may know no higher one."""
+        has_seed = self._replica.applied > 0
+        return 0 if has_seed else self.common()
+
     def common(self) -> int:
         """The highest feature level that all voters support, for the first slot; 0 if that is the
         base level.

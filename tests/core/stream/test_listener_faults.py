@@ -1,0 +1,62 @@
+"""The faults that listeners' reports show."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from tests.core.stream.reports import report
+from trex_paxos.core.levels import LEVEL
+from trex_paxos.core.stream.freshness import NEVER, OLD_MS
+from trex_paxos.core.stream.listener_faults import names_too_few
+from trex_paxos.core.stream.roster import Roster, is_behind, sane
+from trex_paxos.core.wire.messages import FaultyListeners, Seat
+
+WELL = replace(report(), level_known=LEVEL, age_ms=0)
+
+
+def test_level_9_is_the_last():
+    assert LEVEL == 9, "a listener of 0.5.0 must follow every later cluster: see CONTRIBUTING.md"
+
+
+def test_only_the_age_counts_if_a_listener_reports_one():
+    assert not is_behind(replace(WELL, age_ms=OLD_MS, behind_ms=60_000))
+    assert is_behind(replace(WELL, age_ms=OLD_MS + 1))
+    assert is_behind(replace(WELL, age_ms=None, behind_ms=60_000))
+    assert not is_behind(replace(WELL, age_ms=NEVER, uptime_s=1))
+    assert is_behind(replace(WELL, age_ms=NEVER, uptime_s=11))
+    assert not sane(replace(WELL, age_ms=-2))
+
+
+@pytest.mark.parametrize(
+    ("fault", "fields"),
+    [
+        ("too_old", {"level_known": 8}),
+        ("old_ring", {"age_ms": OLD_MS + 1}),
+        ("store_stopped", {"is_store_stopped": True}),
+        ("old_file", {"has_old_file": True}),
+    ],
+)
+def test_faults_are_named_among_hundreds(fault, fields):
+    roster = Roster()
+    for name in "cab":
+        roster.heard(replace(WELL, name=name, **fields), 0)
+    for number in range(500):
+        roster.heard(replace(WELL, name=f"well-{number}"), 0)
+    assert roster.faults(LEVEL, 1, 2) == (FaultyListeners(fault, 3, ("a", "b")),)
+
+
+def test_a_stopped_listener_is_too_old_until_it_is_upgraded():
+    roster = Roster()
+    roster.heard(replace(WELL, level_known=8, is_store_stopped=True), 0)
+    assert roster.faults(LEVEL, 30_000, 5) == (FaultyListeners("too_old", 1, ("cache",)),)
+    roster.heard(replace(WELL, instance=2), 30_000)
+    assert roster.faults(LEVEL, 30_000, 5) == ()
+
+
+def test_a_cluster_file_must_name_a_majority():
+    file = [SimpleNamespace(id=voter, host="old", archive_port=7) for voter in (1, 2, 3)]
+    stayed = Seat(2, 0, host="old", archive_port=7)
+    assert not names_too_few(file, [])
+    assert not names_too_few(file, [Seat(1, 0), stayed, Seat(4, 0)])
+    assert names_too_few(file, [Seat(1, 0), replace(stayed, host="new"), Seat(4, 0)])

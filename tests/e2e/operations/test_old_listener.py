@@ -1,0 +1,78 @@
+"""A real listener of 0.5.0, with a store, follows a cluster of this version.
+
+Each feature that writes to the log adds a step to STEPS. A step uses the feature, and returns a
+query with the rows that the old listener must then give.
+"""
+
+from __future__ import annotations
+
+import json
+
+import anyio
+import pytest
+
+from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
+from tests.releases import FIFTH, SIXTH, check_out, environment_of
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.voters.client import connect
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+
+
+async def put_a_key(_cluster, client):
+    await client.put("colour", "green")
+    return "SELECT value FROM config WHERE key = 'colour'", [("green",)]
+
+
+async def join_a_member(cluster, _client):
+    assert trex(cluster, "members", "join", "web-1", *PATIENT)[0] == 0
+    return "SELECT count(*) FROM members", [(1,)]
+
+
+STEPS = (put_a_key, join_a_member)
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return environment_of(check_out(SIXTH, tmp_path_factory.mktemp("release")))
+
+
+@pytest.mark.parametrize("mode", ["multicast", "unicast"])
+async def test_a_listener_of_0_5_0_follows_a_new_cluster(tmp_path, release, mode):
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        file = cluster.config_path
+        file.write_text(file.read_text().replace("[stream]", f'[stream]\nmode = "{mode}"'))
+        await start(cluster, "voter-1", None)
+        await start(cluster, "l", release)
+        config = config_of(cluster)
+        async with connect(config, cluster.credentials(), deadline_s=DEADLINE_S) as client:
+            for step in STEPS:
+                query, rows = await step(cluster, client)
+                slot = (await client.put("step", step.__name__)).slot
+                assert await stored_rows(cluster, query, slot) == rows, step.__name__
+        status = json.loads((tmp_path / "l" / "status.json").read_text())
+        assert "age_s" not in status, "the listener is not the old one"
+        assert status["stream"].startswith(mode)
+        assert not status["counters"].get("dropped_body")
+
+
+async def until_said(cluster, words, *command):
+    with anyio.fail_after(DEADLINE_S):
+        while words not in trex(cluster, *command)[1]:
+            await anyio.lowlevel.checkpoint()
+
+
+@pytest.mark.full
+async def test_the_tools_name_a_listener_of_0_4_0_that_a_raise_stops(tmp_path, tmp_path_factory):
+    older = environment_of(check_out(FIFTH, tmp_path_factory.mktemp("release")))
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        await start(cluster, "voter-1", older)
+        assert trex(cluster, "config", "put", "a", "1", *PATIENT)[0] == 0
+        await stop(cluster, "voter-1")
+        await start(cluster, "voter-1", None)
+        await start(cluster, "l", older)
+        await until_said(cluster, '"l"', "upgrade", "--json")
+        code, said = trex(cluster, "upgrade", "raise", "9", "--force", *PATIENT)
+        assert code == 0, said
+        await until_said(cluster, "Listener l is too old", "status")
+        assert "is too old" in trex(cluster, "doctor")[1]

@@ -1,0 +1,59 @@
+"""The faults that a listener's report shows. Voters and all tools judge by these rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.stream.freshness import NEVER, OLD_MS
+from trex_paxos.core.wire.messages import ListenerReport, Seat
+
+
+class Fault(StrEnum):
+    """A fault of a listener. The values travel in a voter's status."""
+
+    TOO_OLD = "too_old"
+    OLD_RING = "old_ring"
+    STORE_STOPPED = "store_stopped"
+    OLD_FILE = "old_file"
+
+
+def unconfirmed_ms(report: ListenerReport) -> int:
+    """How long the listener had run without a confirmation; 0 if its version reports no age."""
+    if report.age_ms == NEVER:
+        return report.uptime_s * 1000
+    return report.age_ms or 0
+
+
+def has_old_ring(report: ListenerReport) -> bool:
+    """True if the listener's ring was too old to be healthy, at the time of ``report``."""
+    return unconfirmed_ms(report) > OLD_MS
+
+
+def faults_of(report: ListenerReport, level: int, *, is_silent: bool) -> Iterator[Fault]:
+    """The faults of a listener in a cluster at the feature level ``level`` (0: unknown)."""
+    if report.level_known < level:
+        yield Fault.TOO_OLD  # such a listener stops, so it is usually silent
+    if is_silent:
+        return
+    if has_old_ring(report):
+        yield Fault.OLD_RING
+    if report.is_store_stopped:
+        yield Fault.STORE_STOPPED
+    if report.has_old_file:
+        yield Fault.OLD_FILE
+
+
+def names_too_few(in_file: Iterable[VoterEntry], seats: Iterable[Seat]) -> bool:
+    """True if a cluster file names no majority of the voters in ``seats``. The cluster could then
+    run while every voter in the file is away."""
+    addresses = {voter.id: (voter.host, voter.archive_port) for voter in in_file}
+    voters, named = set(), set()
+    for seat in seats:
+        voters.add(seat.id)
+        if seat.id not in addresses:
+            continue
+        if not seat.host or addresses[seat.id] == (seat.host, seat.archive_port):
+            named.add(seat.id)
+    return bool(voters) and 2 * len(named) <= len(voters)
