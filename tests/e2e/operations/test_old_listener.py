@@ -11,7 +11,7 @@ import json
 import anyio
 import pytest
 
-from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
+from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import connect
@@ -65,14 +65,14 @@ async def until_said(cluster, words, *command):
 @pytest.mark.full
 async def test_the_tools_name_a_listener_of_0_4_0_that_a_raise_stops(tmp_path, tmp_path_factory):
     older = environment_of(check_out(FIFTH, tmp_path_factory.mktemp("release")))
-    with LocalCluster(tmp_path, voters=1) as cluster:
-        await start(cluster, "voter-1", older)
-        assert trex(cluster, "config", "put", "a", "1", *PATIENT)[0] == 0
-        await stop(cluster, "voter-1")
+    with LocalCluster(tmp_path, voters=2) as cluster:
         await start(cluster, "voter-1", None)
         await start(cluster, "l", older)
-        await until_said(cluster, '"l"', "upgrade", "--json")
-        code, said = trex(cluster, "upgrade", "raise", "9", "--force", *PATIENT)
-        assert code == 0, said
+        await until_said(cluster, "1 listener known", "doctor")
+        await start(cluster, "voter-2", None)  # the cluster forms, and raises its level
         await until_said(cluster, "Listener l is too old", "status")
         assert "is too old" in trex(cluster, "doctor")[1]
+        await start(cluster, "l", None)
+        with anyio.fail_after(DEADLINE_S):
+            while "is too old" in trex(cluster, "status")[1]:
+                await anyio.lowlevel.checkpoint()
