@@ -281,6 +281,7 @@ def status_json(
                 "waits": plain(each.waits),
                 "overload": plain(each.overload),
                 "ending_certificates": plain(each.ending_certificates),
+                "listener_faults": [plain(fault) for fault in each.listener_faults],
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

@@ -7,11 +7,12 @@ query with the rows that the old listener must then give.
 from __future__ import annotations
 
 import json
+import re
 
 import anyio
 import pytest
 
-from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stored_rows, trex
+from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import connect
@@ -76,3 +77,23 @@ async def test_the_tools_name_a_listener_of_0_4_0_that_a_raise_stops(tmp_path, t
         with anyio.fail_after(DEADLINE_S):
             while "is too old" in trex(cluster, "status")[1]:
                 await anyio.lowlevel.checkpoint()
+
+
+@pytest.mark.full
+async def test_an_old_cluster_file_and_an_old_ring_are_named(tmp_path):
+    with LocalCluster(tmp_path, voters=2) as cluster:
+        await start(cluster, "voter-1", None)
+        await start(cluster, "voter-2", None)
+        old_file = tmp_path / "old.toml"
+        last_voter = r"\[\[voters\]\]\nid = 2\n(.+\n)*"
+        old_file.write_text(re.sub(last_voter, "", cluster.config_path.read_text()))
+        options = ("--name", "l", "--dir", tmp_path / "l", "--config", old_file)
+        listener = cluster.start("l", "trex_paxos.listeners", "run", *options)
+        listener.wait_for_line("listener.cluster_file.old", DEADLINE_S)
+        await until_said(cluster, "Listener l has a cluster file", "status")
+        assert '"old_file"' in trex(cluster, "status", "--json")[1]
+        await stop(cluster, "l")
+        await start(cluster, "l", None)
+        await stop(cluster, "voter-2")
+        await until_said(cluster, "Listener l has an old ring", "status")
+        assert "has a cluster file" not in trex(cluster, "status")[1]
