@@ -242,7 +242,7 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
     stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: some_roster().digest(0, most))
     (tip,) = stream.sent()
     told = replace(tip.digest, listeners=digest.listeners)
-    assert told == replace(digest, transitions=(), agreed=None)
+    assert told == replace(digest, transitions=(), used=(), agreed=None)
 
 
 def test_old_role_changes_never_crowd_out_the_listeners():
