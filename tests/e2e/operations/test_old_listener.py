@@ -97,3 +97,25 @@ async def test_an_old_cluster_file_and_an_old_ring_are_named(tmp_path):
         await stop(cluster, "voter-2")
         await until_said(cluster, "Listener l has an old ring", "status")
         assert "has a cluster file" not in trex(cluster, "status")[1]
+
+
+@pytest.mark.full
+async def test_a_restore_keeps_the_level_that_a_listener_of_0_4_0_knows(tmp_path):
+    older = environment_of(check_out(FIFTH, tmp_path / "release"))
+    backup, new = tmp_path / "trex.backup", tmp_path / "new"
+    with LocalCluster(tmp_path / "old", voters=1) as cluster:
+        await start(cluster, "voter-1", older)
+        assert trex(cluster, "config", "put", "colour", "green", *PATIENT)[0] == 0
+        assert trex(cluster, "snapshot", "save", backup, *PATIENT)[0] == 0
+        await stop(cluster, "voter-1")
+        restore = ("init", new, "--like", cluster.directory, "--seed", backup, "--format")
+        assert trex(cluster, *restore)[0] == 0
+        in_new = ("--config", new / "cluster.toml")
+        cluster.start("restored", "trex_paxos.voters", "run", "--id", "1", *in_new)
+        assert trex(cluster, "config", "put", "colour", "red", *in_new, *PATIENT)[0] == 0
+        assert re.findall(r'"level": ?(\d+)', trex(cluster, "status", "--json", *in_new)[1]) == [
+            "8"
+        ]
+        own = ("--name", "l", "--dir", new / "l", *in_new)
+        listener = cluster.start("l", "listeners", "run", *own, extra=older)
+        listener.wait_for_line(r"listener\.ready", DEADLINE_S)
