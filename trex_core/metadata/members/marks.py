@@ -1,0 +1,94 @@
+"""The marks that TRex keeps in the attributes of a member with a check or a grace time.
+
+The member's ``state`` follows from its marks, and is written with them. So programs that know
+nothing of marks still see whether the member is up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, Literal, TypeAlias, get_args
+
+import msgspec
+
+from trex_paxos.core.metadata.commands import Member
+
+Why: TypeAlias = Literal["stopped", "silent", "failing"]
+
+GRACE: Final = "trex.grace_ms"
+"""Every marked member has this attribute."""
+LEASE: Final = "trex.lease"
+DOWN: Final = "trex.down"
+SINCE: Final = "trex.since_ms"
+ERROR: Final = "trex.error"
+SET_STATE: Final = "trex.set_state"
+NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE})
+
+_WHYS: Final[Mapping[str, Why]] = {why: why for why in get_args(Why)}
+_SET_STATES: Final = ("joining", "draining", "down")
+_DIGITS_MAX: Final = 18
+
+
+class Marks(msgspec.Struct, frozen=True, kw_only=True):
+    """The marks of one member."""
+
+    grace_ms: int
+    """For how long the member outlives its process. With 0, the member is on its holder's lease,
+    and ends with that lease. Otherwise the member is *kept*, and is on no lease."""
+    lease: int = 0
+    """The lease of the process that holds a kept member; 0 if no process does."""
+    down: Why | None = None
+    """Why the member's process does not serve; None if the process serves."""
+    since_ms: int = 0
+    """When the member went down, in milliseconds since 1970 by the writer's clock. Only shown."""
+    error: str = ""
+    """The error of the check."""
+    set_state: str = ""
+    """The state that an operator has set, such as "draining"; "" if none."""
+
+    @property
+    def state(self) -> str:
+        """The state of a member with these marks."""
+        if self.set_state:
+            return self.set_state
+        return "down" if self.down else "up"
+
+
+def marks_of(member: Member) -> Marks | None:
+    """The marks of ``member``; None if it has neither a check nor a grace time. Any writer can
+    change attributes, so a mark that cannot be read counts as missing."""
+    attributes = member.attributes
+    if GRACE not in attributes or member.node is not None:
+        return None
+    set_state = attributes.get(SET_STATE, "")
+    return Marks(
+        grace_ms=_number(attributes[GRACE]),
+        lease=_number(attributes.get(LEASE, "")),
+        down=_WHYS.get(attributes.get(DOWN, "")),
+        since_ms=_number(attributes.get(SINCE, "")),
+        error=attributes.get(ERROR, ""),
+        set_state=set_state if set_state in _SET_STATES else "",
+    )
+
+
+def _number(text: str) -> int:
+    is_number = text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX
+    return int(text) if is_number else 0
+
+
+def own_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
+    """The user's part of ``attributes``."""
+    return {name: value for name, value in attributes.items() if name not in NAMES}
+
+
+def with_marks(attributes: Mapping[str, str], marks: Marks) -> dict[str, str]:
+    """``attributes`` with ``marks`` in place of any earlier marks."""
+    optional = {
+        LEASE: marks.lease,
+        DOWN: marks.down,
+        SINCE: marks.since_ms,
+        ERROR: marks.error,
+        SET_STATE: marks.set_state,
+    }
+    written = {name: str(value) for name, value in optional.items() if value}
+    return own_attributes(attributes) | {GRACE: str(marks.grace_ms)} | written
