@@ -1542,6 +1542,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """True if the voter cannot use the files that are now in the credentials folder."""
     listener_faults: tuple[FaultyListeners, ...] = ()
     """The faults that the listeners' reports show."""
+    keeps_members: bool = False
+    """True if the voter, while it leads, marks silent members and ends their grace time."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

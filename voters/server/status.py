@@ -351,6 +351,7 @@ class StatusReporter:
             are_credentials_refused=self._credentials.are_files_refused,
             down_ports=self.down_ports,
             ending_certificates=self.certificates.ending,
+            keeps_members=True,
         )
 
     def vitals(
