@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.commands import (
     Done,
     Lease,
     LevelRaise,
+    Member,
     encode_command,
     is_put,
     plain_put,
@@ -94,6 +95,11 @@ class MetadataMachine:
     def leases(self) -> Map[int, Lease]:
         """The leases of ``state``, without the cost of merging the buffered writes."""
         return self._state.leases
+
+    @property
+    def members(self) -> Map[str, Member]:
+        """The members of ``state``, as cheap as :attr:`leases`."""
+        return self._state.members
 
     def _collect(self, slot: int, key: str, value: str) -> bool:
         """Buffer the write of a key and return True, unless the write involves a lease, a binary

@@ -25,6 +25,7 @@ from trex_paxos.core.machine import METADATA, OWN_MACHINE, SERVICE_PREFIX, Machi
 from trex_paxos.core.metadata.calls import joined_state, split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.members.restoring import without_holders
 from trex_paxos.core.metadata.nodes.restoring import without_sources
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.replica import Capture, name_of
@@ -246,14 +247,15 @@ def encode_life(replica: Replica, slot: int, cluster: ClusterConfig) -> Iterator
 def _with_revision(data: bytes, slot: int) -> Iterable[bytes]:
     """The state ``data``, with ``slot`` as the only revision that etcd's clients may ask for. So a
     watcher of the old cluster has to read again: writes that the watcher has seen may be undone.
-    For the same reason, no node of a data store counts as a source to copy from.
+    For the same reason, no node of a data store counts as a source to copy from, and no member
+    with a check or a grace time counts as serving.
     """
     head, metadata, service = split_state(data)
     state = state_from(metadata)
-    if state.level < ETCD_LEVEL:
-        return [data]
-    state = msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
-    chunks = state_chunks(without_sources(state, time.time_ns() // 1_000_000))
+    if state.level >= ETCD_LEVEL:
+        state = msgspec.structs.replace(state, slot=slot, revision=slot, compacted=slot, deleted=())
+    time_ms = time.time_ns() // 1_000_000
+    chunks = state_chunks(without_holders(without_sources(state, time_ms), time_ms))
     return chunks if head is None else joined_state(head, chunks, [service])
 
 

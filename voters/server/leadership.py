@@ -1,9 +1,9 @@
 """The state that a voter keeps only while leading under one ballot.
 
 A :class:`Leadership` is created when the voter becomes leader, and dropped when the voter stops
-leading. The object holds the pending commands, linearizable reads and lease renewals, and the lease
-clock. The object does not run the algorithm, but returns proposals and heartbeat rounds as events,
-and the voter's loop applies them.
+leading. The object holds the pending commands, linearizable reads and lease renewals, the lease
+clock and the members' controller. The object does not run the algorithm, but returns proposals and
+heartbeat rounds as events, and the voter's loop applies them.
 
 A linearizable read or a lease renewal is answered when three conditions hold: an accept quorum has
 acknowledged a heartbeat round that began after the request arrived, all slots that this leader
@@ -29,7 +29,8 @@ import msgspec
 from trex_paxos.core.levels import NAMES_LEVEL
 from trex_paxos.core.machine import METADATA, QueryFailed, message_of
 from trex_paxos.core.metadata.calls import is_service
-from trex_paxos.core.metadata.commands import LeaseExpire, encode_command
+from trex_paxos.core.metadata.commands import ATTRIBUTE_BYTES_MAX, LeaseExpire, encode_command
+from trex_paxos.core.metadata.members.controller import MemberController
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, State, voters_now
 from trex_paxos.core.quorum import Tally
@@ -58,6 +59,8 @@ from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.lease_clock import LeaseClock
+from trex_paxos.voters.server.members.lease_guard import LeaseGuard
+from trex_paxos.voters.server.members.mass_expiry import MassExpiryLog
 from trex_paxos.voters.server.read_queue import QueuedRead, Read, ReadQueue
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
@@ -74,6 +77,8 @@ ROUNDS_IN_FLIGHT_MAX: Final = 2
 """Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
+STEP_BYTES_MAX: Final = 2 * ATTRIBUTE_BYTES_MAX
+"""No value with a step of the members' controller is larger."""
 READ_TICKS: Final = 2
 """What was in the sockets this many ticks ago has been read: the event loop polls them between
 timers. One tick is too few, because a timer that is overdue may run before the next poll.
@@ -147,8 +152,12 @@ class Leadership:
         """Pending watch requests."""
         self.leases: LeaseClock | None = None
         self.lease_session = 0
+        self._members: MemberController | None = None
+        """Starts with the lease clock."""
+        self._lease_guard = LeaseGuard(replica, self.barrier)
+        self._mass_expiry = MassExpiryLog()
         self.commit_figures_us = (0, 0)
-        """Median and 99th percentile of recent commit times, as of the last :meth:`measure`."""
+        """Median and 99th percentile of recent commit times, as of :meth:`each_second`."""
         self._config = config
         self._heartbeat_ms = heartbeat_ms
         self._replica = replica
@@ -193,15 +202,20 @@ class Leadership:
         return self._config.quorums(voters_now(self._config, state)).accept(yes) is Tally.WIN
 
     def propose(
-        self, role: Leader, expired: Iterable[int], submits: Iterable[tuple[Caller, Submit]]
+        self,
+        role: Leader,
+        expired: Iterable[int],
+        submits: Iterable[tuple[Caller, Submit]],
+        steps: Iterable[bytes] = (),
     ) -> Propose | None:
-        """Build one proposal from the expired leases and the submitted commands. Commands that
-        cannot be proposed are refused. Returns None if nothing is left to propose.
+        """Build one proposal from the expired leases, the ``steps`` of :meth:`member_steps` and the
+        submitted commands. Commands that cannot be proposed are refused. Returns None if nothing is
+        left to propose.
         """
         time_ms, traced = wall_ms(), LOG.isEnabledFor(logging.DEBUG)
         values: list[bytes] = []
-        for lease in expired:
-            command = encode_command(LeaseExpire(lease))
+        expiries = (encode_command(LeaseExpire(lease)) for lease in expired)
+        for command in chain(expiries, steps):
             value = Value(Kind.ENGINE, role.ballot, time_ms, self.lease_session, command=command)
             values.append(encode_value(value))
         allowed: tuple[Caller, int] | None = None  # a session's commands are usually adjacent
@@ -229,9 +243,10 @@ class Leadership:
                     continue
                 if submit.session < slot:
                     allowed = caller, submit.session
-            if submit.kind == Kind.COMMAND and (detail := self._replica.why_inadmissible(command)):
-                self._refuse(caller, submit.id, RefusalReason.MALFORMED, detail)
+            if submit.kind == Kind.COMMAND and (refusal := self._refusal(command)):
+                self._refuse(caller, submit.id, *refusal)
                 continue
+            self._lease_guard.proposed(slot, command)
             value = Value(
                 submit.kind,
                 role.ballot,
@@ -255,6 +270,12 @@ class Leadership:
         self._proposed.append((last, len(values), time.monotonic()))
         return Propose(tuple(values))
 
+    def _refusal(self, command: bytes) -> tuple[int, str] | None:
+        """The reason and the detail with which to refuse ``command``; None to propose it."""
+        if detail := self._replica.why_inadmissible(command):
+            return RefusalReason.MALFORMED, detail
+        return self._lease_guard.refusal(command)
+
     def applied(self, slot: int, value: bytes, delivered: Delivered | None) -> None:
         """Handle ``value`` having been applied in ``slot``: reply to the caller that waits for the
         slot, and wake the watches on the rows that the value changed. ``delivered`` is the
@@ -267,6 +288,8 @@ class Leadership:
         self._slots_seen += 1
         if changed := self._replica.leases_changed():
             self._note_leases(changed, waiting[0] if waiting else None)
+        if changed or self._replica.marked_changed:
+            self._note_members(has_lease_changed=bool(changed))
         if waiting is None:
             return
         caller, request_id, mine = waiting
@@ -287,9 +310,10 @@ class Leadership:
             self._took(*took)
         return at_s
 
-    def measure(self) -> None:
-        """Recompute ``commit_figures_us``: the median and 99th percentile of recent commit
-        times."""
+    def each_second(self) -> None:
+        """Recompute ``commit_figures_us``, and do the other work that is not urgent."""
+        self._lease_guard.forget_applied()
+        self._mass_expiry.each_second(self._clock())
         self.commit_figures_us = percentiles_us(self._commits_us)
 
     # --- reads ------------------------------------------------------------------------------
@@ -437,7 +461,7 @@ class Leadership:
 
     def open_lease_session(self, state: State, role: Leader) -> Propose | None:
         """The proposal that opens this leader's session; None if none is needed or possible now.
-        Each leader needs a session before timing or renewing leases.
+        Each leader needs a session before timing or renewing leases, or controlling members.
 
         Opening the session ends the previous leader's session, and so voids that leader's expiries.
         Such an expiry may still be accepted but not committed at a voter that took no part in this
@@ -447,7 +471,7 @@ class Leadership:
             self.leases is not None
             or self.lease_session >= role.counted  # in flight; a learned slot is another leader's
             or self._replica.applied < self.barrier
-            or not self._replica.lease_times_ms()
+            or not (self._replica.lease_times_ms() or self._replica.marks.ids)
             or window_left(state)[0] == 0
             or not self.quorum_has_room(state, role)
         ):
@@ -524,8 +548,40 @@ class Leadership:
         self._slots_seen = self._replica.applied
         self._lease_round = role.beat_acked
         self.leases.advance(now_ms, role.beat_acked)
+        if self._members is None or self._members.memory is not self._replica.marks:
+            self._members = MemberController(self._replica.marks, now_ms)
+        self._members.advance(now_ms)
 
     def keep_leases(self, expired: tuple[int, ...]) -> None:
         """Take back leases whose expiry was not proposed. They may be renewed, or expire later."""
         if expired and self.leases is not None:
             self.leases.give_up(expired)
+
+    # --- members ----------------------------------------------------------------------------
+
+    @property
+    def has_member_work(self) -> bool:
+        """True if :meth:`member_steps` may have steps although no lease has expired."""
+        return self._members is not None and self._members.has_work
+
+    def member_steps(self, expired: tuple[int, ...], slots: int, size: int) -> list[bytes]:
+        """The commands of the members' controller that go with the expiry of the leases
+        ``expired``, as far as they fit into ``slots`` slots and ``size`` bytes."""
+        members, machine = self._members, self._replica.metadata
+        if members is None or machine is None or not (expired or members.has_work):
+            return []
+        if members.memory is not self._replica.marks:
+            return []  # a snapshot was installed: the next round starts a new controller
+        return members.steps(machine.state, wall_ms(), expired, min(slots, size // STEP_BYTES_MAX))
+
+    def _note_members(self, *, has_lease_changed: bool) -> None:
+        """Handle a slot that has changed a lease or a marked member."""
+        replica, machine = self._replica, self._replica.metadata
+        if self._members is None or machine is None:
+            return
+        self._members.changed(machine.state, replica.marked_changed)
+        if has_lease_changed and replica.value.kind == Kind.ENGINE:  # an expiry
+            on_lease = [change for change in machine.changes if change.kind == "member"]
+            removed = sum(change.new is None for change in on_lease)
+            lost = [*replica.marked_changed, *(change.key for change in on_lease)]
+            self._mass_expiry.add(self._clock(), lost, len(machine.members) + removed)

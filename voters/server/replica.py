@@ -1,13 +1,14 @@
 """A voter's replica of the state machine.
 
 ``core.replica`` applies the log. This module adds what only a voter needs: logging the exceptions
-of a user's machine, feature levels, and the leader's lookups of rows, sessions and leases.
+of a user's machine, feature levels, the memory of members' marks, and the leader's lookups of rows,
+sessions and leases.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -15,6 +16,7 @@ import msgspec
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.reading import answer_within, version_within, why_not_answer
+from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import (
@@ -25,13 +27,14 @@ from trex_paxos.core.metadata.commands import (
     why_inadmissible,
 )
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.members.memory import MarkMemory
 from trex_paxos.core.metadata.queries import version_of
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.replica import Leveled, MachineReplica
-from trex_paxos.core.sessions import next_sequence
+from trex_paxos.core.sessions import Delivered, next_sequence
 from trex_paxos.core.snapshot import Snapshot
-from trex_paxos.core.wire.messages import Await
+from trex_paxos.core.wire.messages import Await, Value
 from trex_paxos.voters.logs import LOG
 
 LOG_EVERY_S: Final = 10.0
@@ -92,6 +95,35 @@ class Replica(MachineReplica[Machine]):
         self.lacking: Callable[[], Mapping[int, frozenset[int]]] = dict
         """By voter, the parts of ``interface`` that the other voter's class lacks."""
         self._leases: object = None
+        self.metadata: Final = machine if isinstance(machine, MetadataMachine) else None
+        """The machine, unless it is a user's own."""
+        self.marks = self._marks_in_state()
+        self.marked_changed: Sequence[str] = ()
+        """The marked members whose row or lease the newest slot has changed."""
+
+    def _marks_in_state(self) -> MarkMemory:
+        return MarkMemory(() if self.metadata is None else self.metadata.members.values())
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the whole state, and the memory of marks, with what ``snapshot`` has."""
+        super().restore(snapshot)
+        self.marks = self._marks_in_state()
+
+    def apply(
+        self, run: FixedRun, values: Iterable[Value] | None = None
+    ) -> Iterator[tuple[int, bytes, Delivered | None]]:
+        """As ``MachineReplica.apply``, and remember the marks of members."""
+        slots, machine = super().apply(run, values), self.metadata
+        if machine is None:
+            yield from slots
+            return
+        members, leases = machine.members, machine.leases
+        for applied in slots:
+            self.marked_changed = ()
+            if machine.members is not members or machine.leases is not leases:
+                members, leases = machine.members, machine.leases
+                self.marked_changed = self.marks.note(machine.changes, leases)
+            yield applied
 
     @property
     def level(self) -> int:

@@ -107,7 +107,7 @@ from trex_paxos.voters.server.checks import (
     RevocationCheck,
     SeatCheck,
 )
-from trex_paxos.voters.server.leadership import TOO_MANY_READS, Leadership
+from trex_paxos.voters.server.leadership import STEP_BYTES_MAX, TOO_MANY_READS, Leadership
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.role_log import RoleLog
@@ -792,7 +792,7 @@ class Voter(OwnClients):
         caller.reply(Refusal(request_id, reason, leader, detail))
 
     def _propose(self) -> None:
-        """Propose what clients submitted, and the expiry of leases, as the window allows."""
+        """Propose what clients submitted, expiries and steps for members, as the window allows."""
         role, leadership, clients = self.state.role, self._leadership, self._clients
         if type(role) is Candidate:
             return  # keep requests queued until the election ends; this voter usually wins
@@ -805,7 +805,7 @@ class Voter(OwnClients):
         expired = leadership.expired_leases(
             role, clients.urgent, clients.unread, clients.is_crowded
         )
-        if not clients.submits and not expired:
+        if not (clients.submits or expired or leadership.has_member_work):
             return
         slots, size = window_left(self.state)
         if not leadership.quorum_has_room(self.state, role):
@@ -815,11 +815,12 @@ class Voter(OwnClients):
         if slots == 0:
             return
         expired = expired[:slots]
+        steps = leadership.member_steps(expired, slots - len(expired), size)
+        slots -= len(expired) + len(steps)
+        size -= len(steps) * STEP_BYTES_MAX
         # Commands wait in the inbox, which is fair to all clients, until earlier slots are applied.
-        submits = (
-            [] if self._applying.applier.runs else clients.take_submits(slots - len(expired), size)
-        )
-        if proposal := leadership.propose(role, expired, submits):
+        submits = [] if self._applying.applier.runs else clients.take_submits(slots, size)
+        if proposal := leadership.propose(role, expired, submits, steps):
             self._fold_proposal(role, proposal)
 
     def _fold_proposal(self, role: Leader, proposal: Propose) -> Leader:
@@ -973,7 +974,7 @@ class Voter(OwnClients):
         self._checks.revocations.run(self.replica.machine)
 
     def _each_second_as_leader(self, leadership: Leadership) -> None:
-        leadership.measure()
+        leadership.each_second()
         if leadership.leases is not None:
             self._report.leases_delayed(self._turns.now_s, *leadership.leases.take_delays())
         reconfiguration = self._admin.reconfiguration

@@ -1,0 +1,92 @@
+"""The marks that every voter remembers as it applies the log.
+
+Any writer of a member can erase or damage its marks, and the state then no longer says who holds
+the member. The memory is not part of the state: after a snapshot, it begins with what that has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterable
+
+from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.members.marks import GRACE, LEASE, Marks, marks_of, with_marks
+
+
+class MarkMemory:
+    """The last sound marks of each marked member, beginning with those of ``members``."""
+
+    def __init__(self, members: Iterable[Member] = ()) -> None:
+        self._rows: dict[str, Member] = {}
+        """Rows, not marks: reading all marks of a snapshot would hold up the voter."""
+        self._by_lease: dict[str, set[str]] = {}
+        for member in members:
+            self._remember(member)
+
+    @property
+    def ids(self) -> Collection[str]:
+        """The ids of all marked members."""
+        return self._rows.keys()
+
+    def marks(self, member_id: str) -> Marks | None:
+        """The marks that the member should have; None if it is gone or was never marked."""
+        row = self._rows.get(member_id)
+        return None if row is None else marks_of(row)
+
+    def held_by(self, lease: int) -> list[str]:
+        """The ids of the kept members whose marks name ``lease``, ascending."""
+        return sorted(self._by_lease.get(str(lease), ()))
+
+    def note(self, changes: Iterable[Change], leases: Container[int]) -> list[str]:
+        """Follow the ``changes`` of one slot, after which ``leases`` live. Returns the ids of the
+        marked members that were changed, or whose lease was."""
+        concerned: list[str] = []
+        for change in changes:
+            if change.kind == "lease":
+                concerned += self.held_by(int(change.key))
+            elif change.kind == "member":
+                was_marked = change.key in self._rows
+                self._follow(change, leases)
+                if was_marked or change.key in self._rows:
+                    concerned.append(change.key)
+        return concerned
+
+    def _follow(self, change: Change, leases: Container[int]) -> None:
+        member, known = change.new, self._rows.get(change.key)
+        if not isinstance(member, Member):
+            self._forget(change.key)
+        elif known is None or _is_another(member, known) or _is_sound(member, known, leases):
+            self._forget(change.key)
+            self._remember(member)
+
+    def _remember(self, member: Member) -> None:
+        if GRACE in member.attributes and member.node is None:
+            self._rows[member.id] = member
+            if lease := member.attributes.get(LEASE):
+                self._by_lease.setdefault(lease, set()).add(member.id)
+
+    def _forget(self, member_id: str) -> None:
+        row = self._rows.pop(member_id, None)
+        if row is not None and (lease := row.attributes.get(LEASE)):
+            self._by_lease[lease].remove(member_id)
+            if not self._by_lease[lease]:
+                del self._by_lease[lease]
+
+
+def _is_another(member: Member, known: Member) -> bool:
+    """True if ``member`` has joined anew, or a process has taken it onto a lease of its own."""
+    return member.joined_slot != known.joined_slot or member.lease not in (0, known.lease)
+
+
+def _is_sound(member: Member, known: Member, leases: Container[int]) -> bool:
+    """True if a writer that knows the marks can have made ``member`` out of ``known``."""
+    marks, before = marks_of(member), marks_of(known)
+    if marks is None or before is None or member.state != marks.state:
+        return False
+    if member.attributes != with_marks(member.attributes, marks):
+        return False
+    if not marks.grace_ms:
+        return bool(member.lease)
+    if before.lease in leases and marks.lease not in leases:
+        # Only a stop lets go of a living lease. Anything else is an outdated copy of the marks.
+        return marks.down == "stopped" and not marks.lease
+    return bool(marks.lease or marks.down)

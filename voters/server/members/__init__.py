@@ -1,0 +1,1 @@
+"""What a leader does for members beside running their controller: rights, and its log."""
