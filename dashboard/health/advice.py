@@ -21,7 +21,13 @@ from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.stream.listener_faults import Fault, faults_of
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health import certificates, listener_faults, rules, topics
+from trex_paxos.dashboard.health import (
+    certificates,
+    listener_faults,
+    member_troubles,
+    rules,
+    topics,
+)
 from trex_paxos.dashboard.health.rules import (
     GREETED_S,
     LINK_MS,
@@ -432,6 +438,7 @@ def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]
     found += (each for each in topics.findings(facts) if (each.subject, each.code) not in causes)
     found += _about_listeners(view)
     found += view.rings
+    found += member_troubles.findings(facts.reports.values())
     found += view.group_findings
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return tuple(found)

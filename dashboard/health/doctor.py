@@ -28,6 +28,8 @@ from trex_paxos.dashboard.health import (
     feature_levels,
     group_words,
     listener_faults,
+    member_checks,
+    member_troubles,
     ring_words,
     rules,
     status_report,
@@ -177,6 +179,7 @@ class Evidence(msgspec.Struct, frozen=True):
     """The groups of workers that the certificate used here may read."""
     groups_unread: str = ""
     """Why the groups of workers could not be read."""
+    members: member_checks.MembersRead = member_checks.MembersRead()
 
     @property
     def statuses(self) -> dict[int, Status]:
@@ -228,6 +231,8 @@ class Evidence(msgspec.Struct, frozen=True):
             if status.snapshot_error and reports[voter].snapshot_error:
                 whole = status.snapshot_error
                 reports[voter] = msgspec.structs.replace(reports[voter], snapshot_error=whole)
+            if troubles := status.member_troubles:  # a heartbeat has only some, without names
+                reports[voter] = msgspec.structs.replace(reports[voter], member_troubles=troubles)
         # A heartbeat names only the first certificate, and shortens its name.
         named = certificates.named_by({**heard.reports, **self.statuses}.values())
         of_listeners = (each for each in heard.ending_certificates if each.kind != "client")
@@ -328,7 +333,7 @@ def _verdict(seen: advice.Verdict, judged: Health, checks: list[Finding]) -> tup
 
 
 def _is_of_a_ring(fault: Finding) -> bool:
-    return fault.check == ring_words.CHECK and fault.subject != "cluster"
+    return fault.check in (ring_words.CHECK, member_troubles.CHECK) and fault.subject != "cluster"
 
 
 def _unprobed(evidence: Evidence, found: Iterable[Finding]) -> Iterator[Finding]:
@@ -825,6 +830,11 @@ def _rings(evidence: Evidence) -> Iterator[Finding]:
     yield Finding(ring_words.CHECK, "ok", "cluster", f"{words}; no plan waits")
 
 
+def _members(evidence: Evidence) -> Iterator[Finding]:
+    leader = evidence.statuses.get(evidence.health.leader)
+    return member_checks.findings(evidence.members, leader, evidence.view.now_ms)
+
+
 def _groups(evidence: Evidence) -> Iterator[Finding]:
     for group in evidence.groups:
         yield from group_words.findings(group, evidence.view.now_ms)
@@ -986,6 +996,7 @@ _JUDGES: Final[tuple[_Judge, ...]] = (
     _journal,
     _listeners,
     _rings,
+    _members,
     _groups,
     _versions,
     _certificates,

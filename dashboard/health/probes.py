@@ -43,6 +43,8 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
 )
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
+from trex_paxos.dashboard.health.member_checks import MembersRead
+from trex_paxos.dashboard.health.member_probe import read_members
 from trex_paxos.dashboard.health.revoked import has_own_machine, missed_revocations, revoked_voters
 from trex_paxos.dashboard.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
 from trex_paxos.dashboard.health.ring_report import RingReport
@@ -145,6 +147,7 @@ async def gather(
         rings_unread=rings_unread,
         have_rings_failed=have_rings_failed,
         groups=groups,
+        members=await _members(today, credentials, answers),
         groups_unread=groups_unread,
         unfollowed="; ".join(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
@@ -315,6 +318,19 @@ async def _groups(
             return await read_groups(client, is_overview=True), ""
     except TrexError as error:
         return (), str(error) if is_failure(error) else ""
+
+
+async def _members(
+    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
+) -> MembersRead:
+    """The ordinary members. Other checks report a missing leader."""
+    if has_own_machine(answers.values()) or all(each.role != "leader" for each in answers.values()):
+        return MembersRead()
+    try:
+        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
+            return await read_members(client)
+    except TrexError as error:
+        return MembersRead(unread=str(error) if is_failure(error) else "")
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:

@@ -22,10 +22,12 @@ from trex_paxos.dashboard.health import (
     divergence,
     feature_levels,
     listener_faults,
+    member_troubles,
     rules,
     uncompared,
 )
 from trex_paxos.dashboard.health.rules import Cause, Health
+from trex_paxos.dashboard.health.topics import Finding
 from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
@@ -129,6 +131,7 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines = [leads + writes]
     for voter, causes in _problems(found, judged).items():
         lines += [f"Voter {voter} {cause.words}. {cause.advice}" for cause in causes]
+    lines += [f"The {each.subject} {each.words}. {each.advice}" for each in ring_troubles(found)]
     lines += _overloaded(found)
     lines += _machine(found)
     lines += [f"Warning from {voters}: {text}" for text, voters in service_warnings(found).items()]
@@ -141,6 +144,11 @@ def status_words(found: Mapping[int, Status | Unavailable], judged: Health) -> l
     lines += _expiring(found)
     lines += filter(None, [feature_levels.ready(found)])
     return [*lines, judged.advice]
+
+
+def ring_troubles(found: Mapping[int, Status | Unavailable]) -> Iterator[Finding]:
+    """What the voters report of the rings of ordinary members."""
+    return member_troubles.findings([each for each in found.values() if isinstance(each, Status)])
 
 
 def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
@@ -282,6 +290,7 @@ def status_json(
                 "overload": plain(each.overload),
                 "ending_certificates": plain(each.ending_certificates),
                 "listener_faults": [plain(fault) for fault in each.listener_faults],
+                "member_troubles": plain(each.member_troubles),
                 "differing_listeners": dict(each.differing_listeners),
             }
             objects.append(fields | common)

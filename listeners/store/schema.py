@@ -13,6 +13,7 @@ Tables::
               tokens_per_weight. This table and the next three are there from feature level 5 on
     ring_ranges   ring, and the columns of ``ring``: the ranges of all rings
     ring_members  ring, and the columns of ``members``
+    member_health  ring, id, state, why, since, error: see ``member_health``
     ring_shares   ring, member, ranges (as first owner), share (of the tokens, 0 .. 1), copies (the
               share of which the member is any replica)
     ring_nodes    ring, id, zone, status, since, since_slot, has_data: the nodes of stores. This
@@ -104,6 +105,7 @@ from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
+from trex_paxos.listeners.store.member_health import member_health_view
 from trex_paxos.listeners.store.partitions import PARTITION_VIEWS
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
@@ -469,6 +471,7 @@ MACROS: Final = (
         count(*) AS slots, min(time) AS first_time, max(time) AS last_time
     FROM main.commits GROUP BY ballot ORDER BY first_slot""",
     *PARTITION_VIEWS,
+    member_health_view("SELECT 'default' AS ring, * FROM main.members"),
 )
 """Macros and views that are recreated whenever a store is opened. They hold no data, and older
 files get them this way."""
@@ -512,6 +515,7 @@ _RING_VIEWS: Final = (
         )
     ) GROUP BY ring, member ORDER BY ring, member""",
     *_RING_MEMBERS,
+    member_health_view("FROM main.ring_members"),
 )
 
 
@@ -626,7 +630,12 @@ LEVEL_STEPS: Final = {
     NODES_LEVEL: LevelStep(
         (MEMBERS_7, PLANS),
         ("ALTER TABLE main.members ADD COLUMN node JSON", PLANS.create),
-        (_at("members_at", MEMBERS_7, "member"), *_RING_MEMBERS, *_NODE_VIEWS),
+        (
+            _at("members_at", MEMBERS_7, "member"),
+            *_RING_MEMBERS,
+            *_NODE_VIEWS,
+            member_health_view("FROM main.ring_members WHERE node IS NULL"),
+        ),
     ),
 }
 """The steps by level. A file gets a step only on reaching that level, so that older versions can

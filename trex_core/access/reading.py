@@ -344,18 +344,28 @@ def status_within(grant: Grant, status: Status) -> Status:
     The counts of rows are removed, and so are listeners with unreadable names: a listener has the
     same name as its member. The reason for a failed snapshot and the warnings about a service are
     hidden because they may quote the state. The names of certificates would reveal other
-    applications.
+    applications. A ring's troubles need the right to read the whole ring.
     """
     if not grant.read_prefixes:
         return status
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
     down = tuple(each for each in status.down_ports if may_read(grant, each[0]))
+    faults = tuple(
+        replace(each, total=len(names), names=names)
+        for each in status.listener_faults
+        if (names := tuple(name for name in each.names if may_read(grant, name)))
+    )
+    troubles = status.member_troubles and tuple(
+        each for each in status.member_troubles if may_read(grant, each.prefix)
+    )
     why = status.snapshot_error and "this certificate may not read the reason"
     return replace(
         status,
         used=(),
         differing_listeners=differing,
         down_ports=down,
+        listener_faults=faults,
+        member_troubles=troubles,
         snapshot_error=why,
         service_warnings=(),
         ending_certificates=None,

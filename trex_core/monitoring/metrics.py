@@ -305,6 +305,36 @@ VOTER: Final = (
         "voter",
     ),
     Metric(
+        "trex_members",
+        "gauge",
+        "Members that are `up`, `joining`, `stopped`, `silent`, `failing`, `drained` or `set down`",
+        lambda v, _: {
+            (ring or "default", condition): number
+            for ring, counts in v.members.counts.items()
+            for condition, number in counts.items()
+        },
+        "ring,condition",
+    ),
+    Metric(
+        "trex_member_down_timestamp_seconds",
+        "gauge",
+        "Since when a member does not serve; 0: unknown. At most 32 members",
+        lambda v, _: {
+            (each.ring or "default", each.id, each.why): each.since_ms / 1000
+            for each in v.members.absent
+        },
+        "ring,member,why",
+    ),
+    Metric(
+        "trex_members_in_trouble",
+        "gauge",
+        "Members that a [trouble](troubleshooting.md#members-are-down) concerns, for the worst 16",
+        lambda v, _: {
+            (each.ring or "default", each.kind): each.count for each in v.members.troubles
+        },
+        "ring,trouble",
+    ),
+    Metric(
         "trex_events_total",
         "counter",
         "All events that the voter counts, by name",

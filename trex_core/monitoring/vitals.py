@@ -16,7 +16,7 @@ import msgspec
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.alarms import divergence_words, listener_words
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
-from trex_paxos.core.wire.messages import ServiceFigures, Status
+from trex_paxos.core.wire.messages import MemberTrouble, ServiceFigures, Status
 
 VITALS: Final = b"="
 """The prefix of a report among the lines sent to a child process.
@@ -96,6 +96,25 @@ class Histogram:
         return Durations(tuple(self._counts), self._sum_us)
 
 
+class AbsentMember(msgspec.Struct, frozen=True, array_like=True):
+    """A member that is not up. ``since_ms`` is 0 if the time is unknown."""
+
+    ring: str
+    id: str
+    why: str
+    since_ms: int
+
+
+class MemberVitals(msgspec.Struct, frozen=True):
+    """A voter's view of the rings of ordinary members."""
+
+    counts: dict[str, dict[str, int]] = {}
+    """For each ring, the number of members in each condition."""
+    absent: tuple[AbsentMember, ...] = ()
+    """Some members that are not up. Silent and failing members are first."""
+    troubles: tuple[MemberTrouble, ...] = ()
+
+
 class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """A voter's health report, measured at ``at_s`` on the machine's monotonic clock.
 
@@ -127,6 +146,7 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     """For each quota of the state: how much is used, and the limit."""
     service: ServiceFigures | None = None
     read_replicas: int = 0
+    members: MemberVitals = MemberVitals()
     port_certificate_until_s: int = 0
     """When the certificate of the voter's HTTP port expires; 0: the port has no certificate."""
 

@@ -856,6 +856,18 @@ class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
     unused_s: Number = 0
 
 
+class MemberTrouble(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A trouble (``monitoring.members``) that concerns ``count`` of ``total`` members of a ring.
+    ``prefix`` is the ring's, and ``names`` are a few of those members."""
+
+    kind: str
+    ring: str
+    count: Number
+    total: Number
+    prefix: str = ""
+    names: tuple[str, ...] = ()
+
+
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in the voter's stream heartbeat.
 
@@ -941,6 +953,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The age of the heartbeat's slot (``stream.freshness``). None: not reported."""
     clock_ms: Number = 0
     """The time since the voter's machine has booted. 0: not reported."""
+    member_troubles: tuple[MemberTrouble, ...] | None = None
+    """The first of ``Status.member_troubles``, without prefixes and names."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1544,6 +1558,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """The faults that the listeners' reports show."""
     keeps_members: bool = False
     """True if the voter, while it leads, marks silent members and ends their grace time."""
+    member_troubles: tuple[MemberTrouble, ...] | None = None
+    """The troubles of rings of ordinary members, the worst first. None from older versions."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -25,12 +25,17 @@ class Serving(NamedTuple):
     @property
     def ignores_health(self) -> bool:
         """True if the suspect members serve (S2)."""
-        return bool(self.suspect) and len(self.suspect) >= 2 * len(self.up)
+        return ignores_health(up=len(self.up), suspect=len(self.suspect))
 
     @property
     def members(self) -> tuple[Member, ...]:
         """The members that get requests."""
         return self.up + self.suspect if self.ignores_health else self.up
+
+
+def ignores_health(*, up: int, suspect: int) -> bool:
+    """True if the suspect members of a ring with these numbers serve (S2)."""
+    return suspect > 0 and suspect >= 2 * up
 
 
 def is_suspect(member: Member) -> bool:

@@ -1,0 +1,38 @@
+"""What operators are shown of a member that does not serve: why, and since when."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.marks import marks_of
+
+LATEST_MS: Final = 10**14
+"""A later time is damage. Calendars cannot show every number that a writer may store."""
+BY_STATE: Final = {"draining": "drained", "down": "set down"}
+"""The reason for a state that no check and no lease has caused."""
+
+
+class Condition(NamedTuple):
+    """Why a member is not up. The SQL view ``member_health`` has the same rule."""
+
+    why: str | None = None
+    """"stopped", "silent", "failing", "drained" or "set down"; None if up or joining."""
+    since_ms: int | None = None
+    """Since when the member's process does not serve, if that is known."""
+    error: str | None = None
+    """The error of the check. This is users' text."""
+
+
+def condition_of(member: Member) -> Condition:
+    """The condition of ``member``. A node of a data store has a status instead."""
+    why = BY_STATE.get(member.state)
+    if why is None or member.node is not None:
+        return Condition()
+    marks = marks_of(member)
+    if marks is None:
+        return Condition(why)
+    if member.state == "down" and marks.down and not marks.set_state:
+        why = marks.down
+    since_ms = marks.since_ms if 0 < marks.since_ms < LATEST_MS else None
+    return Condition(why, since_ms, marks.error or None)
