@@ -30,6 +30,7 @@ import anyio
 
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.commands import ClaimPut, Command, LeaseGrant, Txn
+from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.rings.specs import NAMED_SETTINGS
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.local import Child, LocalCluster
@@ -43,6 +44,7 @@ DEADLINE_S = 300.0
 LONG_MS = 3_600_000
 OPERATIONS = limits.TXN_OPERATIONS_MAX
 VALUE_BYTES = 128 << 10
+SILENT_MEMBERS = 1000
 _TURN = re.compile(r"^turn (\S+) (\S+) (\S+)$", re.MULTILINE)
 
 
@@ -203,6 +205,26 @@ async def fill_transaction(client: Client, _free: Mapping[str, int]) -> Command:
     return Txn((when.configs("key/", slot_max=1 << 62),), (do.put("more", ""),))
 
 
+async def fill_silence(client: Client, _free: Mapping[str, int]) -> Command:
+    """Kept members whose leases run out at the same moment, until the leader has removed them."""
+    leases: list[int] = []
+
+    async def hold(name: str) -> None:
+        lease = (await client.grant(5000)).slot
+        leases.append(lease)
+        attributes = with_marks({}, Marks(grace_ms=2000, lease=lease))
+        await client.execute(limits.MemberJoin(name, attributes=attributes))
+
+    async with anyio.create_task_group() as group:
+        for number in range(SILENT_MEMBERS):
+            group.start_soon(hold, f"kept-{number}")
+    assert len(await client.renew(tuple(leases))) == SILENT_MEMBERS
+    for number in range(SILENT_MEMBERS):
+        while member := await client.member(f"kept-{number}"):
+            await client.driver.changed("member", member.id, member.updated_slot)
+    return Txn(then=(do.get("k"),) * (OPERATIONS + 1))
+
+
 FILLS: dict[str, Callable[[Client, Mapping[str, int]], Awaitable[Command]]] = {
     "keys": fill_keys,
     "bytes": fill_bytes,
@@ -213,6 +235,7 @@ FILLS: dict[str, Callable[[Client, Mapping[str, int]], Awaitable[Command]]] = {
     "claims": fill_claims,
     "deletion": fill_deletion,
     "transaction": fill_transaction,
+    "silence": fill_silence,
 }
 
 

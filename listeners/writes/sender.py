@@ -109,6 +109,9 @@ class WriteSender:
                     lambda: settled(driver.resolve(unknown, KEPT_S), goes_on=False),
                 ) from None
             except TrexError as error:
+                if isinstance(error, Unauthorized) and isinstance(command, KvRevoke):
+                    # The prefixes that the leader has refused may be the caller's.
+                    raise RefusedError(403, "forbidden", str(error)) from None
                 raise _refusal(error) from None
             return order.receipt(outcome.body, outcome.slot)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.core.metadata.members.controlled import joining, kept
 from tests.writes.served import PATIENT_S, holding, issued, serving
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import encode_command
@@ -95,6 +96,16 @@ async def test_prefixes_revoke_a_lease_that_holds_nothing_else(cluster, secure, 
     assert (await app.delete(f"leases/{lease}")).status == 200
     assert (await client.get("app/leased"), await client.member("app/leased")) == (None, None)
     assert (await app.delete(f"leases/{lease}")).error == (404, "lease_not_found")
+
+
+async def test_prefixes_revoke_no_lease_of_another_writers_kept_member(cluster, secure, client):
+    lease = (await client.grant(600_000)).slot
+    await client.execute(joining("other/kept", kept(lease)))
+    refused = await holding(cluster, secure, APP).delete(f"leases/{lease}")
+    assert refused.error == FORBIDDEN and "--write-credentials" not in refused.json["message"]
+    owner = holding(cluster, secure, Grant("other", "writer", ("other/",)))
+    assert (await owner.delete(f"leases/{lease}")).status == 200
+    await client.leave("other/kept")
 
 
 async def test_a_lease_is_named_by_its_slot_whatever_etcd_calls_it(cluster, secure, client):

@@ -13,7 +13,7 @@ MUTANTS = (
         "restored-nodes-are-sources",
         "a backup cannot know which node has every write",
         RESTORE,
-        "without_sources(state, time.time_ns() // 1_000_000)",
+        "without_sources(state, time_ms)",
         "state",
         "voters/recovery/test_restore.py::test_after_a_restore_no_node_is_current_or_a_source",
     ),
