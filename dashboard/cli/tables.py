@@ -329,7 +329,7 @@ def status_table(
     from rich.console import Group
     from rich.text import Text
 
-    from trex_paxos.dashboard.health.status_report import status_rows
+    from trex_paxos.dashboard.health.status_report import ring_troubles, status_rows
 
     rows = status_rows(config, found, judged)
     shown = list(rows[0])
@@ -344,7 +344,8 @@ def status_table(
     elif missing := [name for name in rows[0] if name not in shown]:
         table.append(Text(f"A wider terminal also shows: {', '.join(missing)}.", "dim"))
     first, *rest = map(Text, _status_summary(found, judged, rings))
-    is_well = judged.serves and not (rings and rings.is_bad)
+    has_bad_ring = any(each.level == "bad" for each in ring_troubles(found))
+    is_well = judged.serves and not has_bad_ring and not (rings and rings.is_bad)
     first.stylize("green" if is_well else "bold red")
     return Group(*table, Text(), first, *rest)
 

@@ -18,6 +18,8 @@ import msgspec
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.rings import changes_of, members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import (
@@ -32,7 +34,7 @@ from trex_paxos.core.metadata.rings.ring import (
 )
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.fmt import as_markdown, count, plural
+from trex_paxos.dashboard.fmt import age, as_markdown, count, plural
 
 SPACE: Final = 1 << 64
 """The size of the token space."""
@@ -130,6 +132,8 @@ class ShownRing(msgspec.Struct, frozen=True):
     """The state of each member that is neither up nor, as a data store's node, in sync."""
     has_nodes: bool
     """True if this is the ring of a data store."""
+    has_absences: bool = False
+    """True if an ordinary member is down or drained since a known time."""
 
     def of(self, member: str) -> Holding:
         """How much of the ring ``member`` holds, as first replica and as any replica."""
@@ -246,6 +250,7 @@ def _placed(
         states=Counter(map(shown_state, members.values())),
         not_up={name: shown_state(each) for name, each in members.items() if each.state != "up"},
         has_nodes=any(member.node for member in members.values()),
+        has_absences=any(condition_of(member).since_ms for member in members.values()),
     )
 
 
@@ -480,6 +485,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
         f"It joined in slot {count(member.joined_slot)} and changed last in slot "
         f"{count(member.updated_slot)}. {_its_lease(member)}"
     )
+    if error := condition_of(member).error:
+        lines.append(f"Its check has failed with: {as_markdown(error)}")
     if status == "down" and member.node:
         lines.append("If it will not come back, use `trex ring replace` or `trex ring leave`.")
     elif status == "down":
@@ -488,6 +495,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
 
 
 def _its_lease(member: Member) -> str:
+    if (marks := marks_of(member)) and marks.grace_ms:
+        return f"It outlives its process by a grace time of {age(marks.grace_ms)}."
     if not member.lease:
         return "It lives on no lease: it stays until somebody lets it leave."
     if member.node and member.state != "joining":

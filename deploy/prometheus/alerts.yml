@@ -208,6 +208,38 @@ groups:
           summary: Listener {{ $labels.instance }} loses packets
           description: It keeps up by repairs. Run `trex doctor` on its machine.
   # Every listener reports every ring. Only those that are ready count, since the others may be behind.
+  # A voter that is not ready may have an old state.
+  - name: trex-members
+    rules:
+      - alert: TrexNoMemberServes
+        expr: max by (job, ring) (trex_members_in_trouble{trouble="none_serves"} and on (job, instance) trex_ready == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No member of the ring {{ $labels.ring }} serves
+          description: '`trex members` says why. Start a member, or undo a drain.'
+      - alert: TrexMemberHealthIgnored
+        expr: max by (job, ring) (trex_members_in_trouble{trouble="health_ignored"} and on (job, instance) trex_ready == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: The ring {{ $labels.ring }} sends requests to {{ $value }} silent or failing members
+          description: 'They are two thirds of the ring or more. `trex status` says what to do.'
+      - alert: TrexManyMembersLost
+        expr: max by (job, ring) (trex_members_in_trouble{trouble=~"many_lost|many_returned"} and on (job, instance) trex_ready == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: The ring {{ $labels.ring }} has lost {{ $value }} members within ten minutes
+          description: 'Their leases have expired. `trex status` says whether they are back.'
+      - alert: TrexMemberComesAndGoes
+        expr: max by (job, ring) (trex_members_in_trouble{trouble="unsteady"} and on (job, instance) trex_ready == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: Members of the ring {{ $labels.ring }} keep coming and going
+          description: '`trex status` names them. Look in their logs for a crash loop.'
   - name: trex-rings
     rules:
       - alert: TrexRingUnreadable

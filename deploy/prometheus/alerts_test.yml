@@ -553,3 +553,63 @@ tests:
             exp_annotations:
               summary: Listener l1 routes by a ring that may be 41s old
               description: No voter that is in touch with a majority has confirmed the ring. The listener's `/readyz` says why.
+  - name: troubles of members come and go, and a cut-off voter keeps an old one
+    interval: 1m
+    input_series:
+      - series: trex_ready{job="trex-voters", instance="one"}
+        values: 1x9
+      - series: trex_ready{job="trex-voters", instance="cut"}
+        values: 0x9
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="none_serves", trouble="none_serves"}
+        values: 4x3 stale
+      - series: trex_members_in_trouble{job="trex-voters", instance="cut", ring="none_serves", trouble="none_serves"}
+        values: 5x9
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="health_ignored", trouble="health_ignored"}
+        values: 4x3 stale
+      - series: trex_members_in_trouble{job="trex-voters", instance="cut", ring="health_ignored", trouble="health_ignored"}
+        values: 5x9
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="many_lost", trouble="many_lost"}
+        values: 4x3 stale
+      - series: trex_members_in_trouble{job="trex-voters", instance="cut", ring="many_lost", trouble="many_lost"}
+        values: 5x9
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="unsteady", trouble="unsteady"}
+        values: 4x3 stale
+      - series: trex_members_in_trouble{job="trex-voters", instance="cut", ring="unsteady", trouble="unsteady"}
+        values: 5x9
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: TrexNoMemberServes
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trex-voters, ring: none_serves}
+            exp_annotations:
+              summary: No member of the ring none_serves serves
+              description: '`trex members` says why. Start a member, or undo a drain.'
+      - eval_time: 6m
+        alertname: TrexNoMemberServes
+      - eval_time: 2m
+        alertname: TrexMemberHealthIgnored
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trex-voters, ring: health_ignored}
+            exp_annotations:
+              summary: The ring health_ignored sends requests to 4 silent or failing members
+              description: 'They are two thirds of the ring or more. `trex status` says what to do.'
+      - eval_time: 6m
+        alertname: TrexMemberHealthIgnored
+      - eval_time: 2m
+        alertname: TrexManyMembersLost
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, ring: many_lost}
+            exp_annotations:
+              summary: The ring many_lost has lost 4 members within ten minutes
+              description: 'Their leases have expired. `trex status` says whether they are back.'
+      - eval_time: 6m
+        alertname: TrexManyMembersLost
+      - eval_time: 2m
+        alertname: TrexMemberComesAndGoes
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, ring: unsteady}
+            exp_annotations:
+              summary: Members of the ring unsteady keep coming and going
+              description: '`trex status` names them. Look in their logs for a crash loop.'
+      - eval_time: 6m
+        alertname: TrexMemberComesAndGoes

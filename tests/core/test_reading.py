@@ -286,6 +286,15 @@ def test_a_transaction_that_is_too_long_is_refused_unread(txn):
         proposed(txn)
 
 
+def test_a_status_has_only_the_troubles_of_readable_rings_and_listeners():
+    troubles = tuple(m.MemberTrouble("unsteady", "r", 1, 1, at) for at in ("", "sh", "shared/"))
+    faults = (m.FaultyListeners("old_ring", 9, ("secrets/1", "shared/1")),)
+    status = m.Status(*[0] * 24, member_troubles=troubles, listener_faults=faults)
+    shown = status_within(BILLING, status)
+    assert shown.member_troubles == troubles[2:]
+    assert shown.listener_faults == (m.FaultyListeners("old_ring", 1, ("shared/1",)),)
+
+
 def test_status_and_levels_hold_no_counts_and_no_other_names():
     listeners = (("secrets/1", 5), ("shared/1", 6))
     warnings = ("Shop.users['ann'] is a Guest",)

@@ -36,6 +36,7 @@ from trex_paxos.core.sessions import Delivered, next_sequence
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import Await, Value
 from trex_paxos.voters.logs import LOG
+from trex_paxos.voters.server.member_watch import MemberWatch
 
 LOG_EVERY_S: Final = 10.0
 """Minimum time between two logged exceptions of a state machine, in seconds."""
@@ -97,6 +98,7 @@ class Replica(MachineReplica[Machine]):
         self._leases: object = None
         self.metadata: Final = machine if isinstance(machine, MetadataMachine) else None
         """The machine, unless it is a user's own."""
+        self.member_watch: Final = MemberWatch(self.metadata)
         self.marks = self._marks_in_state()
         self.marked_changed: Sequence[str] = ()
         """The marked members whose row or lease the newest slot has changed."""
@@ -107,6 +109,7 @@ class Replica(MachineReplica[Machine]):
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the whole state, and the memory of marks, with what ``snapshot`` has."""
         super().restore(snapshot)
+        self.member_watch.restored()
         self.marks = self._marks_in_state()
 
     def apply(
@@ -123,6 +126,7 @@ class Replica(MachineReplica[Machine]):
             if machine.members is not members or machine.leases is not leases:
                 members, leases = machine.members, machine.leases
                 self.marked_changed = self.marks.note(machine.changes, leases)
+                self.member_watch.applied(self.value)
             yield applied
 
     @property

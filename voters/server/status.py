@@ -53,6 +53,8 @@ from trex_paxos.voters.storage.journal import Journal
 
 TRANSITIONS_PER_TIP: Final = 8
 """Number of recent role changes in each tip (the stream's heartbeat)."""
+TROUBLES_PER_TIP: Final = 3
+"""Number of the rings' troubles in each tip."""
 WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each role change, in ASCII characters."""
 ERROR_BYTES_MAX: Final = 128
@@ -352,6 +354,7 @@ class StatusReporter:
             down_ports=self.down_ports,
             ending_certificates=self.certificates.ending,
             keeps_members=True,
+            member_troubles=self._replica.member_watch.report().troubles,
         )
 
     def vitals(
@@ -394,6 +397,7 @@ class StatusReporter:
             },
             service=self._service.figures(self.state_size) if self._service else None,
             read_replicas=read_replicas,
+            members=self._replica.member_watch.report(),
         )
 
     def digest(self, state: State, now_s: float, commit_us: tuple[int, int]) -> VoterDigest:
@@ -423,6 +427,10 @@ class StatusReporter:
             quorum_age_ms=self._quorum_age_ms(state) if state.leader != NO_BALLOT else -1,
             age_ms=self.age.age_ms(now_ms),
             clock_ms=now_ms,
+            member_troubles=tuple(
+                msgspec.structs.replace(each, prefix="", names=())
+                for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]
+            ),
             has_room=state.has_room,
             snapshot_slot=self.snapshot_slot,
             fsync_p50_us=sync_us[0],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -24,7 +23,6 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.core.metadata.commands import Member
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.client.registration import Registration
 
@@ -73,24 +71,6 @@ def _check_attributes(pairs: list[str] | None) -> list[str] | None:
     reported before the command connects."""
     attributes(pairs)
     return pairs
-
-
-def _rows(members: Sequence[Member], *, as_json: bool) -> Rows:
-    """A row of output for each member. A table has little space, so for a node of a data store the
-    column ``state`` shows the node's status (such as current or returning).
-    """
-    from trex_paxos.dashboard.health.ring_words import status_cells
-    from trex_paxos.voters.driver.connection_state import now_ms
-    from trex_paxos.voters.txnfile import member_fields
-
-    has_nodes = any(member.node for member in members)
-    rows = [member_fields(member) | {"lease": member.lease or None} for member in members]
-    if has_nodes and not as_json:
-        for member, row in zip(members, rows, strict=True):
-            row.update(status_cells(member, now_ms(), as_json=False))
-            row["state"] = row.pop("status")
-            row.pop("node", None)
-    return rows
 
 
 def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str, str] | None:
@@ -170,14 +150,19 @@ async def members_list(
 ) -> None:
     """List the members, of all rings or of one.
 
+    A member that does not serve is stopped, silent, failing, drained or set down. In JSON that is
+    why, beside since_ms and the check's error.
+
     A node of a data store is joining, current, down or returning. In JSON that is its status, and
     node.since_ms says since when.
     """
+    from trex_paxos.dashboard.cli.member_rows import member_rows
+
     members = await client.members(ring=ring, linearizable=not local)
     nothing = f"The ring {ring} has no members" if ring else "The default ring has no members"
     if ring is None:
         nothing = if_readable(client, "There are no members")
-    call.show(_rows(members.rows, as_json=call.as_json), nothing)
+    call.show(member_rows(members.rows, as_json=call.as_json), nothing)
 
 
 @members_app.command("join")

@@ -17,11 +17,14 @@ from textual.containers import Horizontal, Vertical
 from textual.widgets import Input
 
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.conditions import BY_STATE, condition_of
+from trex_paxos.core.metadata.members.marks import own_attributes
 from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.rings.ring import key_token, member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
+from trex_paxos.dashboard.health.member_checks import holding_lease
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.placement import (
@@ -97,6 +100,8 @@ NODE_COLUMNS: Final = (
     *COLUMNS[7:],
 )
 """The columns for the ring of a data store."""
+ABSENCE_COLUMNS: Final = (*COLUMNS[:2], *NODE_COLUMNS[2:4], *COLUMNS[3:])
+"""The columns while members are down or drained."""
 
 
 def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> Sequence[str]:
@@ -150,6 +155,8 @@ band shows **shares** instead: of each member, of each zone, or of the largest m
 |---|---|
 | `● up` | owns ranges |
 | `✗ down` | does not work, **but still owns its ranges**: a short outage moves nothing |
+| `✗ stopped`, `✗ silent`, `✗ failing` | down, because its process has stopped, its lease has \
+ended, or its check fails. The column **for** says for how long |
 | `◌ joining` | owns nothing yet; it takes its ranges when it says that it is up |
 | `◐ draining` | owns nothing any more; it hands over what it had, then leaves |
 
@@ -258,7 +265,7 @@ selected. A click on the band selects the first owner there.
             self._draw_summary()
         self._work()
         self._findings.follow(self._placement, self._state, view.now_ms)
-        if self._placement.has_nodes:  # the durations in the table keep growing
+        if self._columns is not COLUMNS:  # the durations in the table keep growing
             self._fill_table()
             self._draw_findings()
 
@@ -336,7 +343,9 @@ selected. A click on the band selects the first owner there.
 
     @property
     def _columns(self) -> Sequence[Column]:
-        return NODE_COLUMNS if self._placement.has_nodes else COLUMNS
+        if self._placement.has_nodes:
+            return NODE_COLUMNS
+        return ABSENCE_COLUMNS if self._placement.has_absences else COLUMNS
 
     def _fill_table(self) -> None:
         wanted = (self._order, self._reverse, self._filter.value)
@@ -354,9 +363,9 @@ selected. A click on the band selects the first owner there.
             return tuple(("", "") for _ in self._columns)
         held = self._placement.of(name)
         status = [self._status_cell(member)]
-        if self._placement.has_nodes:
-            time_in_it = lasted(member.node.since_ms, self._view.now_ms) if member.node else "-"
-            status.append((time_in_it, ""))
+        if self._columns is not COLUMNS:
+            since_ms = member.node.since_ms if member.node else condition_of(member).since_ms
+            status.append(("-" if since_ms is None else lasted(since_ms, self._view.now_ms), ""))
         return (
             self._picture.mark(name) if held.owned else ("", ""),
             *status,
@@ -366,7 +375,7 @@ selected. A click on the band selects the first owner there.
             (count(held.ranges), ""),
             (share(held.held), ""),
             (str(member.weight), ""),
-            (str(member.lease) if member.lease else "-", ""),
+            (str(member.lease or holding_lease(member) or "-"), ""),
             (member.address or "-", ""),
             (count(member.joined_slot), ""),
         )
@@ -520,10 +529,12 @@ selected. A click on the band selects the first owner there.
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
         head = f"{GUTTER} {line_of(member.id)}  {self._status_cell(member)[0]}"
-        if member.node and member.node.since_ms:
-            head += f" since {moment(member.node.since_ms)}"
+        condition = condition_of(member)
+        if since_ms := member.node.since_ms if member.node else condition.since_ms:
+            head += f" since {moment(since_ms)}"
         zone, address = line_of(member.zone or "no zone"), line_of(member.address or "no address")
-        lease = f"lease {member.lease}" if member.lease else "no lease"
+        lease_id = member.lease or holding_lease(member)
+        lease = f"lease {lease_id}" if lease_id else "no lease"
         words = (
             f"owns {share(held.owned)} in {plural(held.ranges, 'range')}, keeps "
             f"{share(held.held)}; {plural(tokens, 'token')} {how}, "
@@ -532,6 +543,8 @@ selected. A click on the band selects the first owner there.
             f"{count(member.updated_slot)}"
         )
         lines = [(cut(head, width), "strong")]
+        if condition.error:
+            lines += [(text, "bad") for text in wrap(one_line(condition.error), width, 2)]
         found = self._findings.of(placement)
         if found and (reported := found.reports.get(member.id)):
             style = report_style(found.nodes[member.id])
@@ -547,8 +560,8 @@ selected. A click on the band selects the first owner there.
                 for row in rows[:RANGES_SHOWN]
             )
             lines.append((cut(f"first ranges {listed}", width), "dim"))
-        if member.attributes:
-            listed = ", ".join(f"{line_of(a)}={line_of(b)}" for a, b in member.attributes.items())
+        if attributes := own_attributes(member.attributes):
+            listed = ", ".join(f"{line_of(a)}={line_of(b)}" for a, b in attributes.items())
             lines.append((cut(listed, width), "dim"))
         moved = [line for line in self._view.log if line.subject == f"member {member.id}"]
         if moved:
@@ -639,6 +652,8 @@ selected. A click on the band selects the first owner there.
 def _state_cell(member: Member) -> Cell:
     state = shown_state(member)
     sign, style = STATES.get(state, ("?", ""))
+    if state == "down" and (why := condition_of(member).why) != BY_STATE["down"]:
+        state = why or state
     return f"{sign} {state}", style
 
 

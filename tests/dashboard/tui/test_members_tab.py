@@ -4,6 +4,7 @@ import pytest
 
 from tests.dashboard.stage import Stage, on_stage, shown
 from tests.dashboard.tui.staging import after, ids, joined, words
+from tests.member_conditions import EVERY_CONDITION, SINCE_MS
 from tests.work import Work
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
@@ -48,6 +49,17 @@ def recorded(google_trace):
     for _, command in commands(examine(google_trace), 1):
         state, _, _ = apply(state, state.slot + 1, command)
     return state
+
+
+@pytest.mark.parametrize("size", SIZES)
+async def test_a_member_says_why_and_since_when_it_is_down(size):
+    state, view = after(EMPTY, *EVERY_CONDITION), View(now_ms=SINCE_MS + 42_000)
+    async with on_stage(MembersPane(), view, state, size) as (stage, pilot):
+        stage.query_one(RowTable).select("web-2")
+        await shown(stage, pilot)
+        text = " ".join(stage.text().split())
+        assert "✗ failing 42 s web-2" in text and "✗ silent 42 s web-3" in text
+        assert r"HTTP 500 \x1b[2J[red]" in text and "trex." not in text
 
 
 # --- the picture

@@ -1,0 +1,73 @@
+"""What status, doctor, dashboard and ``trex members`` say of members."""
+
+import pytest
+from msgspec.structs import replace
+
+from tests.dashboard.health.evidence import CLUSTER, VOTERS, evidence, replies, status, tip, view
+from tests.dashboard.tui.staging import after
+from tests.member_conditions import ERROR, EVERY_CONDITION, SINCE_MS, WHYS
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.monitoring.members import Trouble
+from trex_paxos.core.wire.messages import MemberTrouble
+from trex_paxos.dashboard.cli.member_rows import member_rows
+from trex_paxos.dashboard.health import (
+    advice,
+    doctor,
+    member_checks,
+    member_troubles,
+    status_report,
+)
+from trex_paxos.dashboard.health.member_checks import LONG_GONE_MS, MembersRead
+
+STATE = after(EMPTY, *EVERY_CONDITION)
+MEMBERS = tuple(STATE.members[name] for name in STATE.ids)
+
+
+def troubles(*kinds):
+    return tuple(MemberTrouble(kind, "web", 4, 5, "web/", ("web/{1}",)) for kind in kinds)
+
+
+@pytest.mark.parametrize("kind", Trouble)
+def test_all_tools_report_a_trouble_once_and_judge_the_voters_as_before(kind):
+    told, is_over = troubles(kind), kind == Trouble.MANY_RETURNED
+    found = {voter: status(voter, member_troubles=told) for voter in VOTERS}
+    judged = status_report.judge(CLUSTER, found)
+    assert judged == status_report.judge(CLUSTER, {voter: status(voter) for voter in VOTERS})
+    (line,) = [each for each in status_report.status_words(found, judged) if "ring web" in each]
+    short = (replace(told[0], names=()),)
+    heard = view({voter: tip(voter, member_troubles=short) for voter in VOTERS})
+    assert advice.verdict(heard).state == ("healthy" if is_over else "degraded")
+    diagnosis = doctor.examine(evidence(view=heard, replies=replies(member_troubles=told)))
+    (finding,) = [each for each in diagnosis.findings if each.check == "members"]
+    assert finding.words in line and "web/{1} and 3 more" in line
+    assert diagnosis.exit_code == (0 if is_over else 1)
+
+
+def test_a_voter_that_lags_tells_only_of_the_past():
+    old_version = status(1, applied=902)
+    restarted = status(2, applied=901, member_troubles=troubles("of a later version"))
+    lagging = status(3, member_troubles=troubles("none_serves", "many_lost"))
+    found = member_troubles.findings([lagging, old_version, restarted])
+    assert [each.short for each in found] == ["4 of 5 members lost"]
+
+
+def doctor_says(*, keeps_members=True, after_ms=12_000):
+    leader = status(1, keeps_members=keeps_members)
+    found = member_checks.findings(MembersRead(MEMBERS), leader, SINCE_MS + after_ms)
+    return [f"{each.subject}: {each.words}" for each in found if each.level != "ok"]
+
+
+def test_the_doctor_names_single_members_and_an_old_leader():
+    assert doctor_says() == [
+        "member web-3: silent for 12 s",
+        r'member web-2: failing for 12 s: HTTP 500 \x1b[2J[red]"{x}\nmore',
+    ]
+    assert doctor_says(after_ms=LONG_GONE_MS + 1)[-1].endswith("gone for over a day: web-5")
+    assert doctor_says(keeps_members=False)[0].startswith("voter 1: leads, and is too old")
+
+
+def test_the_list_of_members_says_why():
+    table, objects = (member_rows(MEMBERS, as_json=as_json) for as_json in (False, True))
+    assert [row["why"] for row in table] == [row["why"] for row in objects] == WHYS
+    assert (objects[1]["since_ms"], objects[1]["error"]) == (SINCE_MS, ERROR)
+    assert table[1]["error"].isprintable() and table[1]["for"] and not table[1]["attributes"]

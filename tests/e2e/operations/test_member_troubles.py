@@ -1,0 +1,59 @@
+"""Real voters tell a tool that starts afterwards what has happened to the members."""
+
+from __future__ import annotations
+
+import json
+
+import anyio
+import pytest
+
+from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, trex
+from tests.member_conditions import marked
+from tests.releases import SIXTH, check_out, environment_of
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.voters.client import connect
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.full]
+
+
+async def until_said(cluster, words, *command):
+    with anyio.fail_after(DEADLINE_S):
+        while words not in (said := trex(cluster, *command)[1]):
+            await anyio.lowlevel.checkpoint()
+    return said
+
+
+def client_of(cluster):
+    return connect(config_of(cluster), cluster.credentials(), deadline_s=DEADLINE_S)
+
+
+async def test_lost_members_are_reported_after_a_change_of_leader(tmp_path):
+    with LocalCluster(tmp_path, voters=3) as cluster:
+        for voter in cluster.voter_ids:
+            await start(cluster, f"voter-{voter}", None)
+        async with client_of(cluster) as client:
+            lease = (await client.grant(3_000)).slot
+            for name in "abc":
+                await client.join(name, lease=lease)
+        said = await until_said(cluster, "many_lost", "status", "--json")
+        (leader,) = [each["voter"] for each in json.loads(said) if each["leads"]]
+        await stop(cluster, f"voter-{leader}")
+        said = await until_said(cluster, "Writes succeed", "status")
+        assert "The default ring has lost 3 of 3 members" in said
+        assert "has lost 3 of 3 members" in trex(cluster, "doctor", "--json")[1]
+
+
+async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
+    tmp_path, tmp_path_factory
+):
+    release = environment_of(check_out(SIXTH, tmp_path_factory.mktemp("release")))
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        await start(cluster, "voter-1", release)
+        async with client_of(cluster) as client:
+            await client.join("web-1", attributes=marked("web-1", lease=1).attributes)
+        said = await until_said(cluster, "held by no living lease: web-1", "doctor", "--json")
+        assert "is too old to watch members" in said
+        await start(cluster, "voter-1", None)
+        await until_said(cluster, "`trex members leave --silent`", "status")
+        assert trex(cluster, "members", "leave", "--silent", *PATIENT)[0] == 0
+        await until_said(cluster, '"member_troubles": []', "status", "--json")

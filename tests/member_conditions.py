@@ -1,0 +1,27 @@
+"""Members in every condition, for the tests of what operators see."""
+
+from trex_paxos.core.metadata.commands import MemberJoin, MemberUpdate
+from trex_paxos.core.metadata.members.marks import Marks, with_marks
+
+SINCE_MS = 1_700_000_000_000
+ERROR = 'HTTP 500 \x1b[2J[red]"{x}\nmore'
+
+
+def marked(name, command=MemberUpdate, **marks):
+    """The command that gives a kept member these marks."""
+    made = Marks(grace_ms=120_000, **marks)
+    return command(name, state=made.state, attributes=with_marks({}, made))
+
+
+EVERY_CONDITION = (
+    marked("web-1", MemberJoin, lease=7),
+    marked("web-2", MemberJoin, down="failing", since_ms=SINCE_MS, error=ERROR, lease=8),
+    marked("web-3", MemberJoin, down="silent", since_ms=SINCE_MS),
+    marked("web-4", MemberJoin, down="stopped", since_ms=SINCE_MS),
+    marked("web-5", MemberJoin, down="stopped", since_ms=SINCE_MS, set_state="draining"),
+    marked("web-6", MemberJoin, down="silent", since_ms=10**17, set_state="down"),
+    MemberJoin("web-7", state="down", attributes={"trex.down": "silent"}),
+    MemberJoin("web-8", state="down", attributes={"trex.grace_ms": "", "trex.since_ms": "1e3"}),
+    MemberJoin("web-9", state="joining"),
+)
+WHYS = [None, "failing", "silent", "stopped", "drained", "set down", "set down", "set down", None]
