@@ -15,6 +15,7 @@ import grpc
 import httpx
 import pytest
 
+from tests.core.metadata.members.controlled import joining, kept
 from tests.etcd.here import endpoint_of, open_here
 from tests.etcd.processes import SOON_S
 from tests.waiting import until
@@ -200,6 +201,16 @@ def test_the_gateway_wants_a_certificate_and_holds_locks_to_its_prefixes(site):
                 assert answer.status_code == status, answer.text
         assert app.post("/v3/lock/unlock", json={"key": "b3RoZXI="}).status_code == 403
         assert app.post("/v3/lease/revoke", json={"ID": lease}).is_success
+
+
+@pytest.mark.e2e
+def test_prefixes_revoke_no_lease_of_another_writers_kept_member(site):
+    with connect_blocking(site.cluster.config_path, deadline_s=SOON_S) as client:
+        lease = client.grant(600_000).slot
+        client.execute(joining("beyond/1", kept(lease)))
+    for name, port, status in (("app", None, 403), ("all", site.limited, 403), ("wide", None, 200)):
+        with web(site, name, port) as caller:
+            assert caller.post("/v3/lease/revoke", json={"ID": lease}).status_code == status
 
 
 @pytest.mark.e2e

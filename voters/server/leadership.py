@@ -288,8 +288,9 @@ class Leadership:
         self._slots_seen += 1
         if changed := self._replica.leases_changed():
             self._note_leases(changed, waiting[0] if waiting else None)
-        if changed or self._replica.marked_changed:
-            self._note_members(has_lease_changed=bool(changed))
+        marked, machine = self._replica.marked_changed, self._replica.metadata
+        if marked and machine is not None and self._members is not None:
+            self._members.changed(machine.state, marked)
         if waiting is None:
             return
         caller, request_id, mine = waiting
@@ -313,7 +314,7 @@ class Leadership:
     def each_second(self) -> None:
         """Recompute ``commit_figures_us``, and do the other work that is not urgent."""
         self._lease_guard.forget_applied()
-        self._mass_expiry.each_second(self._clock())
+        self._mass_expiry.note(self._replica.member_watch.report().troubles)
         self.commit_figures_us = percentiles_us(self._commits_us)
 
     # --- reads ------------------------------------------------------------------------------
@@ -573,15 +574,3 @@ class Leadership:
         if members.memory is not self._replica.marks:
             return []  # a snapshot was installed: the next round starts a new controller
         return members.steps(machine.state, wall_ms(), expired, min(slots, size // STEP_BYTES_MAX))
-
-    def _note_members(self, *, has_lease_changed: bool) -> None:
-        """Handle a slot that has changed a lease or a marked member."""
-        replica, machine = self._replica, self._replica.metadata
-        if self._members is None or machine is None:
-            return
-        self._members.changed(machine.state, replica.marked_changed)
-        if has_lease_changed and replica.value.kind == Kind.ENGINE:  # an expiry
-            on_lease = [change for change in machine.changes if change.kind == "member"]
-            removed = sum(change.new is None for change in on_lease)
-            lost = [*replica.marked_changed, *(change.key for change in on_lease)]
-            self._mass_expiry.add(self._clock(), lost, len(machine.members) + removed)

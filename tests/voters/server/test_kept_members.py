@@ -1,6 +1,7 @@
 """What a leader does for kept members: its steps, the guard of their leases, and its log."""
 
 import logging
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -22,6 +23,7 @@ from trex_paxos.core.wire.messages import Kind, RefusalReason, Submit
 from trex_paxos.voters import connect
 from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.recovery.restore import encode_life
+from trex_paxos.voters.server import member_watch
 from trex_paxos.voters.server.members.lease_guard import LeaseGuard
 
 LONG_MS = 600_000
@@ -109,21 +111,25 @@ def test_the_members_of_a_backup_are_stopped(level):
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_each_mass_expiry_is_logged_once(leader, caplog, is_kept):
-    def lose(numbers):
-        for number in numbers:
-            leader.apply(c.LeaseExpire(leases[number]))
-        for _ in range(300):
-            leader.now_s += 1
-            leader.leadership.each_second()
-        lines = [each for each in caplog.records if "voter.members.expired" in each.getMessage()]
-        return [each.trex_fields["lost"] for each in lines]
+def test_each_mass_expiry_is_logged_once(leader, caplog, monkeypatch, is_kept):
+    def join(name):
+        lease = leader.apply(c.LeaseGrant(LONG_MS))
+        joins = joining(name, kept(lease)) if is_kept else c.MemberJoin(name, lease=lease)
+        leader.apply(c.MemberLeave(name), joins)
+        return lease
 
+    def lose(*leases):
+        steps = leader.leadership.member_steps(leases, slots=100, size=1 << 20)
+        leader.apply(*map(c.LeaseExpire, leases), *map(c.decode_command, steps))
+        leader.now_s += 1
+        leader.leadership.each_second()
+        lines = [each for each in caplog.records if "voter.members.expired" in each.getMessage()]
+        return [each.trex_fields["lost_so_far"] for each in lines]
+
+    clock = SimpleNamespace(time=lambda: leader.now_s, monotonic=lambda: leader.now_s)
+    monkeypatch.setattr(member_watch, "time", clock)
     caplog.set_level(logging.WARNING)
-    leases = [leader.apply(c.LeaseGrant(LONG_MS)) for _ in range(12)]
-    for lease in leases:
-        name = f"m{lease}"
-        leader.apply(joining(name, kept(lease)) if is_kept else c.MemberJoin(name, lease=lease))
-    assert lose(range(1)) == []
-    assert lose(range(1, 7)) == [6]
-    assert lose(range(7, 12)) == [6, 5]
+    for before in ([], [4]):
+        leases = [join(f"m{number}") for number in range(8)]
+        assert lose(leases[0]) == before
+        assert lose(*leases[1:4]) == lose(*leases[4:]) == [*before, 4]
