@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from tests.command import trex_user
+from tests.core.metadata.members.controlled import joining, kept
 from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, start  # noqa: F401
 from tests.waiting import until
 from trex_paxos import connect_blocking
@@ -84,6 +85,16 @@ def test_a_password_from_the_login_to_the_removal(cluster, file, ports):  # noqa
                 with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
                     for line in changes.iter_lines():
                         assert f"after {edit}" not in line
+
+
+def test_a_user_revokes_no_lease_of_another_users_kept_member(cluster, file, ports):  # noqa: F811
+    with connect_blocking(cluster.config_path, deadline_s=SOON_S) as admin:
+        lease = admin.grant(600_000).slot
+        admin.execute(joining("app/ann/1", kept(lease)))
+    with client(ports[0]) as web:
+        for name, status in (("bob", 403), ("ann", 200)):
+            trex_user(file, f"add {name} --role writer --prefix app/{name}/", "secret")
+            assert web.delete(f"/v1/leases/{lease}", auth=(name, "secret")).status_code == status
 
 
 def test_no_port_is_healthy_while_the_file_cannot_be_used(file, ports):  # noqa: F811
