@@ -47,6 +47,7 @@ from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.health import advice, status_report, topics
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.rules import LEADERS_OFTEN, Health
 from trex_paxos.dashboard.health.view import View, reduce
 from trex_paxos.dashboard.local import LocalCluster
@@ -118,7 +119,7 @@ class Look(msgspec.Struct, frozen=True):
     at_s: float
     view: View
     verdict: advice.Verdict
-    findings: tuple[topics.Finding, ...]
+    findings: tuple[Finding, ...]
 
     def warns(self, subject: str, but: str = "slow_disk") -> bool:
         """Whether there is a warning about ``subject``, other than ``but``: on a busy machine all

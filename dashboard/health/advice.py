@@ -28,6 +28,7 @@ from trex_paxos.dashboard.health import (
     rules,
     topics,
 )
+from trex_paxos.dashboard.health.finding import LEVELS, Finding, Level
 from trex_paxos.dashboard.health.rules import (
     GREETED_S,
     LINK_MS,
@@ -37,7 +38,7 @@ from trex_paxos.dashboard.health.rules import (
     Known,
     listed,
 )
-from trex_paxos.dashboard.health.topics import LEVELS, Facts, Finding, Level
+from trex_paxos.dashboard.health.topics import Facts
 from trex_paxos.dashboard.health.view import (
     PAST_WHY,
     ListenerView,

@@ -37,9 +37,10 @@ from trex_paxos.dashboard.health import (
     uncompared,
 )
 from trex_paxos.dashboard.health.advice import findings
+from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Finding, Level
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
-from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Facts, Finding, Level
+from trex_paxos.dashboard.health.topics import Facts
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.voters.machines import how_to_start, machine_of_cluster
 from trex_paxos.voters.server.snapshot_writer import SKIPPED_MAX

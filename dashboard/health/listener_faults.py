@@ -9,7 +9,7 @@ from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.fmt import plural
-from trex_paxos.dashboard.health.topics import Finding
+from trex_paxos.dashboard.health.finding import Finding
 
 
 class Text(NamedTuple):

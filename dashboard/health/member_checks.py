@@ -13,8 +13,9 @@ from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.fmt import age, one_line, plural
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.member_troubles import CHECK, some_of
-from trex_paxos.dashboard.health.topics import NAMES_SHOWN, Finding
+from trex_paxos.dashboard.health.topics import NAMES_SHOWN
 
 LONG_GONE_MS: Final = 24 * 3_600_000
 """A drained member whose process has been away for this long may be forgotten."""

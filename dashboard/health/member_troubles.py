@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble
-from trex_paxos.core.wire.messages import MemberTrouble
+from trex_paxos.core.wire.messages import MemberTrouble, Status, VoterDigest
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
-from trex_paxos.dashboard.health.topics import Finding, Level, Report
+from trex_paxos.dashboard.health.finding import Finding, Level
 
 CHECK: Final = "members"
 CODE: Final = "ring"
@@ -89,7 +89,7 @@ def _finding(trouble: MemberTrouble) -> Finding:
     )
 
 
-def findings(reports: Collection[Report]) -> Iterator[Finding]:
+def findings(reports: Collection[Status | VoterDigest]) -> Iterator[Finding]:
     """The troubles in the voters' ``reports``, each once.
 
     The voter that has applied most knows the present. Any voter may know more of the past, because

@@ -20,10 +20,10 @@ from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import RingSettings, built
 from trex_paxos.core.metadata.rings.specs import RingSpecs
 from trex_paxos.dashboard.fmt import count, plural
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.ring_report import command
 from trex_paxos.dashboard.health.ring_sentences import NOT_FORMED
 from trex_paxos.dashboard.health.ring_words import CHECK, percent, subject_of
-from trex_paxos.dashboard.health.topics import Finding
 
 RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
 """"unwritable" and "unreadable" mean that some keys cannot be written, or cannot be read."""

@@ -8,6 +8,7 @@ from typing import Final
 
 from trex_paxos.core.levels import NODES_LEVEL
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.conditions import withholds_copies
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import ALL_TOKENS, NodeWait, ShortShares
 from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
@@ -17,6 +18,7 @@ from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
 from trex_paxos.dashboard.health import ring_sentences
+from trex_paxos.dashboard.health.finding import Finding, Level
 from trex_paxos.dashboard.health.ring_report import (
     RETRIES,
     RingReport,
@@ -24,7 +26,6 @@ from trex_paxos.dashboard.health.ring_report import (
     advice_on_report,
     command,
 )
-from trex_paxos.dashboard.health.topics import Finding, Level
 
 CHECK: Final = "rings"
 STAMPS_PAGE: Final = "docs/versions.md#a-store-of-030"
@@ -185,7 +186,7 @@ def _other_zones(view: NodeRing) -> Iterator[tuple[str, str]]:
 
 
 def _has_down(view: NodeRing) -> bool:
-    return any(member.state == "down" for member in view.own_members)
+    return any(map(withholds_copies, view.own_members))
 
 
 def _copies(report: RingReport, short: ShortShares) -> str:

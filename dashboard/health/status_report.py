@@ -26,8 +26,8 @@ from trex_paxos.dashboard.health import (
     rules,
     uncompared,
 )
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.rules import Cause, Health
-from trex_paxos.dashboard.health.topics import Finding
 from trex_paxos.runtime.credentials import TlsFault, tls_fault
 from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster

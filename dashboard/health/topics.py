@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from statistics import median, median_low
-from typing import Final, Literal, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -20,13 +20,7 @@ from trex_paxos.core.monitoring.certificates import first_to_end
 from trex_paxos.core.wire.messages import EndingCertificate, Status, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import certificates, divergence, rules
-
-Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
-LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
-"""In order of severity. "note": worth knowing; "warn": the cluster has less reserve; "bad":
-something does not work."""
-SIGNS: Final[dict[Level, str]] = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
-"""The symbol of each level, so that no meaning depends on colour alone."""
+from trex_paxos.dashboard.health.finding import Finding, Level
 
 ELECTIONS_MS: Final = 600_000
 """The period over which changes of leader are counted."""
@@ -53,24 +47,6 @@ HERE: Final = "here"
 """The subject of a finding about this machine."""
 Report: TypeAlias = Status | VoterDigest
 """What a voter reports about itself, over TCP or in a heartbeat."""
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """One result of a health check: a line of ``trex doctor``, or an entry of the dashboard."""
-
-    check: str
-    """The heading under which the doctor lists the finding: "voters", "disk room", …"""
-    level: Level
-    subject: str
-    """What the finding is about: "cluster", "voter 3", "listener cache-17" or "here"."""
-    words: str
-    """What was found."""
-    advice: str = ""
-    """What to do; "" if nothing."""
-    code: str = ""
-    """A stable name, such as "voter_silent"; "" for the doctor's own lines."""
-    short: str = ""
-    """A short form of ``words`` for the verdict; "" if there is none."""
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):

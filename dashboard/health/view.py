@@ -29,9 +29,9 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.rules import LEARNER
 from trex_paxos.dashboard.health.service_view import ServiceView, with_page
-from trex_paxos.dashboard.health.topics import Finding
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans (periods of one voter in one role) kept for the ballot timeline."""

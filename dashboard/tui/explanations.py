@@ -14,11 +14,11 @@ from trex_paxos.dashboard.health.advice import (
     heard_now,
     led_since_ms,
 )
+from trex_paxos.dashboard.health.finding import SIGNS, Finding
 from trex_paxos.dashboard.health.rules import (
     Health,
     listed,
 )
-from trex_paxos.dashboard.health.topics import SIGNS, Finding
 from trex_paxos.dashboard.health.view import (
     Span,
     View,

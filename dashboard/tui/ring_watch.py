@@ -10,8 +10,8 @@ from typing import Final
 from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, settings_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.ring_verdict import RingJudge
-from trex_paxos.dashboard.health.topics import Finding
 from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.runtime.aio.thread_pool import Workers
 

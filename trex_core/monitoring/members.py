@@ -30,6 +30,8 @@ from trex_paxos.core.wire.messages import MemberTrouble
 
 RECENT_MS: Final = 600_000
 OFTEN: Final = 5
+ALWAYS_MANY: Final = 10
+"""A rack is a small share of a large ring, and yet its loss must be reported."""
 REMEMBERED_MAX: Final = 2_048
 """Of how many members the losses are kept, and of how many the departures."""
 TROUBLES_MAX: Final = 16
@@ -55,8 +57,8 @@ class Trouble(enum.StrEnum):
 
 def are_many(lost: int, total: int) -> bool:
     """True if ``lost`` of ``total`` members are many: a quarter, which the loss of one of three
-    zones exceeds. So is a number that a record can hardly hold."""
-    return lost >= 2 and (4 * lost >= total or lost >= REMEMBERED_MAX // 2)
+    zones exceeds, or ALWAYS_MANY. One member never is many."""
+    return lost > 1 and (4 * lost >= total or lost >= ALWAYS_MANY)
 
 
 def _heading(member: Member) -> str:

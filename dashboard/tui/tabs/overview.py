@@ -14,7 +14,7 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Seat
 from trex_paxos.dashboard.fmt import age, count, micros, one_line, size
 from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.topics import LEVELS, SIGNS, Level
+from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.tabs.service import headline, service_name

@@ -9,8 +9,8 @@ from textual.app import ComposeResult
 
 from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
+from trex_paxos.dashboard.health.finding import SIGNS, Finding, Level
 from trex_paxos.dashboard.health.group_words import waited
-from trex_paxos.dashboard.health.topics import SIGNS, Finding, Level
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, wrap

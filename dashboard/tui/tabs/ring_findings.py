@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.metadata.members.conditions import withholds_copies
 from trex_paxos.core.metadata.nodes import health
 from trex_paxos.core.metadata.nodes.health import NodeWait, PlanWait, ShortShares
 from trex_paxos.core.metadata.nodes.restoring import why_not_deleting
@@ -171,7 +172,8 @@ def why_waiting(wait: PlanWait | NodeWait) -> str:
 
 def _copies_now(findings: RingFindings) -> Iterator[Piece]:
     placement, short = findings.placement, findings.copies.now
-    if not placement.has_nodes and "down" not in placement.states:
+    absent = (placement.members[name] for name in placement.not_up)
+    if not placement.has_nodes and not any(map(withholds_copies, absent)):
         return  # ordinary members may be fewer than the copies on purpose
     if not placement.ring.members:
         return

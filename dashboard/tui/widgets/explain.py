@@ -16,7 +16,7 @@ from textual.widgets import Input, Label, Markdown
 
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.topics import SIGNS
+from trex_paxos.dashboard.health.finding import SIGNS
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations
 from trex_paxos.dashboard.tui.widgets.pane import Subject

@@ -13,7 +13,7 @@ from textual.message import Message
 
 from trex_paxos.dashboard.fmt import age, visible
 from trex_paxos.dashboard.health.advice import Verdict
-from trex_paxos.dashboard.health.topics import SIGNS, Level
+from trex_paxos.dashboard.health.finding import SIGNS, Level
 from trex_paxos.dashboard.tui.widgets.lines import (
     Line,
     Lines,

@@ -18,7 +18,7 @@ from trex_paxos.core.metadata.commands import (
     NodeMember,
     encode_command,
 )
-from trex_paxos.core.metadata.members.conditions import Condition, condition_of
+from trex_paxos.core.metadata.members.conditions import Condition, condition_of, withholds_copies
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.monitoring import members
@@ -57,6 +57,7 @@ def kept(names):
 def test_each_condition_is_counted_and_named():
     fleet = Fleet(*EVERY_CONDITION)
     assert [condition_of(fleet.state.members[name]).why for name in fleet.state.ids] == WHYS
+    assert [each.id for each in fleet.state.members.values() if withholds_copies(each)] == ["web-7"]
     report = fleet.report()
     once = dict.fromkeys(["up", "joining", "failing", "silent", "stopped", "drained"], 1)
     assert report.counts == {"": once | {"set down": 3}}
@@ -135,10 +136,10 @@ def test_a_ring_of_nodes_is_left_out():
 
 
 def test_the_record_and_the_report_are_bounded(monkeypatch):
-    monkeypatch.setattr(members, "REMEMBERED_MAX", 8)
+    monkeypatch.setattr(members, "REMEMBERED_MAX", 12)
     fleet = kept(map(str, range(100)))
     fleet.do(*(marked(str(number), down="silent") for number in range(50)))
-    assert fleet.troubles() == [("many_lost", 8, 100)]
+    assert fleet.troubles() == [("many_lost", 12, 100)]
     assert len(fleet.report().absent) == members.ABSENT_MAX
 
 

@@ -16,7 +16,8 @@ from tests.dashboard import samples
 from tests.dashboard.samples import ELECTION_MS, World, healthy_world
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, ListenerReport
 from trex_paxos.dashboard.health.advice import Verdict, findings, verdict
-from trex_paxos.dashboard.health.topics import ELECTIONS_MS, LEVELS
+from trex_paxos.dashboard.health.finding import LEVELS
+from trex_paxos.dashboard.health.topics import ELECTIONS_MS
 from trex_paxos.dashboard.health.view import (
     LEADER_SILENT_MS,
     VOTER_SILENT_MS,

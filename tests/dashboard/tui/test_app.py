@@ -15,7 +15,7 @@ from tests.dashboard.fakes import FakeFeed, opens
 from tests.dashboard.tui.staging import settled, staged
 from tests.listeners.nodes import NodeFeed
 from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.topics import SIGNS
+from trex_paxos.dashboard.health.finding import SIGNS
 from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
 from trex_paxos.dashboard.tui import actions, explanations
 from trex_paxos.dashboard.tui.actions import HandOverAction, TakeSnapshot

@@ -53,13 +53,14 @@ def recorded(google_trace):
 
 @pytest.mark.parametrize("size", SIZES)
 async def test_a_member_says_why_and_since_when_it_is_down(size):
-    state, view = after(EMPTY, *EVERY_CONDITION), View(now_ms=SINCE_MS + 42_000)
+    state, view = after(EMPTY, *EVERY_CONDITION[:5]), View(now_ms=SINCE_MS + 42_000)
     async with on_stage(MembersPane(), view, state, size) as (stage, pilot):
         stage.query_one(RowTable).select("web-2")
         await shown(stage, pilot)
         text = " ".join(stage.text().split())
         assert "✗ failing 42 s web-2" in text and "✗ silent 42 s web-3" in text
         assert r"HTTP 500 \x1b[2J[red]" in text and "trex." not in text
+        assert "current copies" not in text
 
 
 # --- the picture

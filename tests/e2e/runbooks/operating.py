@@ -20,7 +20,8 @@ from tests.readme import README
 from tests.waiting import until_async
 from trex_paxos import read_cluster
 from trex_paxos.dashboard.health.advice import findings, health_of
-from trex_paxos.dashboard.health.topics import HERE, Finding
+from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.topics import HERE
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import open_feed

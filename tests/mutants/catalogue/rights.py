@@ -61,6 +61,8 @@ _EDITS = (
     ("status-counts", "a status has no counts of rows", READING, "used=(),", "", STATUS),
     ("status-names", "nor other listeners", READING, "differing_listeners if may_read(grant, each[0]))", "differing_listeners)", STATUS),
     ("status-ports", "nor their ports", READING, "down_ports if may_read(grant, each[0]))", "down_ports)", STATUS),
+    ("status-faults", "nor their faults", READING, "listener_faults=faults,", "", RULE + "a_status_has_only_the_troubles_of_readable_rings_and_listeners"),
+    ("status-troubles", "nor the troubles of other rings", READING, "member_troubles=troubles,", "", RULE + "a_status_has_only_the_troubles_of_readable_rings_and_listeners"),
     ("status-quotes-the-state", "nor the reason for a failed snapshot", READING, "snapshot_error=why,", "", STATUS),
     ("status-certificates", "nor the names of certificates", READING, "ending_certificates=None,", "", STATUS),
     ("status-warns", "nor the warnings about a service", READING, "service_warnings=(),", "", STATUS),

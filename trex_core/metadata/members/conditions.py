@@ -24,6 +24,12 @@ class Condition(NamedTuple):
     """The error of the check. This is users' text."""
 
 
+def withholds_copies(member: Member) -> bool:
+    """True if ``member`` is down, and may hold data. A member with a check or a grace time is down
+    at each restart, and others take its keys, so nobody misses a copy."""
+    return member.state == "down" and marks_of(member) is None
+
+
 def condition_of(member: Member) -> Condition:
     """The condition of ``member``. A node of a data store has a status instead."""
     why = BY_STATE.get(member.state)
