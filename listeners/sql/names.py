@@ -21,7 +21,7 @@ SCHEMAS: Final = _names("store system main internal information_schema pg_catalo
 
 TABLES: Final = _names("""
     ballots commits config elections history leased leases listener locks members ring voters
-    history_gaps partitions
+    history_gaps member_health partitions
     ring_health ring_members ring_nodes ring_plans ring_ranges ring_shares ring_zone_loss rings
     bridges claims cursor earlier_history filling identity named_ranges retention ring_copies
     sessions

@@ -203,7 +203,7 @@ Ask the store of the dashboard's own listener: it holds everything the voters co
 costs them nothing. One SELECT at a time; a query can only read, and is interrupted after 10 s.
 
 - as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
-- all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`
+- all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`, `member_health`
 - nodes of a store: `ring_nodes`, `ring_health`, `ring_zone_loss`, `ring_plans`
 - groups of workers: `partitions`, and `partition_of(key, count)` for the partition of a key
 - the past: `commits` (every slot one row), `history` (every change, old and new row), `ballots`

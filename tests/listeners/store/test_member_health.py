@@ -3,7 +3,7 @@
 import pytest
 
 from tests.listeners.feed import Feed
-from tests.listeners.store.reading import opened, rows
+from tests.listeners.store.reading import opened, run
 from tests.member_conditions import EVERY_CONDITION
 from trex_paxos.core.metadata.commands import ConfigPut, LevelRaise
 from trex_paxos.core.metadata.members.conditions import condition_of
@@ -15,6 +15,8 @@ def test_the_view_says_why_and_since_when(tmp_path, level, ring):
     commands = LevelRaise(level), ConfigPut("ring/web/prefix", "web-"), *EVERY_CONDITION
     with opened(tmp_path) as store:
         store.write(feed.batch([*feed.start(), *map(feed.command, commands)]))
-        found = rows(store, "SELECT ring, id, why, epoch_ms(since), error FROM member_health")
+        found = run(store, "SELECT ring, id, why, epoch_ms(since), error FROM member_health")
     members = feed.metadata.members
-    assert found == [(ring, each.id, *condition_of(members[each.id])) for each in EVERY_CONDITION]
+    assert list(found.rows) == [
+        (ring, each.id, *condition_of(members[each.id])) for each in EVERY_CONDITION
+    ]
