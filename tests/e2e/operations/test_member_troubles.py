@@ -10,6 +10,7 @@ import pytest
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, trex
 from tests.member_conditions import marked
 from tests.releases import SIXTH, check_out, environment_of
+from trex_paxos.dashboard.health import advice, probes
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import connect
 
@@ -21,6 +22,14 @@ async def until_said(cluster, words, *command):
         while words not in (said := trex(cluster, *command)[1]):
             await anyio.lowlevel.checkpoint()
     return said
+
+
+async def verdict_by_heartbeats(cluster):
+    """The first line of a dashboard that opens now."""
+    heard = await probes.gather(
+        config_of(cluster), cluster.credentials(), "", cluster.directory, None, listen_s=2
+    )
+    return advice.verdict(heard.view).words
 
 
 def client_of(cluster):
@@ -41,6 +50,9 @@ async def test_lost_members_are_reported_after_a_change_of_leader(tmp_path):
         said = await until_said(cluster, "Writes succeed", "status")
         assert "The default ring has lost 3 of 3 members" in said
         assert "has lost 3 of 3 members" in trex(cluster, "doctor", "--json")[1]
+        with anyio.fail_after(DEADLINE_S):
+            while "Default ring: 3 of 3 members lost" not in await verdict_by_heartbeats(cluster):
+                await anyio.lowlevel.checkpoint()
 
 
 async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
