@@ -28,6 +28,7 @@ from trex_paxos.voters.client.base import BaseClient, encoded
 from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_voters
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
+from trex_paxos.voters.client.marked import LINGER_S
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 
 if TYPE_CHECKING:
@@ -139,6 +140,10 @@ class Client(BaseClient):
         on_joined: Callback | None = None,
         on_lost: Callback | None = None,
         deadline_s: float | None = None,
+        check: str | Callable[[], object] | None = None,
+        grace_s: float | None = None,
+        linger_s: float = LINGER_S,
+        wait: bool = True,
     ) -> AbstractAsyncContextManager[Registration]:
         """Keep ``member`` registered during the block: join on a lease, join again whenever the
         lease is lost, and leave at the end. A member that another client removes stays out. The
@@ -150,6 +155,17 @@ class Client(BaseClient):
         If the id is on another lease, the first join waits for the end of that lease, or for
         ``deadline_s``. Raises Rejected with the reason exists if the id stays taken. Raises
         ``ValueError`` if ``ttl_ms`` is too short.
+
+        With ``check``, the member is up only while the check passes. That is a URL (``http``,
+        ``https`` or ``tcp``), or a function, which fails by raising or by returning a false value
+        other than None. With ``grace_s``, the member outlives its process by that time, as down.
+        With either of the two:
+
+        - The block begins without waiting for the check. With ``wait=False``, it does not wait for
+          the join either. It ends with :meth:`Registration.unlist`, which takes ``linger_s``.
+        - A loss means that others may have served the member's keys: its lease has ended, its check
+          has failed, or it was drained. Silent voters are no loss. ``on_lost`` is called again if
+          it raises, and the member is down until it has returned.
         """
         # Not imported at the top: the module loads the rules of nodes and plans, which would slow
         # every command's start.
@@ -157,7 +173,25 @@ class Client(BaseClient):
 
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
         encoded(join, encode_command, decode_command)
-        return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
+        if check is None and grace_s is None:
+            if not wait or linger_s != LINGER_S:
+                raise ValueError("wait and linger_s need check or grace_s. Give one of those too")
+            return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
+
+        from trex_paxos.voters.client.holding import checks, holder
+
+        options = holder.Options(
+            join=join,
+            ttl_ms=ttl_ms,
+            checker=None if check is None else checks.Checker(check),
+            grace_s=grace_s,
+            linger_s=linger_s,
+            wait=wait,
+            deadline_s=deadline_s,
+            on_joined=on_joined,
+            on_lost=on_lost,
+        )
+        return holder.registered(self, self._keeper, options)
 
     @property
     def rings(self) -> Rings:

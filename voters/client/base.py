@@ -6,11 +6,13 @@ offers them all. So those modules need not import the class that imports them.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from operator import attrgetter
 from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, get_type_hints
 
+import anyio
 import msgspec
 
 from trex_paxos.core.metadata import commands as rows
@@ -60,8 +62,10 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
 from trex_paxos.core.wire.messages import Outcome
-from trex_paxos.voters import do
-from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.marked import keeping_marks, why_state_ends
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
 from trex_paxos.voters.driver.driver import Driver, grant_held_by
 from trex_paxos.voters.driver.errors import (
@@ -257,10 +261,52 @@ class BaseClient:
     ) -> Done:
         """Change the fields of a member that are not given as None. ``attributes`` replaces all
         attributes. An empty ``address`` or ``zone`` removes that field. Raises Rejected with the
-        reason not_found or lease_not_found."""
+        reason not_found or lease_not_found.
+
+        A member with a check or a grace time keeps its attributes ``trex.*``. Its ``state`` lasts
+        until you set "up", after which the member is up whenever its process serves."""
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
-        return await self.execute(command, deadline_s=deadline_s)
+        if not state and attributes is None:
+            return await self.execute(command, deadline_s=deadline_s)
+        return await self._update_keeping_marks(command, deadline_s)
+
+    def _countdown(self, deadline_s: float | None) -> Callable[[], float]:
+        """A function that gives the seconds left of one deadline for several requests."""
+        given_s = self.driver.deadline_s if deadline_s is None else deadline_s
+        ends_s = anyio.current_time() + given_s
+        return lambda: ends_s - anyio.current_time()
+
+    async def _update_keeping_marks(self, command: MemberUpdate, deadline_s: float | None) -> Done:
+        encoded(command, encode_command, decode_command)
+        left_s = self._countdown(deadline_s)
+        while True:  # until the deadline, at which a request raises
+            try:
+                found = await self.member(command.id, deadline_s=left_s())
+            except Unauthorized:
+                found = None  # the write says which right is missing
+            if found is None or (update := keeping_marks(found, command)) is None:
+                return await self.execute(command, deadline_s=left_s())
+            unchanged = when.member(found.id, slot=found.updated_slot)
+            result = await self.txn(compare=[unchanged], then=[update], deadline_s=left_s())
+            if result.held:
+                return Done(result.slot)
+
+    async def drain(
+        self, member: str, *, undo: bool = False, deadline_s: float | None = None
+    ) -> Done:
+        """Give the keys of ``member`` to the others, until a call with ``undo``. Logs a warning if
+        a restart will undo the drain, because the member has no grace time. Raises Rejected with
+        the reason not_found."""
+        left_s = self._countdown(deadline_s)
+        found = await self.member(member, deadline_s=left_s())
+        if undo and found and found.state != "draining":
+            return Done(self.slot)
+        result = await self.update(member, state="up" if undo else "draining", deadline_s=left_s())
+        if not undo and found and (why := why_state_ends(found)):
+            fields = {"member": member, "why": why}
+            log_event(LOG, logging.WARNING, "client.member.drain_not_kept", fields)
+        return result
 
     async def leave(self, member: str, *, deadline_s: float | None = None) -> Done:
         """Remove a member. Raises Rejected with the reason not_found if there is no such member."""

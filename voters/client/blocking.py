@@ -24,6 +24,7 @@ from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim
+from trex_paxos.voters.client.marked import LINGER_S
 from trex_paxos.voters.client.registration import (
     BlockingCallback,
     BlockingRegistration,
@@ -105,6 +106,7 @@ class BlockingClient(Threaded[Client]):
     wait_changed = blocking(Client.wait_changed)
     join = blocking(Client.join)
     update = blocking(Client.update)
+    drain = blocking(Client.drain)
     leave = blocking(Client.leave)
     member = blocking(Client.member)
     members = blocking(Client.members)
@@ -203,6 +205,10 @@ class BlockingClient(Threaded[Client]):
         on_joined: BlockingCallback | None = None,
         on_lost: BlockingCallback | None = None,
         deadline_s: float | None = None,
+        check: str | Callable[[], object] | None = None,
+        grace_s: float | None = None,
+        linger_s: float = LINGER_S,
+        wait: bool = True,
     ) -> AbstractContextManager[BlockingRegistration]:
         """As :meth:`Client.registered`. Each callback runs in a separate thread."""
         thread = self._thread()
@@ -217,6 +223,10 @@ class BlockingClient(Threaded[Client]):
             tokens=tokens,
             on_joined=in_thread(self, on_joined),
             on_lost=in_thread(self, on_lost),
+            check=check,
+            grace_s=grace_s,
+            linger_s=linger_s,
+            wait=wait,
             deadline_s=deadline_s,
         )
         return for_threads(self, thread.within(block))

@@ -11,8 +11,9 @@ from __future__ import annotations
 import inspect
 import logging
 import math
+import os
 import random
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Final, TypeAlias
 
@@ -58,7 +59,7 @@ BlockingCallback: TypeAlias = Callable[["BlockingRegistration"], object]
 _random = random.SystemRandom()
 
 
-async def _pause(most_s: float) -> None:
+async def pause(most_s: float) -> None:
     """Sleep for a random time between half of ``most_s`` and ``most_s``, so that members that
     failed together retry at different times."""
     await anyio.sleep(most_s * _random.uniform(0.5, 1.0))
@@ -94,6 +95,8 @@ class Registration:
         self._end = ""
         """Why the member will not join again; "" as long as the member will rejoin after a loss."""
         self._changed = anyio.Event()
+        self._unlist: Callable[[], Awaitable[None]] | None = None
+        self._process = os.getpid()
 
     @property
     def joined(self) -> bool:
@@ -126,6 +129,15 @@ class Registration:
             f"The reason: {self.error or 'its lease was lost'}"
         )
 
+    async def unlist(self) -> None:
+        """Take the member down for good, and return ``linger_s`` later, when routers know that.
+        Keep serving meanwhile. Voters that are away add one second. Does nothing in a forked
+        process. Raises ``ValueError`` if the member has neither a check nor a grace time."""
+        if self._unlist is None:
+            raise ValueError("this member cannot be unlisted. Give registered() check or grace_s")
+        if os.getpid() == self._process and not self._end:
+            await self._unlist()
+
     async def _next_change(self) -> None:
         if self._end:
             raise Fenced(self._end)
@@ -135,6 +147,18 @@ class Registration:
         self._held, self.error, self._end = held, error, self._end or end
         self._changed.set()
         self._changed = anyio.Event()
+
+
+async def call_back(callback: Callback | None, registration: Registration) -> Exception | None:
+    """Call ``callback``. Logs and returns the exception, if the callback raises one."""
+    try:
+        if callback is not None and inspect.isawaitable(result := callback(registration)):
+            await result
+    except Exception as error:  # noqa: BLE001 - whatever the program's code raises
+        fields = {"member": registration.member}
+        LOG.exception("client.member.callback_failed", extra={"trex_fields": fields})
+        return error
+    return None
 
 
 class Registrar:
@@ -197,7 +221,7 @@ class Registrar:
                 if not is_race and type(error) is not type(self.registration.error):
                     self._report(logging.WARNING, "client.member.waiting", error)
                 is_refused = not is_race and isinstance(error, Rejected | Unauthorized)
-                await _pause(REFUSED_S if is_refused else pause_s)
+                await pause(REFUSED_S if is_refused else pause_s)
                 pause_s = min(2 * pause_s, OUTAGE_S_MAX)
                 continue
             pause_s = PAUSE_S_MIN
@@ -206,7 +230,7 @@ class Registrar:
             if is_final:
                 self.registration.is_removed = True
                 self.end(loss)
-            await self._call(self._on_lost)
+            await call_back(self._on_lost, self.registration)
             if is_final:
                 return
 
@@ -243,12 +267,14 @@ class Registrar:
         """Call ``on_joined``. After a failure, call again while the member is joining, since the
         callback is that member's way to get ranges."""
         note, pause_s = FailureNote(self._client, self._id, held.id), PAUSE_S_MAX
-        failure = self.registration.failure = await self._call(self._on_joined)
+        failure = self.registration.failure = await call_back(self._on_joined, self.registration)
         while failure is not None and self._is_joining:
             await note.write(error_text(failure))
-            await _pause(pause_s)
+            await pause(pause_s)
             pause_s = min(2 * pause_s, AGAIN_S_MAX)
-            failure = self.registration.failure = await self._call(self._on_joined)
+            failure = self.registration.failure = await call_back(
+                self._on_joined, self.registration
+            )
         await note.clear()
 
     async def _own_or_none(self) -> Member | None:
@@ -335,19 +361,8 @@ class Registrar:
                 else:
                     return f"member {self._id!r} was removed, so it does not join again", True
             except TrexError:
-                await _pause(pause_s)
+                await pause(pause_s)
                 pause_s = min(2 * pause_s, OUTAGE_S_MAX)
-        return None
-
-    async def _call(self, callback: Callback | None) -> Exception | None:
-        """Call ``callback``. Logs and returns the exception, if the callback raises one."""
-        try:
-            if callback is not None and inspect.isawaitable(result := callback(self.registration)):
-                await result
-        except Exception as error:  # noqa: BLE001 - whatever the program's code raises
-            fields = {"member": self._id}
-            LOG.exception("client.member.callback_failed", extra={"trex_fields": fields})
-            return error
         return None
 
     async def leave(self, deadline_s: float) -> None:
@@ -460,6 +475,10 @@ class BlockingRegistration:
     def wait_joined(self, *, deadline_s: float | None = None) -> None:
         """As :meth:`Registration.wait_joined`."""
         self._run(lambda: self._of.wait_joined(deadline_s=deadline_s))
+
+    def unlist(self) -> None:
+        """As :meth:`Registration.unlist`."""
+        self._run(self._of.unlist)
 
 
 def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -> Callback | None:

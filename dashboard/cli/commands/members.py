@@ -8,9 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from trex_paxos.dashboard.cli.common import (
-    NO_QUORUM,
     REFUSED,
-    UNKNOWN,
     USAGE,
     Call,
     Local,
@@ -18,13 +16,12 @@ from trex_paxos.dashboard.cli.common import (
     end,
     if_readable,
     on_cluster,
-    reader_may_leave,
     say,
 )
+from trex_paxos.dashboard.cli.keep_member import holding_options, keep_member
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.client.registration import Registration
 
 members_app = typer.Typer(help="List and change the members.")
 
@@ -52,6 +49,13 @@ FLAGS: Final = {
     "token": "A ring token, which is a place on the ring; can be repeated (default: derived from "
     "MEMBER and its weight).",
     "lease": "The member leaves when this lease ends.",
+    "check": "With --keep: MEMBER is up only while this URL answers: http://, https:// or "
+    "tcp://HOST:PORT.",
+    "check-command": "With --keep: MEMBER is up only while this shell command ends with 0.",
+    "grace": "With --keep: after a stop or a crash, MEMBER is down and keeps its place for this "
+    "time, such as 2m.",
+    "linger": "With a check or --grace: after a signal, MEMBER goes down, and the command ends "
+    "this much later (default: 3s). Stop the server after that.",
 }
 """The options of `members join` and `members update`, with their help."""
 
@@ -60,7 +64,7 @@ def flag(name: str, command: str = "") -> Any:  # noqa: ANN401 - as typer.Option
     """The option ``--name``. ``command`` becomes part of the environment variable's name."""
     return typer.Option(
         f"--{name}",
-        envvar=f"TREX_{command}{name.upper()}",
+        envvar=f"TREX_{command}{name.upper().replace('-', '_')}",
         help=FLAGS[name],
         callback=_check_attributes if name == "attribute" else None,
     )
@@ -194,6 +198,10 @@ def members_join(
             f"(default: {TTL_S:g}).",
         ),
     ] = None,
+    check: Annotated[str | None, flag("check", "MEMBERS_JOIN_")] = None,
+    check_command: Annotated[str | None, flag("check-command", "MEMBERS_JOIN_")] = None,
+    grace: Annotated[str | None, flag("grace", "MEMBERS_JOIN_")] = None,
+    linger: Annotated[str | None, flag("linger", "MEMBERS_JOIN_")] = None,
     ring: RingName = None,
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
@@ -214,6 +222,11 @@ def members_join(
         end(USAGE, "--ttl is for a member that this command keeps. Add --keep")
     if ttl is not None and not 0 < ttl < float("inf"):
         end(USAGE, "--ttl must be a number of seconds above 0")
+    holding = holding_options(url=check, command=check_command, grace=grace, linger=linger)
+    if holding and not keep:
+        end(USAGE, "A check or a grace time is for a member that this command keeps. Add --keep")
+    if holding and state not in (None, "up"):
+        end(USAGE, "A member with a check or a grace time sets its own state. Omit --state")
     fields: dict[str, Any] = {
         "address": address,
         "zone": zone,
@@ -226,86 +239,19 @@ def members_join(
     ttl_ms = round((ttl or TTL_S) * 1000)
 
     async def join(client: Client) -> Rows | None:
+        async def warn() -> None:
+            if not holding:  # such a member is no store, and a take-over moves no range
+                await _warn_of_moved_ranges(client, member, fields["state"])
+
         await check_ring(client, member, ring)
         if keep:
-            await _keep(client, call, member, ttl_ms, fields)
+            await keep_member(client, call, member, ttl_ms, fields | holding, after_join=warn)
             return None
         done = await client.join(member, lease=lease or 0, **fields)
-        await _warn_of_moved_ranges(client, member, fields["state"])
+        await warn()
         return [{"member": member, "slot": done.slot}]
 
     call.run(join)
-
-
-async def _keep(
-    client: Client, call: Call, member: str, ttl_ms: int, fields: dict[str, Any]
-) -> None:
-    """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM. The member joins
-    again after a lost lease. ``fields`` are further arguments of ``client.registered``. Exits with
-    an error if another client removes the member, or if leaving fails."""
-    import logging
-    import signal
-
-    import anyio
-
-    from trex_paxos.runtime.logs import event_of, fields_of
-    from trex_paxos.voters.client.leases import LOG
-    from trex_paxos.voters.driver.errors import Fenced, TrexError, Unauthorized
-
-    class Reasons(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            event, why = event_of(record), fields_of(record).get("why")
-            is_last = kept is not None and isinstance(kept.error, Unauthorized)
-            if event == "client.member.lost":
-                say(f"trex: {why}")
-            elif event == "client.member.waiting" and not is_last:
-                say(f"Waiting to join: {why}")
-
-    kept: Registration | None = None
-    failure: Exception | None = None
-
-    async def stay() -> None:
-        nonlocal kept, failure
-        try:
-            async with client.registered(member, ttl_ms=ttl_ms, **fields) as kept:
-                with staying:
-                    await _warn_of_moved_ranges(client, member, fields["state"])
-                    while True:
-                        losses = kept.losses
-                        with reader_may_leave():
-                            call.show([{"member": member, "slot": kept.slot, "lease": kept.lease}])
-                        await kept.wait_lost(losses)
-                        await kept.wait_joined()
-        except (TrexError, ValueError, OverflowError, OSError) as error:
-            failure = error
-        group.cancel_scope.cancel()
-
-    ends = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
-        ends.append(signal.SIGHUP)
-    staying, reasons = anyio.CancelScope(), Reasons(logging.WARNING)
-    LOG.addHandler(reasons)
-    try:
-        with anyio.open_signal_receiver(*ends) as signals:
-            async with anyio.create_task_group() as group:
-                group.start_soon(stay)
-                await anext(signals)
-                if kept is not None:
-                    staying.cancel()
-                    await anext(signals)  # a second signal ends the wait for the voters
-                group.cancel_scope.cancel()
-    finally:
-        LOG.removeHandler(reasons)
-    if isinstance(failure, Fenced):
-        raise typer.Exit(REFUSED)  # the reason has been printed
-    if type(failure) is ValueError:
-        end(USAGE, f"--ttl: {failure}")
-    if failure is not None:
-        raise failure
-    if kept is not None and kept.error is not None:
-        code = NO_QUORUM if kept.error.retry_safe else UNKNOWN
-        code = REFUSED if isinstance(kept.error, Unauthorized) else code
-        end(code, f"member {member!r} may stay until its lease ends: {kept.error}")
 
 
 @members_app.command("update")
@@ -338,13 +284,84 @@ async def members_update(
         tokens=tuple(token) if token else None,
         lease=lease,
     )
+    if state in ("draining", "down"):
+        await _warn_if_state_ends(client, member)
+    return [{"member": member, "slot": done.slot}]
+
+
+async def _warn_if_state_ends(client: Client, member: str) -> None:
+    from trex_paxos.voters.client.marked import why_state_ends
+    from trex_paxos.voters.driver.errors import TrexError
+
+    with suppress(TrexError):  # the write has succeeded, even if this read fails
+        if (found := await client.member(member)) and (why := why_state_ends(found)):
+            say(f"Warning: {why}")
+
+
+@members_app.command("drain")
+@on_cluster()
+async def members_drain(
+    client: Client,
+    member: MemberId,
+    undo: Annotated[
+        bool, typer.Option("--undo", envvar="TREX_MEMBERS_DRAIN_UNDO", help="End the drain.")
+    ] = False,
+    ring: RingName = None,
+) -> Rows:
+    """Give the keys of MEMBER to the others, until --undo.
+
+    With a grace time, the drain lasts through restarts, and MEMBER is never removed by itself.
+    To remove a machine, only stop it.
+    """
+    await check_ring(client, member, ring)
+    done = await client.drain(member, undo=undo)
+    if not undo:
+        await _warn_if_state_ends(client, member)
     return [{"member": member, "slot": done.slot}]
 
 
 @members_app.command("leave")
 @on_cluster()
-async def members_leave(client: Client, member: MemberId, ring: RingName = None) -> Rows:
+def members_leave(
+    call: Call,
+    member: Annotated[str | None, typer.Argument(metavar="MEMBER")] = None,
+    silent: Annotated[
+        bool,
+        typer.Option(
+            "--silent",
+            envvar="TREX_MEMBERS_LEAVE_SILENT",
+            help="Remove all silent members of the default ring, or of --ring. Drained members "
+            "stay. A process that was only cut off joins again.",
+        ),
+    ] = False,
+    ring: RingName = None,
+) -> None:
     """Remove MEMBER. For a node of a data store, use `trex ring leave`."""
-    await check_ring(client, member, ring)
-    done = await client.leave(member)
-    return [{"member": member, "slot": done.slot}]
+    if silent == (member is not None):
+        end(USAGE, "Give either MEMBER or --silent")
+
+    async def leave(client: Client) -> Rows | None:
+        if member is None:
+            nothing = f"No member of the {f'ring {ring}' if ring else 'default ring'} is silent"
+            call.show(await _remove_silent(client, ring or ""), nothing)
+            return None
+        await check_ring(client, member, ring)
+        done = await client.leave(member)
+        return [{"member": member, "slot": done.slot}]
+
+    call.run(leave)
+
+
+async def _remove_silent(client: Client, ring: str) -> Rows:
+    """Remove the silent members of ``ring``, except those that come back meanwhile."""
+    from trex_paxos.core.metadata.members.conditions import condition_of
+    from trex_paxos.voters import do, when
+
+    removed = []
+    for member in await client.members(ring=ring):
+        if condition_of(member).why == "silent":
+            unchanged = when.member(member.id, slot=member.updated_slot)
+            done = await client.txn(compare=[unchanged], then=[do.leave(member.id)])
+            if done.held:
+                removed.append({"member": member.id, "slot": done.slot})
+    return removed

@@ -1,0 +1,152 @@
+"""``trex members join --keep``: holds a member until a signal comes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.common import (
+    NO_QUORUM,
+    REFUSED,
+    UNKNOWN,
+    USAGE,
+    Call,
+    end,
+    reader_may_leave,
+    say,
+)
+
+if TYPE_CHECKING:
+    from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.registration import Registration
+
+UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def _seconds(text: str, option: str) -> float:
+    from trex_paxos.voters.client.holding.holder import SECONDS_MAX
+
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
+    if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
+        end(USAGE, f"{option}: {text!r} is no usable time. Give one such as 30s, 2m or 1h")
+    return seconds
+
+
+def holding_options(
+    *, url: str | None, command: str | None, grace: str | None, linger: str | None
+) -> dict[str, Any]:
+    """The arguments of ``client.registered`` for these flags. Ends the command if one is wrong."""
+    if url is None and command is None and grace is None:
+        if linger is not None:
+            end(USAGE, "--linger needs --check, --check-command or --grace. Add one of them")
+        return {}
+    from trex_paxos.voters.client.holding.checks import check_of_url, run_command
+
+    options: dict[str, Any] = {}
+    if command is not None:
+        if url is not None:
+            end(USAGE, "A member has one check. Omit --check or --check-command")
+        if not command.strip():
+            end(USAGE, "--check-command is empty, so it would always pass. Give a command")
+        options["check"] = partial(run_command, command)
+    if url is not None:
+        try:
+            options["check"] = check_of_url(url)
+        except ValueError as error:
+            end(USAGE, f"--check: {error}. For a command, use --check-command")
+    if grace is not None:
+        options["grace_s"] = _seconds(grace, "--grace")
+        if not options["grace_s"]:
+            end(USAGE, "--grace must be above 0. For no grace time, omit it")
+    if linger is not None:
+        options["linger_s"] = _seconds(linger, "--linger")
+    return options
+
+
+async def _show_joins(call: Call, kept: Registration) -> None:
+    shown_slot = 0
+    while True:
+        losses = kept.losses
+        if kept.slot != shown_slot:  # a failed check is a loss without a new join
+            shown_slot = kept.slot
+            with reader_may_leave():
+                call.show([{"member": kept.member, "slot": kept.slot, "lease": kept.lease}])
+        await kept.wait_lost(losses)
+        await kept.wait_joined()
+
+
+async def keep_member(
+    client: Client,
+    call: Call,
+    member: str,
+    ttl_ms: int,
+    fields: dict[str, Any],
+    after_join: Callable[[], Awaitable[None]],
+) -> None:
+    """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM. The member joins
+    again after a lost lease. ``fields`` are further arguments of ``client.registered``. Exits with
+    an error if another client removes the member, or if leaving fails."""
+    import logging
+    import signal
+
+    import anyio
+
+    from trex_paxos.runtime.logs import event_of, fields_of
+    from trex_paxos.voters.client.leases import LOG
+    from trex_paxos.voters.driver.errors import Fenced, TrexError, Unauthorized
+
+    class Reasons(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            event, why = event_of(record), fields_of(record).get("why")
+            is_last = kept is not None and isinstance(kept.error, Unauthorized)
+            if event in ("client.member.lost", "client.member.check_passed"):
+                say(f"trex: {why}")
+            elif event == "client.member.check_failed":
+                say(f"trex: the check fails: {why}")
+            elif event == "client.member.waiting" and not is_last:
+                say(f"Waiting to join: {why}")
+
+    kept: Registration | None = None
+    failure: Exception | None = None
+
+    async def stay() -> None:
+        nonlocal kept, failure
+        try:
+            async with client.registered(member, ttl_ms=ttl_ms, **fields) as kept:
+                with staying:
+                    await after_join()
+                    await _show_joins(call, kept)
+        except (TrexError, ValueError, OverflowError, OSError) as error:
+            failure = error
+        group.cancel_scope.cancel()
+
+    ends = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
+        ends.append(signal.SIGHUP)
+    staying, reasons = anyio.CancelScope(), Reasons(logging.WARNING)
+    LOG.addHandler(reasons)
+    try:
+        with anyio.open_signal_receiver(*ends) as signals:
+            async with anyio.create_task_group() as group:
+                group.start_soon(stay)
+                await anext(signals)
+                if kept is not None:
+                    staying.cancel()
+                    await anext(signals)  # a second signal ends the wait for the voters
+                group.cancel_scope.cancel()
+    finally:
+        LOG.removeHandler(reasons)
+    if isinstance(failure, Fenced):
+        raise typer.Exit(REFUSED)  # the reason has been printed
+    if type(failure) is ValueError:
+        end(USAGE, f"--ttl: {failure}")
+    if failure is not None:
+        raise failure
+    if kept is not None and kept.error is not None:
+        code = NO_QUORUM if kept.error.retry_safe else UNKNOWN
+        code = REFUSED if isinstance(kept.error, Unauthorized) else code
+        end(code, f"member {member!r} may stay until its lease ends: {kept.error}")

@@ -1,0 +1,430 @@
+"""Holds a member with a check or a grace time: reads it, writes what differs, and waits.
+
+Checks and callbacks run in tasks of their own, and the client's keeper renews the lease. The lease
+is lost only when the voters say so: while they are silent, nobody can tell that the member is out.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import anyio
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
+from trex_paxos.core.metadata.members.marks import Marks
+from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters import when
+from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.holding import checks, decisions
+from trex_paxos.voters.client.holding.decisions import STOPPED, Health, holder_of
+from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.locks import RELEASE_S
+from trex_paxos.voters.client.marked import check_room
+from trex_paxos.voters.client.registration import (
+    EXPIRY_S,
+    OUTAGE_S_MAX,
+    PAUSE_S_MAX,
+    PAUSE_S_MIN,
+    Callback,
+    Registration,
+    call_back,
+    pause,
+)
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.errors import Fenced, Rejected, TrexError, Unauthorized
+
+# ruff: noqa: SLF001 - a registration's private parts are for its holder
+
+SECONDS_MAX: Final = 10**9
+STATUS_S: Final = 0.5
+"""For how long a first join waits for the version of a voter outside the majority."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """The arguments of :meth:`Client.registered`. Raises ``ValueError`` for a wrong one."""
+
+    join: MemberJoin
+    ttl_ms: int
+    checker: checks.Checker | None
+    grace_s: float | None
+    linger_s: float
+    wait: bool
+    deadline_s: float | None
+    on_joined: Callback | None
+    on_lost: Callback | None
+
+    def __post_init__(self) -> None:
+        if self.grace_s is not None and not 0 < self.grace_s < SECONDS_MAX:
+            raise ValueError(f"grace_s must be a number of seconds above 0, not {self.grace_s}")
+        if not 0 <= self.linger_s < SECONDS_MAX:
+            raise ValueError(f"linger_s must be a number of seconds, not {self.linger_s}")
+        if self.join.state != "up":
+            raise ValueError("a member with a check or a grace time sets its own state. Omit state")
+        check_room(self.join.attributes)
+
+
+class Holder:
+    """Holds the member of one :class:`Registration`."""
+
+    def __init__(self, client: BaseClient, keeper: LeaseKeeper, options: Options) -> None:
+        keeper.check_renewable(options.ttl_ms)
+        self.registration: Final = Registration(options.join.id)
+        self.registration._unlist = self.unlist
+        self.has_joined: Final = anyio.Event()
+        self._client = client
+        self._keeper = keeper
+        self._options = options
+        self._id = options.join.id
+        self._grace_ms = math.ceil((options.grace_s or 0) * 1000)
+        self._began_s = anyio.current_time()
+        self._health = STOPPED if options.checker else Health()
+        self._wake = anyio.Event()
+        self._lease = 0
+        self._holds = False
+        """True if the member is known to be held with ``_lease``."""
+        self._fields = options.join
+        self._marks = Marks(grace_ms=self._grace_ms)
+        self._joined_slot = 0
+        """These three describe the member as this process has last held it."""
+        self._awaited: tuple[int | None, int] | None = None
+        self._awaited_since_s = 0.0
+        """Under which leader, for which lease, and since when this process waits for the id."""
+        self._losses_told = 0
+        """The number of losses after which ``on_lost`` has returned."""
+        self._on_joined_scope = anyio.CancelScope()
+        self._is_stopping = False
+        self._is_unlisted: Final = anyio.Event()
+        self._serves_until_s: float | None = None
+
+    async def run(self) -> None:
+        """Hold the member until it is removed. Raises if an awaited first join fails."""
+        async with anyio.create_task_group() as self._tasks:
+            if self._options.checker:
+                self._tasks.start_soon(self._keep_checking, self._options.checker)
+            while not self.registration.is_removed:
+                await self._persist(self._hold_on_new_lease)
+
+    # --- checks and callbacks ---------------------------------------------------------------
+
+    async def _keep_checking(self, checker: checks.Checker) -> None:
+        while not (self._is_stopping or self.registration.is_removed):
+            next_s = anyio.current_time() + checks.EVERY_S
+            before = self._health
+            self._health = health = before.after(await checker.error())
+            if (health.down, bool(health.error)) != (before.down, bool(before.error)):
+                self._wake.set()
+                if health.error:
+                    self._log("client.member.check_failed", health.error)
+                elif before.error:
+                    self._log("client.member.check_passed", "the check passes")
+            await anyio.sleep_until(next_s)
+
+    def _log(self, event: str, why: object) -> None:
+        log_event(LOG, logging.WARNING, event, {"member": self._id, "why": str(why)})
+
+    @property
+    def _awaits_on_lost(self) -> bool:
+        return self._options.on_lost is not None and self._losses_told < self.registration.losses
+
+    def _count_loss(self, why: str) -> None:
+        registration = self.registration
+        if self._options.on_lost and not self._awaits_on_lost:
+            self._tasks.start_soon(self._tell_losses)
+        registration.losses += 1
+        registration._set(registration._held, registration.error)
+        self._log("client.member.lost", why)
+
+    async def _tell_losses(self) -> None:
+        """Call ``on_lost`` until it returns: a cache that was not cleared must not come up."""
+        while self._awaits_on_lost:
+            losses = self.registration.losses
+            failure = await call_back(self._options.on_lost, self.registration)
+            if failure is None or self.registration.is_removed:
+                self._losses_told = losses
+            else:
+                await pause(OUTAGE_S_MAX)
+        self._wake.set()
+
+    async def _tell_join(self, scope: anyio.CancelScope) -> None:
+        with scope:
+            self.registration.failure = await call_back(self._options.on_joined, self.registration)
+
+    def _let_go(self, why: str, *, is_removed: bool = False) -> None:
+        """Note that this process does not hold the member."""
+        if self._holds:
+            self._holds = False
+            self._on_joined_scope.cancel()
+            self.registration.is_removed = is_removed
+            self.registration._set(None, Fenced(why), why if is_removed else "")
+            self._count_loss(why)
+
+    # --- holding ----------------------------------------------------------------------------
+
+    @property
+    def _is_awaited(self) -> bool:
+        return self._options.wait and not self.has_joined.is_set()
+
+    def _left_s(self) -> float | None:
+        """The rest of the first join's deadline, if there is one."""
+        if self._options.deadline_s is None or not self._is_awaited:
+            return None
+        return self._began_s + self._options.deadline_s - anyio.current_time()
+
+    def _note_obstacle(self, error: TrexError) -> None:
+        if type(error) is not type(self.registration.error):
+            self.registration._set(self.registration._held, error)
+            self._log("client.member.waiting", error)
+
+    async def _persist(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Repeat ``attempt`` until it raises no error of the cluster."""
+        pause_s = PAUSE_S_MIN
+        while True:
+            try:
+                return await attempt()
+            except TrexError as error:
+                if self._is_awaited:
+                    raise
+                is_refused = isinstance(error, Rejected | Unauthorized)
+                if is_refused or not self._holds:
+                    self._note_obstacle(error)
+                await pause(OUTAGE_S_MAX if is_refused else pause_s)
+                pause_s = min(2 * pause_s, OUTAGE_S_MAX)
+
+    async def _hold_on_new_lease(self) -> None:
+        ttl_ms, sent_s = self._options.ttl_ms, clock_s()
+        self._lease = (await self._client.grant(ttl_ms, deadline_s=self._left_s())).slot
+        async with self._keeper.keep(self._lease, ttl_ms, sent_s, on_revival=lambda: None) as held:
+            while not (held.lost.is_set() or self.registration.is_removed):
+                await self._persist(partial(self._step, held))
+        self._let_go(f"the lease of member {self._id!r} has ended")
+
+    async def _step(self, held: HeldLease) -> None:
+        """Read the member, and make one write, or wait for a reason to read again."""
+        self._wake = anyio.Event()
+        found = await self._client.member(self._id, deadline_s=self._left_s())
+        named = holder_of(found) if found else 0
+        # Asked after the read: what was done to the member was done while the lease lived.
+        if held.lost.is_set() or (named != held.id and not await self._ttl_s(held.id)):
+            self._keeper.lose(held)
+            return
+        if found and named == held.id and not self._holds:
+            self._note_join(held, found.updated_slot, found.joined_slot)  # the answer was lost
+        if self._holds and (found is None or found.joined_slot != self._joined_slot):
+            why = f"member {self._id!r} was removed, so it does not join again"
+            self._let_go(why, is_removed=True)
+            return
+        if found and named != held.id and await self._wait_if_taken(held, found):
+            return
+        if self._holds:
+            may_write = True
+        elif self._is_stopping:  # only to turn its silent member into a stopped one
+            may_write = found is not None and found.joined_slot == self._joined_slot
+        else:
+            may_write = not self._awaits_on_lost
+        if not (may_write and await self._write(held, found)):
+            if self._is_stopping:
+                self._is_unlisted.set()
+            await self._wait(held, found)
+
+    async def _ttl_s(self, lease: int) -> float:
+        """The time to live of ``lease``; 0 if the lease has ended."""
+        found = await self._client.lease_info(lease, deadline_s=self._left_s()) if lease else None
+        return found.ttl_ms / 1000 if found else 0
+
+    async def _wait_if_taken(self, held: HeldLease, found: Member) -> bool:
+        """Return False if this process may write ``found``. Otherwise wait a while, and return
+        True. Raises Rejected if the first join must not wait any longer."""
+        other = holder_of(found)
+        ttl_s = await self._ttl_s(other)
+        if not ttl_s and (self._holds or decisions.can_be_taken_over(found)):
+            return False
+        self._let_go(f"another client has taken member {self._id!r}")
+        awaited = self._client.driver.leader, other
+        if awaited != self._awaited:  # a new leader gives each lease the full time to live
+            self._awaited, self._awaited_since_s = awaited, anyio.current_time()
+        waited_s = anyio.current_time() - self._awaited_since_s
+        was_own = not other and found.joined_slot == self._joined_slot
+        if was_own and waited_s > self._options.ttl_ms / 1000:
+            return False  # the marks were erased, and no other holder has put them back
+        taken = Rejected(Reason.EXISTS, why_taken(replace(found, lease=other)), found.updated_slot)
+        self._note_obstacle(taken)
+        left_s = PAUSE_S_MAX if was_own else math.inf
+        if self._is_awaited:
+            given_s = self._left_s()
+            left_s = ttl_s + EXPIRY_S - waited_s if given_s is None else given_s
+        with anyio.move_on_after(left_s) as patience:
+            # An old leader ends a lease without a write of the member.
+            await self._wait(held, found, other_lease=other)
+        has_new_leader = self._left_s() is None and awaited[0] != self._client.driver.leader
+        if self._is_awaited and patience.cancelled_caught and not has_new_leader:
+            raise taken
+        return True
+
+    async def _wait(self, held: HeldLease, found: Member | None, other_lease: int = 0) -> None:
+        """Wait until ``found``, a lease or the health of this process has changed."""
+        changed = partial(self._client.driver.changed, deadline_s=math.inf)
+
+        async def end_after(wait: Callable[[], Awaitable[object]]) -> None:
+            try:
+                await wait()
+            except TrexError:
+                await pause(OUTAGE_S_MAX)  # the next read reports a lasting error
+            waits.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as waits:
+            version = found.updated_slot if found else 0
+            waits.start_soon(end_after, partial(changed, "member", self._id, version))
+            waits.start_soon(end_after, self._wake.wait)
+            waits.start_soon(end_after, held.lost.wait)
+            if other_lease:
+                lease_ends = partial(changed, "lease", str(other_lease), other_lease)
+                waits.start_soon(end_after, lease_ends)
+
+    def _marks_to_keep(self, found: Member | None) -> Marks:
+        if found is None:
+            # A kept member is not removed while it is drained. Any other ends with its lease.
+            return Marks(grace_ms=0, set_state="" if self._grace_ms else self._marks.set_state)
+        remembered = self._marks if self._holds else None
+        serves = self._health.down is None and not self._is_stopping
+        return decisions.marks_to_keep(found, remembered, self._lease, serves=serves)
+
+    async def _write(self, held: HeldLease, found: Member | None) -> bool:
+        """Make ``found`` what it should be. Returns False at once if it is that already."""
+        if found is None and self._grace_ms and not self.has_joined.is_set():
+            await self._check_voters()
+        marks = self._marks_to_keep(found)
+        if self._holds:
+            self._note_marks(marks)
+        # An operator's changes outlast a lost lease, but another process's address does not.
+        if found and found.joined_slot == self._joined_slot:
+            is_own = self._holds or found.address == self._fields.address
+            self._fields = decisions.fields_of(found) if is_own else self._fields
+        health = STOPPED if self._is_stopping else self._health
+        if health.down is None and self._awaits_on_lost:
+            health = Health(marks.down or "stopped", marks.error)
+        marks = replace(marks, grace_ms=self._grace_ms, lease=held.id if self._grace_ms else 0)
+        marks = decisions.with_health(marks, health, _time_ms())
+        write = decisions.write_for(found, self._fields, marks, held.id)
+        if write is None:
+            self.registration.error = None
+            return False
+        compare = decisions.comparisons(self._id, found, held.id)
+        try:
+            done = await self._client.txn(compare=compare, then=[write], deadline_s=self._left_s())
+        except Rejected as error:
+            if self._holds and found and found.state == "up" and marks.down:
+                # The marks do not fit. When the lease has ended, the leader takes the member down.
+                self._keeper.lose(held)
+            raise Rejected(error.reason, error.detail.removeprefix("then[0]: ")) from None
+        if done.held:
+            if not self._holds:
+                self._note_join(held, done.slot, found.joined_slot if found else done.slot)
+            self._note_marks(marks)
+        elif not await self._ttl_s(held.id):
+            self._keeper.lose(held)
+        return True
+
+    async def _check_voters(self) -> None:
+        """Raises Rejected if a voter that answers would leave a dead kept member up."""
+        statuses = await self._client.driver.statuses(self._left_s(), STATUS_S)
+        for voter, status in statuses.items():
+            if isinstance(status, Status) and not status.keeps_members:
+                raise Rejected(
+                    Reason.LEVEL,
+                    f"member {self._id!r} has not joined, because voter {voter} is too old for "
+                    "members with a grace time. Upgrade all voters, or give no grace time",
+                )
+
+    def _note_join(self, held: HeldLease, slot: int, joined_slot: int) -> None:
+        self._holds, self._joined_slot, self._awaited = True, joined_slot, None
+        self._marks = replace(self._marks, down="stopped")  # to begin down is no further loss
+        self.registration.lease, self.registration.slot = held.id, slot
+        self.registration._set(held, None)
+        level = logging.WARNING if self.has_joined.is_set() else logging.INFO
+        log_event(LOG, level, "client.member.joined", {"member": self._id, "lease": held.id})
+        self._on_joined_scope = anyio.CancelScope()
+        self._tasks.start_soon(self._tell_join, self._on_joined_scope)
+        self.has_joined.set()
+
+    def _note_marks(self, marks: Marks) -> None:
+        was_up, self._marks = self._marks.state == "up", marks
+        if was_up and marks.state != "up" and not self._is_stopping:
+            self._count_loss(f"member {self._id!r} is {marks.set_state or marks.down}")
+
+    # --- stopping ---------------------------------------------------------------------------
+
+    async def unlist(self) -> None:
+        """See :meth:`Registration.unlist`."""
+        if self.registration.is_removed:
+            return
+        if self._serves_until_s is None:
+            self._is_stopping = True
+            self._wake.set()
+            with anyio.move_on_after(RELEASE_S):
+                await self._is_unlisted.wait()
+            self._serves_until_s = anyio.current_time() + self._options.linger_s
+        await anyio.sleep_until(self._serves_until_s)
+
+    async def release(self) -> None:
+        """Free the id, after :meth:`run` has ended. Without an answer, the lease expires."""
+        client, self._is_stopping = self._client, True
+        self.registration._set(None, None, f"the block that kept member {self._id!r} has ended")
+        if not self._lease:
+            return
+        voters_answer = self._is_unlisted.is_set()
+        ends_s = anyio.current_time() + (client.driver.deadline_s if voters_answer else RELEASE_S)
+        try:
+            while not await self._try_release(ends_s):
+                await pause(PAUSE_S_MIN)
+            with suppress(Rejected, Unauthorized):  # the lease has ended, or holds others' keys
+                await client.revoke(self._lease, deadline_s=ends_s - anyio.current_time())
+        except TrexError as error:
+            self.registration.error = error
+            self._log("client.member.not_left", error)
+
+    async def _try_release(self, ends_s: float) -> bool:
+        """Returns False if another write of the member came between."""
+        found = await self._client.member(self._id, deadline_s=ends_s - anyio.current_time())
+        if found is None or holder_of(found) != self._lease:
+            return True
+        done = await self._client.txn(
+            compare=[when.member(self._id, slot=found.updated_slot)],
+            then=[decisions.release_of(found, self._marks_to_keep(found), _time_ms())],
+            deadline_s=ends_s - anyio.current_time(),
+        )
+        return done.held
+
+
+def _time_ms() -> int:
+    return round(time.time() * 1000)
+
+
+@in_own_task
+async def registered(
+    client: BaseClient, keeper: LeaseKeeper, options: Options
+) -> AsyncIterator[Registration]:
+    """See :meth:`Client.registered`."""
+    holder = Holder(client, keeper, options)
+    try:
+        async with anyio.create_task_group() as group:
+            group.start_soon(holder.run)
+            if options.wait:
+                await holder.has_joined.wait()
+            yield holder.registration
+            await holder.unlist()
+            group.cancel_scope.cancel()
+    finally:
+        with anyio.CancelScope(shield=True):
+            await holder.release()

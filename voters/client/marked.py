@@ -1,0 +1,51 @@
+"""Updates by programs and operators of a member that has a check or a grace time."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import ATTRIBUTES_MAX, Member, MemberUpdate, Reason
+from trex_paxos.core.metadata.members.marks import NAMES, marks_of, own_attributes, with_marks
+from trex_paxos.voters.driver.errors import Rejected
+
+LINGER_S: Final = 3.0
+"""For how many seconds a program serves on after its member was unlisted, by default."""
+OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES)
+
+
+def check_room(attributes: Mapping[str, str]) -> None:
+    """Raises Rejected if ``attributes`` leave no room for the marks."""
+    if len(own_attributes(attributes)) > OWN_ATTRIBUTES_MAX:
+        raise Rejected(
+            Reason.INVALID,
+            f"a member with a check or a grace time can have {OWN_ATTRIBUTES_MAX} attributes, "
+            "because TRex needs the others. Give fewer",
+        )
+
+
+def keeping_marks(found: Member, update: MemberUpdate) -> MemberUpdate | None:
+    """``update`` with the marks of ``found``; None if that has none. A state in ``update`` lasts,
+    and "up" gives the decision back to the holder."""
+    marks = marks_of(found)
+    if marks is None:
+        return None
+    if update.state is not None:
+        marks = replace(marks, set_state="" if update.state == "up" else update.state)
+    elif found.state not in (marks.state, "up"):  # set by a writer that knows no marks
+        marks = replace(marks, set_state=found.state)
+    check_room(update.attributes or {})
+    attributes = found.attributes if update.attributes is None else update.attributes
+    return replace(update, state=marks.state, attributes=with_marks(attributes, marks))
+
+
+def why_state_ends(member: Member) -> str:
+    """Why a drain of ``member`` will not last through a restart; "" if it will."""
+    if not member.lease or member.node is not None:
+        return ""
+    return (
+        f"member {member.id!r} has no grace time, so it is up again after a restart of its "
+        "process. For a state that lasts, start that process with --grace or grace_s"
+    )
