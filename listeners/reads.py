@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.owners import Owner
 from trex_paxos.core.metadata.partitions.view import Route, route_of, why_no_route
 from trex_paxos.core.metadata.plans import Plan, writers
@@ -148,6 +149,17 @@ class MemoryReads(ABC):
     def _plans_in(self, state: MetadataState, name: str) -> tuple[Plan, ...]:
         plans = self._own_replica().built.plans(state)
         return tuple(plan for plan in plans if ring_name_of(state.rings, plan.member) == name)
+
+    def pick(self, key: str | bytes, ring: str = "") -> Pick | None:
+        """The member to send a request for ``key`` to: the first one clockwise that serves, in the
+        default or a named ``ring``. None if no member serves. Any thread may call this. Raises
+        :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`."""
+        return self._confirmed_view("which members serve").pick(key, ring)
+
+    def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
+        """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,
+        members that surely serve come first. Raises as :meth:`pick`."""
+        return self._confirmed_view("which members serve").picks(key, count, ring)
 
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
         """All owners of ``key`` in the default or a named ``ring``, in ring order, as of slot

@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.members.routing import Pick, Routing
 from trex_paxos.core.metadata.owners import Owner, as_owner
-from trex_paxos.core.metadata.rings.ring import Ring
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.following.built_rings import BuiltRings
 
@@ -26,7 +27,7 @@ class NoRingError(KeyError, BaseTrexError):
 class ListenerView:
     """What a listener knew at one slot. A view never changes, and any thread may use it."""
 
-    __slots__ = ("_built", "_rings", "applied", "confirmed", "state")
+    __slots__ = ("_built", "_rings", "_routings", "applied", "confirmed", "state")
 
     def __init__(
         self, applied: int, state: MetadataState, built: BuiltRings, *, confirmed: bool
@@ -39,6 +40,7 @@ class ListenerView:
         """False if the listener had not caught up since its start. The view is then from the
         listener's disk or from other listeners, and may be of any age."""
         self._built = built
+        self._routings: dict[str, Routing] = {}
         self._rings: dict[str, Ring] = {}
 
     @property
@@ -55,6 +57,24 @@ class ListenerView:
         """As :meth:`Listener.owners`, also if the view is not confirmed."""
         members = self.state.members
         return tuple([as_owner(members[name]) for name in self._ring(ring).replicas(key)])
+
+    def pick(self, key: str | bytes, ring: str = "") -> Pick | None:
+        """As :meth:`Listener.pick`, also if the view is not confirmed. In such a view, an unknown
+        ring is empty, because the listener may learn of the ring later."""
+        return (self._routings.get(ring) or self._routing(ring)).pick(key)
+
+    def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
+        """As :meth:`Listener.picks`, also if the view is not confirmed."""
+        return (self._routings.get(ring) or self._routing(ring)).picks(key, count)
+
+    def _routing(self, ring: str) -> Routing:
+        try:
+            name = known_ring(self, ring)
+        except NoRingError:
+            if self.confirmed:
+                raise
+            return Routing(EMPTY_RING, ())
+        return self._routings.setdefault(ring, self._built.routing(self.state, name))
 
     def _ring(self, name: str) -> Ring:
         ring = self._rings.get(name)

@@ -12,7 +12,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.members.routing import Routing, routing_after
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
 from trex_paxos.core.metadata.rings import members_of, ring_of, settings_in
@@ -26,6 +28,7 @@ class BuiltRings:
     def __init__(self) -> None:
         self._rings: Final[dict[str, tuple[MetadataState, Ring]]] = {}
         self._layouts: Final[dict[str, RingLayout]] = {}
+        self._routings: Final[dict[str, tuple[Map[str, Member], Ring, Routing]]] = {}
         self._plans = KeptPlans()
 
     def ring(self, state: MetadataState, name: str) -> Ring:
@@ -34,6 +37,19 @@ class BuiltRings:
         ring = ring_of(state, name) if known is None else _updated(*known, state, name)
         self.keep(state, name, ring)
         return ring
+
+    def routing(self, state: MetadataState, name: str) -> Routing:
+        """The routing of the ring ``name``, which ``state`` must have."""
+        ring = self.ring(state, name)
+        known = self._routings.get(name)
+        if known is None:
+            routing = Routing(ring, members_of(state, name))
+        else:
+            old_members, old_ring, routing = known
+            if old_members is not state.members or old_ring is not ring:
+                routing = routing_after(routing, ring, members_of(state, name))
+        self._routings[name] = state.members, ring, routing
+        return routing
 
     def keep(self, state: MetadataState, name: str, ring: Ring) -> None:
         """Remember that ``ring`` is the ring ``name`` of ``state``."""
@@ -46,6 +62,7 @@ class BuiltRings:
         for name in self._rings.copy():
             if name and name not in state.rings:
                 self._rings.pop(name, None)
+                self._routings.pop(name, None)
                 self._layouts.pop(name, None)
 
     def after_plan(self, name: str, ring: Ring, plan: Plan) -> Ring:

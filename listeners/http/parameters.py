@@ -26,6 +26,8 @@ WAIT_S_MAX: Final = 600.0
 """Longest wait that a request may ask for, in seconds."""
 PARAMETERS_MAX: Final = 16
 """Maximum number of parameters in a request."""
+PICKS_MAX: Final = 16
+"""Maximum number of members that a request may pick for one key."""
 DEFAULT_RING: Final = "default"
 """The name of the default ring in requests and responses. No named ring can have this name."""
 _UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "": 1.0}
@@ -103,6 +105,14 @@ class OfRingKey(OfRing, frozen=True, kw_only=True):
     """The parameters for finding a key on a ring."""
 
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
+
+
+class OfPick(OfRingKey, frozen=True, kw_only=True):
+    """The parameters for routing a request."""
+
+    count: Annotated[
+        int, Meta(description="The most members to name in `picks`.", ge=1, le=PICKS_MAX)
+    ] = 1
 
 
 class OfGroupKey(ReadParameters, frozen=True, kw_only=True):

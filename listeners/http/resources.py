@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
+from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.metadata.partitions.view import route_of, why_no_route
@@ -30,6 +31,7 @@ from trex_paxos.listeners.http.parameters import (
     OfGroupKey,
     OfKey,
     OfMember,
+    OfPick,
     OfPrefix,
     OfRing,
     OfRingKey,
@@ -143,6 +145,14 @@ def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content
     return responses.OwnerAnswer(listener.applied, about.key, token, owner, replicas, owners)
 
 
+def _pick(listener: Listener, about: OfPick, _access: ReadAccess) -> Content:
+    """Find the member to send a request to: the first one clockwise from the key that serves."""
+    ring_asked(listener, about)  # refuses an unknown ring
+    view = listener.last_known()  # with `read=stale`, the listener need not be ready
+    picks = view.picks(about.key, about.count, about.name)
+    return responses.pick_answer(about.key, picks, view.applied)
+
+
 def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Content:
     """Find the partition of a key in a group of workers, and its owner, address and token."""
     config, slot = listener.state.config, listener.applied
@@ -230,6 +240,19 @@ def _of_owners(listener: Listener, about: OfRingKey, access: ReadAccess) -> Touc
     return touches
 
 
+def _of_routing(listener: Listener, about: OfRing, access: ReadAccess) -> Touches:
+    changes_ring = _of_ring(listener, about, access)
+
+    def touches(change: Change) -> bool:
+        if changes_ring(change):
+            return True
+        # Each member counts, because each can decide whether the suspect members serve.
+        is_in_ring = ring_name_of(listener.state.rings, change.key) == about.name
+        return is_in_ring and bool(kinds_of(change.old, change.new))
+
+    return touches
+
+
 def _of_route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Touches:
     keys = Keys(about.group)
 
@@ -284,6 +307,7 @@ RESOURCES: Final = (
     Resource("/v1/members", ReadParameters, responses.MembersAnswer, _of_members, _members, None),
     Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
     Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
+    Resource("/v1/ring/pick", OfPick, responses.PickAnswer, _of_routing, _pick, ring_needs),
     Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_owners, _owner, ring_needs),
     Resource(
         "/v1/partitions/route",

@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.commands import (
     NodeMember,
     Row,
 )
+from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.owners import Owner
 from trex_paxos.core.metadata.rings.ring import Range, RingSettings
@@ -152,6 +153,29 @@ class OwnerAnswer(msgspec.Struct, frozen=True):
     owner: str | None
     replicas: tuple[str, ...]
     owners: tuple[Owner, ...]
+
+
+class PickAnswer(msgspec.Struct, frozen=True):
+    """The member to send a request to. `picks` has that member, and then the choices for a retry.
+    If no member serves, `id` is null, and `picks` is empty."""
+
+    as_of: AsOf
+    key: str
+    id: str | None
+    address: str | None
+    zone: str | None
+    surely_serves: bool
+    stands_in: bool
+    picks: tuple[Pick, ...]
+
+
+def pick_answer(key: str, picks: tuple[Pick, ...], slot: int) -> PickAnswer:
+    """The response for the ``picks`` of ``key``."""
+    if picks:
+        return PickAnswer(slot, key, **msgspec.structs.asdict(picks[0]), picks=picks)
+    return PickAnswer(
+        slot, key, id=None, address=None, zone=None, surely_serves=False, stands_in=False, picks=()
+    )
 
 
 class RouteAnswer(msgspec.Struct, frozen=True):

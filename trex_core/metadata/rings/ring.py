@@ -70,6 +70,8 @@ SPREADS: Final = ("zone", "none", "balanced")
 SPREAD_FAULT: Final = 'must be "zone", "none" or "balanced"'
 
 _OWNING_STATES: Final = ("up", "down")
+_WORD: Final = struct.Struct(">Q")
+_KEY_STEM: Final = hashlib.blake2b(b"trex key\0")
 _WORDS: Final = struct.Struct(">8Q")
 
 
@@ -150,8 +152,10 @@ def derived_tokens(member_id: str, count: int, skip: int = 0) -> tuple[int, ...]
 
 def key_token(key: str | bytes) -> int:
     """The token of a key."""
-    data = key.encode() if isinstance(key, str) else key
-    return int.from_bytes(hashlib.blake2b(b"trex key\0" + data).digest()[:8], "big")
+    digest = _KEY_STEM.copy()  # faster than a new hash
+    digest.update(key.encode() if isinstance(key, str) else key)
+    token: int = _WORD.unpack_from(digest.digest())[0]
+    return token
 
 
 def member_tokens(member: Member, tokens_per_weight: int = 8) -> tuple[int, ...]:
@@ -368,6 +372,11 @@ class Ring:
         changes of attributes, addresses, leases, or between up and down. The check takes constant
         time, and so may be false for equal rings that were built separately."""
         return self._entries is other._entries and self.settings == other.settings
+
+    @property
+    def entries(self) -> Ordered[Entry]:
+        """Each token with its member and zone, ascending."""
+        return self._entries
 
     @property
     def tokens(self) -> int:

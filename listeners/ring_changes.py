@@ -1,0 +1,144 @@
+"""The changes of one ring by name, each with the routing before and after.
+
+A subscriber may be far behind the listener. So each subscriber replays the changes on its own copy
+of the members, and looks at the listener's state only after it has missed changes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from itertools import takewhile
+
+import anyio.lowlevel
+import msgspec
+from msgspec.structs import replace
+
+from trex_paxos.core.maps import Map
+from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
+from trex_paxos.core.metadata.members.change_kinds import ChangeKind, kinds_of
+from trex_paxos.core.metadata.members.routing import Routing
+from trex_paxos.core.metadata.rings import ring_name_of, settings_in
+from trex_paxos.core.metadata.rings.ring import EMPTY_RING, SETTING_PREFIX, RingSettings
+from trex_paxos.core.metadata.rings.specs import specs_in
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.listeners.changes import Delivery, SlotChanges, Subscription
+from trex_paxos.listeners.following.built_rings import BuiltRings
+from trex_paxos.listeners.view import ListenerView, known_ring
+
+
+class RingChange(msgspec.Struct, frozen=True):
+    """One change of a ring. ``member`` is the member's id; "" if the change is of the whole ring.
+
+    ``kind`` is "joined", "left", "down" (no longer up, also by a drain), "up", "changed" (such as
+    an address, a weight or a setting), or "missed". After "missed", anything may have happened
+    between ``before`` and ``after``, also a leave and a return.
+
+    ``before`` and ``after`` are the routing around the write that made the change. The changes of
+    one write share them."""
+
+    kind: ChangeKind
+    member: str
+    before: Routing
+    after: Routing
+
+
+class RingChanges:
+    """An endless async iterator of :class:`RingChange`. The iterator need not be closed, and a read
+    that is cancelled loses nothing."""
+
+    def __init__(
+        self, ring: str, view: Callable[[], ListenerView], subscribe: Callable[[int], Subscription]
+    ) -> None:
+        if view().confirmed:  # a listener that is not ready may learn of the ring later
+            known_ring(view(), ring)
+        self._name = "" if ring == "default" else ring
+        self._view = view
+        self._subscribe = subscribe
+        self._built = BuiltRings()
+        self._unread: deque[RingChange] = deque()
+        self._begin_now()
+
+    def __aiter__(self) -> RingChanges:
+        return self
+
+    async def __anext__(self) -> RingChange:
+        if not self._unread:
+            await anyio.lowlevel.checkpoint()  # a long backlog must not starve the event loop
+        while not self._unread:
+            self._note(await anext(self._deliveries))
+        return self._unread.popleft()
+
+    def take(self) -> RingChange | None:
+        """The next change, without waiting; None if there is none now."""
+        while not self._unread and (delivery := self._deliveries.take()) is not None:
+            self._note(delivery)
+        return self._unread.popleft() if self._unread else None
+
+    def _begin_now(self) -> None:
+        view = self._view()
+        self._deliveries = self._subscribe(view.applied)
+        self._state = _only_rings(view.state)
+        if self._settings() is not None:
+            self._built.keep(self._state, self._name, view.rings[self._name])
+        self._routing = self._new_routing()
+
+    def _settings(self) -> RingSettings | None:
+        """The ring's settings; None while the ring does not exist."""
+        if self._name and self._name not in self._state.rings:
+            return None
+        return settings_in(self._state, self._name)
+
+    def _new_routing(self) -> Routing:
+        if self._settings() is None:
+            return Routing(EMPTY_RING, ())
+        return self._built.routing(self._state, self._name)
+
+    def _note(self, delivery: Delivery) -> None:
+        before = self._routing
+        if not isinstance(delivery, SlotChanges):  # a snapshot hides a leave with a return too
+            self._begin_now()
+            self._unread.append(RingChange("missed", "", before, self._routing))
+        elif named := self._replay(delivery.changes):
+            after = self._routing = self._new_routing()
+            self._unread.extend(RingChange(kind, member, before, after) for kind, member in named)
+
+    def _replay(self, changes: tuple[Change, ...]) -> list[tuple[ChangeKind, str]]:
+        """Apply the ``changes`` of one slot. Returns the kind and member of those of this ring."""
+        old_state, old_settings = self._state, self._settings()
+        self._state = _with_changes(old_state, changes)
+        named: list[tuple[ChangeKind, str]] = []
+        if self._settings() != old_settings:
+            named.append(("changed", ""))
+        for change in changes:
+            for kind in kinds_of(change.old, change.new):
+                rings = old_state.rings if kind == "left" else self._state.rings
+                if ring_name_of(rings, change.key) == self._name:
+                    named.append((kind, change.key))
+        return named
+
+
+def _only_rings(state: MetadataState) -> MetadataState:
+    """The members and the rings' settings of ``state``, so that other old values can be freed."""
+    keys = takewhile(lambda key: key.startswith(SETTING_PREFIX), state.keys.since(SETTING_PREFIX))
+    config = Map({key: state.config[key] for key in keys})
+    return replace(EMPTY, config=config, members=state.members, ids=state.ids, rings=state.rings)
+
+
+def _with_changes(state: MetadataState, changes: Iterable[Change]) -> MetadataState:
+    """A result of :func:`_only_rings` after ``changes``."""
+    config, members, ids, rings = state.config, state.members, state.ids, state.rings
+    for change in changes:
+        key, row = change.key, change.new
+        if isinstance(row, Member):
+            if key not in members:
+                ids = ids.edited(remove=(), add=[key])
+            members = members.set(key, row)
+        elif change.kind == "member":
+            ids = ids.edited(remove=[key], add=())
+            members = members.delete(key)
+        elif change.kind == "config" and key.startswith(SETTING_PREFIX):
+            config = config.set(key, row) if isinstance(row, ConfigEntry) else config.delete(key)
+    if config is not state.config:
+        rings = specs_in(config, keys=config)
+    return replace(state, config=config, members=members, ids=ids, rings=rings)
