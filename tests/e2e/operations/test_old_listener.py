@@ -12,6 +12,7 @@ import re
 import anyio
 import pytest
 
+from tests.core.metadata.members.controlled import joining, kept
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
@@ -30,7 +31,49 @@ async def join_a_member(cluster, _client):
     return "SELECT count(*) FROM members", [(1,)]
 
 
-STEPS = (put_a_key, join_a_member)
+async def until_state(client, name, state):
+    """Wait until the member has ``state``; None: until the member is gone."""
+    with anyio.fail_after(DEADLINE_S):
+        while getattr(member := await client.member(name), "state", None) != state:
+            await client.driver.changed("member", name, member.updated_slot if member else 0)
+
+
+def state_is(name, *states):
+    return f"SELECT state FROM members WHERE id = '{name}'", [(each,) for each in states]
+
+
+async def check_and_stop_a_member(_cluster, client):
+    async with client.registered("checked", check=lambda: True, grace_s=600, linger_s=0):
+        await until_state(client, "checked", "up")
+    return state_is("checked", "down")
+
+
+async def drain_a_member(_cluster, client):
+    await client.drain("checked")
+    return state_is("checked", "draining")
+
+
+async def let_a_member_fall_silent(_cluster, client):
+    lease = (await client.grant(200)).slot
+    await client.execute(joining("silent", kept(lease, grace_ms=600_000)))
+    await until_state(client, "silent", "down")
+    return state_is("silent", "down")
+
+
+async def let_a_grace_time_end(_cluster, client):
+    await client.execute(joining("removed", kept(grace_ms=100, down="stopped")))
+    await until_state(client, "removed", None)
+    return state_is("removed")
+
+
+STEPS = (
+    put_a_key,
+    join_a_member,
+    check_and_stop_a_member,
+    drain_a_member,
+    let_a_member_fall_silent,
+    let_a_grace_time_end,
+)
 
 
 @pytest.fixture(scope="module")
