@@ -18,7 +18,9 @@ EVERY_CONDITION = (
     marked("web-2", MemberJoin, down="failing", since_ms=SINCE_MS, error=ERROR, lease=8),
     marked("web-3", MemberJoin, down="silent", since_ms=SINCE_MS),
     marked("web-4", MemberJoin, down="stopped", since_ms=SINCE_MS),
-    marked("web-5", MemberJoin, down="stopped", since_ms=SINCE_MS, set_state="draining"),
+    marked(
+        "web-5", MemberJoin, down="stopped", since_ms=SINCE_MS, set_state="draining", set_at_ms=9
+    ),
     marked("web-6", MemberJoin, down="silent", since_ms=10**17, set_state="down"),
     MemberJoin("web-7", state="down", attributes={"trex.down": "silent"}),
     MemberJoin("web-8", state="down", attributes={"trex.grace_ms": "", "trex.since_ms": "1e3"}),

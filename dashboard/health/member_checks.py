@@ -91,7 +91,7 @@ def _suspects(members: Sequence[Member], now_ms: int) -> Iterator[Finding]:
 
 
 def _is_long_gone(member: Member, now_ms: int) -> bool:
-    why, since_ms, _ = condition_of(member)
     marks = marks_of(member)
-    is_gone = marks is not None and marks.down is not None
-    return why == "drained" and is_gone and now_ms - (since_ms or now_ms) > LONG_GONE_MS
+    if member.state != "draining" or marks is None or marks.down is None:
+        return False
+    return 0 < marks.since_ms < now_ms - LONG_GONE_MS

@@ -13,6 +13,10 @@ def _mark(name: str) -> str:
     return f"(marks->>'/{name}')"
 
 
+def _number(name: str) -> str:
+    return f"TRY_CAST(regexp_extract({_mark(name)}, '^[0-9]+$') AS BIGINT)"
+
+
 def member_health_view(members: str) -> str:
     """The statement that makes the view. ``members`` is a query for the ordinary members, each
     with its ring."""
@@ -21,7 +25,7 @@ def member_health_view(members: str) -> str:
         SELECT ring, id, state, CASE
             WHEN state IN ('down', 'draining') AND json_exists(attributes, '/{marks.GRACE}')
             THEN attributes END AS marks,
-            TRY_CAST(regexp_extract({_mark(marks.SINCE)}, '^[0-9]+$') AS BIGINT) AS since_ms
+            coalesce(nullif({_number(marks.SET_AT)}, 0), {_number(marks.SINCE)}) AS since_ms
         FROM ({members})
     )
     SELECT ring, id, state,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -32,8 +33,11 @@ def keeping_marks(found: Member, update: MemberUpdate) -> MemberUpdate | None:
     marks = marks_of(found)
     if marks is None:
         return None
-    if update.state is not None:
-        marks = replace(marks, set_state="" if update.state == "up" else update.state)
+    if update.state == "up":
+        marks = replace(marks, set_state="", set_at_ms=0)
+    elif update.state is not None:
+        if update.state != marks.set_state:
+            marks = replace(marks, set_state=update.state, set_at_ms=round(time.time() * 1000))
     elif found.state not in (marks.state, "up"):  # set by a writer that knows no marks
         marks = replace(marks, set_state=found.state)
     check_room(update.attributes or {})

@@ -55,6 +55,28 @@ async def test_lost_members_are_reported_after_a_change_of_leader(tmp_path):
                 await anyio.lowlevel.checkpoint()
 
 
+async def test_a_running_member_says_since_when_it_is_drained(tmp_path):
+    def shown():
+        (row,) = json.loads(trex(cluster, "members", "--json", *PATIENT)[1])
+        return row["why"], row["since_ms"]
+
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        await start(cluster, "voter-1", None)
+        async with (
+            client_of(cluster) as client,
+            client.registered("a", ttl_ms=600_000, grace_s=60, linger_s=0),
+        ):
+            await client.drain("a")
+            why, since_ms = shown()
+            assert why == "drained" and since_ms
+            await client.drain("a")
+            assert shown() == (why, since_ms)
+            await until_said(cluster, "but none serves", "status")
+            await client.drain("a", undo=True)
+            assert shown() == (None, None)
+            await until_said(cluster, '"member_troubles": []', "status", "--json")
+
+
 async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
     tmp_path, tmp_path_factory
 ):

@@ -19,7 +19,7 @@ class Condition(NamedTuple):
     why: str | None = None
     """"stopped", "silent", "failing", "drained" or "set down"; None if up or joining."""
     since_ms: int | None = None
-    """Since when the member's process does not serve, if that is known."""
+    """When an operator has set the state, or else when the member went down, if that is known."""
     error: str | None = None
     """The error of the check. This is users' text."""
 
@@ -40,5 +40,5 @@ def condition_of(member: Member) -> Condition:
         return Condition(why)
     if member.state == "down" and marks.down and not marks.set_state:
         why = marks.down
-    since_ms = marks.since_ms if 0 < marks.since_ms < LATEST_MS else None
-    return Condition(why, since_ms, marks.error or None)
+    since_ms = marks.set_at_ms or marks.since_ms
+    return Condition(why, since_ms if 0 < since_ms < LATEST_MS else None, marks.error or None)

@@ -22,7 +22,8 @@ DOWN: Final = "trex.down"
 SINCE: Final = "trex.since_ms"
 ERROR: Final = "trex.error"
 SET_STATE: Final = "trex.set_state"
-NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE})
+SET_AT: Final = "trex.set_at_ms"
+NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT})
 
 _WHYS: Final[Mapping[str, Why]] = {why: why for why in get_args(Why)}
 _SET_STATES: Final = ("joining", "draining", "down")
@@ -45,6 +46,8 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
     """The error of the check."""
     set_state: str = ""
     """The state that an operator has set, such as "draining"; "" if none."""
+    set_at_ms: int = 0
+    """When the operator has set that state, like ``since_ms``; 0 if unknown."""
 
     @property
     def state(self) -> str:
@@ -68,6 +71,7 @@ def marks_of(member: Member) -> Marks | None:
         since_ms=_number(attributes.get(SINCE, "")),
         error=attributes.get(ERROR, ""),
         set_state=set_state if set_state in _SET_STATES else "",
+        set_at_ms=_number(attributes.get(SET_AT, "")),
     )
 
 
@@ -89,6 +93,7 @@ def with_marks(attributes: Mapping[str, str], marks: Marks) -> dict[str, str]:
         SINCE: marks.since_ms,
         ERROR: marks.error,
         SET_STATE: marks.set_state,
+        SET_AT: marks.set_at_ms,
     }
     written = {name: str(value) for name, value in optional.items() if value}
     return own_attributes(attributes) | {GRACE: str(marks.grace_ms)} | written
