@@ -39,7 +39,9 @@ def with_age(app: ASGIApp, age_at: Callable[[str], str]) -> ASGIApp:
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_age(message: Message) -> None:
             if message["type"] == "http.response.start":
-                MutableHeaders(scope=message)[AGE_HEADER] = age_at(scope["path"])
+                headers = MutableHeaders(scope=message)
+                if headers.get(AGE_HEADER) != UNCONFIRMED:  # the route may know better
+                    headers[AGE_HEADER] = age_at(scope["path"])
             await send(message)
 
         await app(scope, receive, send_with_age)

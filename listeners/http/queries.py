@@ -19,6 +19,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from trex_paxos.listeners.http import responses
+from trex_paxos.listeners.http.age import AGE_HEADER, UNCONFIRMED
 from trex_paxos.listeners.http.parameters import Level, asked, select_of
 from trex_paxos.listeners.http.resources import answer
 from trex_paxos.listeners.http.watch import Watch
@@ -104,7 +105,8 @@ class SqlSocketClient:
         select = select_of(await body_of(request, BODY_BYTES_MAX, BODY_S))
         caller = _caller(request)
         try:
-            return self._response(request, await self._run(select.sql, level, caller), caller)
+            message = await self._run(select.sql, level, caller)
+            return self._response(request, message, level, caller)
         except SqlError as error:
             status, reason = _REASONS.get(type(error), (500, "sql_failed"))
             raise RefusedError(status, reason, str(error)) from error
@@ -156,7 +158,7 @@ class SqlSocketClient:
             self._waiting -= Counter({caller: 1})  # subtraction drops a caller at 0
         raise SqlDeadlineError(f"the query was not done in {level.wait}")
 
-    def _response(self, request: Request, message: bytes, caller: str) -> ASGIApp:
+    def _response(self, request: Request, message: bytes, level: Level, caller: str) -> ASGIApp:
         found = _decoded(message)
         size_bytes = len(message)
         own_bytes = self._held_bytes[caller]
@@ -169,6 +171,9 @@ class SqlSocketClient:
         )
         rows = (_safe(_row.decode(row)) for row in found.rows)
         response = answer(request, found.slot, responses.pieces(head[:-2], rows, b"]}"))
+        if level.read == "stale" and found.lag:
+            # The rows of a stopped store are older than the listener's memory, by an unknown time.
+            response.headers[AGE_HEADER] = UNCONFIRMED
         self._held_bytes[caller] += size_bytes
 
         async def sent(scope: Scope, receive: Receive, send: Send) -> None:

@@ -5,6 +5,7 @@ The tables in ``docs/monitoring.md`` are generated from these definitions.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
@@ -70,6 +71,13 @@ def _by_group(name: str, text: str, of: Callable[[GroupVitals], float | None]) -
         return found or None
 
     return Metric(f"trex_partitions_{name}", "gauge", text, values, "group")
+
+
+def _ring_age_s(vitals: ListenerVitals, now_s: float) -> float:
+    """The age of a listener's ring, which goes on rising while the listener hangs."""
+    if vitals.age_ms < 0:
+        return math.inf
+    return vitals.age_ms / 1000 + max(0.0, now_s - vitals.at_s)
 
 
 _FIRST: Final = (
@@ -415,8 +423,8 @@ LISTENER: Final = (
     Metric(
         "trex_listener_age_seconds",
         "gauge",
-        "How old the listener's ring may be; if no voter has confirmed it, the uptime",
-        lambda v, _: v.age_ms / 1000 if v.age_ms >= 0 else v.uptime_s,
+        "How old the listener's ring may be; `+Inf` until a voter has confirmed it",
+        _ring_age_s,
     ),
     Metric(
         "trex_listener_lag_slots",

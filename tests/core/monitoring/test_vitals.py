@@ -185,9 +185,9 @@ def test_the_metrics_of_a_listener():
     assert (found["trex_nack_sent_total"], found["trex_nack_suppressed_total"]) == (2, 0)
     assert found["trex_repair_total"] == {"stream": 1}
     assert found["trex_voter_heard_age_seconds"] == 0.03
-    unheard = replace(LISTENER_A, heard_ms=-1, age_ms=-1, uptime_s=40)
-    assert found["trex_listener_age_seconds"] == 1.6
-    assert values(LISTENER, unheard)["trex_listener_age_seconds"] == 40
+    unheard = replace(LISTENER_A, heard_ms=-1, age_ms=-1)
+    assert found["trex_listener_age_seconds"] == 1.6 + found["trex_report_age_seconds"] == 2.1
+    assert values(LISTENER, unheard)["trex_listener_age_seconds"] == float("inf")
     assert values(LISTENER, unheard)["trex_voter_heard_age_seconds"] is None
 
 

@@ -41,6 +41,7 @@ async def test_a_stopped_store_gives_old_rows_only_to_who_accepts_them(
         stale = await here.web.sql(VALUE, "?read=stale")
         assert failure.status == 503
         assert stale.json["rows"] == [["old"]]
+        assert stale.headers["x-trex-age"] == "unconfirmed"
         with pytest.raises(SqlUnavailableError, match=r"has stopped.*MiB free.*--read stale"):
             await listener.sql(VALUE)
         assert (await listener.sql(VALUE, read="stale")).rows == (("old",),)
