@@ -33,6 +33,7 @@ def check_all_units_run_as_their_users(machines):
         )
         assert "Read-only" in machines.run(host, f"nsenter -t {pid} -m touch /etc/trex/new").stdout
         assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
+    assert "shop/" in machines.output(OWN, f"{SETTINGS}; trex ring list")
     machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
 

@@ -1,4 +1,4 @@
-"""The code blocks of the README, of docs/api.md and of docs/laptops.md work as described.
+"""The code blocks of the README, and of api.md, ring.md and laptops.md, work as described.
 
 The two set-up commands: see tests/test_house.py, and `.ci/run`, which runs them.
 """
@@ -10,19 +10,23 @@ import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import trex_paxos
+from tests.core.metadata.members.test_routing import member
 from tests.e2e.harness import LocalCluster
 from tests.readme import API, LAPTOPS, blocks, follow_the_ring, run_block, shell_blocks
 from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.listeners import Ring
 
 VENV = Path(sys.executable).parent.parent
 ROOT = Path(__file__).parents[3]
-PROGRAMS = blocks("python", API)
+RING = API.parent / "ring.md"
+PROGRAMS = [*blocks("python", API), *blocks("python", RING)]
 
 
 def test_no_block_is_left_out():
@@ -54,6 +58,23 @@ def test_the_service_and_etcds_api(tmp_path):
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     (tmp_path / ".venv").symlink_to(VENV)
     assert [follow_the_ring(tmp_path)] == blocks("text")
+
+
+def percent_of_three_servers(tokens):
+    ring = Ring.of([member(f"server-{zone}") for zone in "abc"], tokens_per_weight=tokens)
+    sizes = Counter()
+    for each in ring.ranges():
+        sizes[each.replicas[0]] += each.end - each.start + 1
+    return [round(100 * sizes[name] / sizes.total()) for name in sorted(sizes)]
+
+
+def test_the_first_rings_are_even_and_the_shares_are_as_shown():
+    for page in ("README.md", "docs/tutorial.md"):
+        (tokens,) = re.findall(r"ring/tokens_per_weight (\d+)", (ROOT / page).read_text())
+        assert percent_of_three_servers(int(tokens)) == pytest.approx([33] * 3, abs=3)
+    for tokens in (8, 64, 384):
+        shares = ", ".join(map(str, percent_of_three_servers(tokens)))
+        assert f"| {tokens} | {shares} % |" in RING.read_text()
 
 
 @pytest.fixture(scope="module")

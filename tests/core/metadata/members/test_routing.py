@@ -1,0 +1,114 @@
+"""`pick` against a model, and the names of changes."""
+
+from itertools import product
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.change_kinds import kinds_of
+from trex_paxos.core.metadata.members.marks import Marks, with_marks
+from trex_paxos.core.metadata.members.routing import Pick, Routing, routing_after
+from trex_paxos.core.metadata.rings.ring import SPREADS, Ring, key_token, member_tokens
+
+MARKS = {
+    "silent": Marks(grace_ms=1, down="silent"),
+    "failing": Marks(grace_ms=0, down="failing"),
+    "stopped": Marks(grace_ms=1, down="stopped"),
+    "drained": Marks(grace_ms=1, down="silent", set_state="draining"),
+    "set down": Marks(grace_ms=1, down="silent", set_state="down"),
+}
+CONDITIONS = ("up", "down", "joining", *MARKS)
+KEYS = [str(number) for number in range(8)]
+
+
+def member(name, condition="up", zone=None, weight=1, tokens=None):
+    """The address names the condition, so that the model need not read marks."""
+    marks = MARKS.get(condition)
+    state, attributes = (marks.state, with_marks({}, marks)) if marks else (condition, {})
+    return Member(name, condition, zone, weight, state, attributes, tokens, 0, 1, 1)
+
+
+def model(members, tokens_per_weight, key):
+    def distance(each):
+        return min((at - start) % 2**64 for at in member_tokens(each, tokens_per_weight)), each.id
+
+    start = key_token(key)
+    clockwise = sorted(members, key=distance)
+    up = [each for each in clockwise if each.address == "up"]
+    suspect = [each for each in clockwise if each.address in ("silent", "failing")]
+    serving = up + suspect if 3 * len(suspect) >= 2 * len(up + suspect) else up
+    first = sorted(serving, key=distance)[:1]
+    return first + [each for each in serving if each not in first]
+
+
+def check(members, **ring_settings):
+    ring = Ring.of(members, **ring_settings)
+    routing = Routing(ring, members)
+    for key in KEYS:
+        expected = tuple(
+            Pick(each.id, each.address, each.zone, each.address == "up", each.id != ring.owner(key))
+            for each in model(members, ring.settings.tokens_per_weight, key)
+        )
+        assert routing.pick(key) == next(iter(expected), None)
+        for count in (1, 2, 99):
+            assert routing.picks(key, count) == expected[:count]
+
+
+EDGES = st.sampled_from([0, 2**64 - 1, *map(key_token, KEYS[:2])])
+ROWS = st.tuples(
+    st.just("up") | st.sampled_from(CONDITIONS),
+    st.sampled_from([None, "a", "b"]),
+    st.integers(1, 2),
+    st.none() | st.tuples(EDGES),
+)
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.lists(ROWS, max_size=9), st.integers(1, 5), st.sampled_from(SPREADS), st.integers(1, 96))
+def test_picks_are_those_of_the_model(rows, copies, spread, tokens):
+    members = [member(f"m{number}", *row) for number, row in enumerate(rows)]
+    check(members, replication_factor=copies, spread=spread, tokens_per_weight=tokens)
+
+
+def test_every_ring_of_three():
+    for conditions in product(CONDITIONS, repeat=3):
+        check(list(map(member, "abc", conditions)), tokens_per_weight=1)
+
+
+def test_single_tokens_are_found_among_many_stopped_ones():
+    small = [member(key, tokens=(key_token(key),)) for key in KEYS[:3]]
+    check([member("large", "stopped"), *small], tokens_per_weight=512)
+
+
+def test_a_count_below_one_is_refused():
+    with pytest.raises(ValueError, match="1 or more"):
+        Routing(Ring.of(), ()).picks("key", 0)
+
+
+def test_a_routing_is_kept_only_while_its_answers_hold():
+    one = member("a")
+    ring = Ring.of([one])
+    before = Routing(ring, [one])
+    assert routing_after(before, ring, [replace(one, attributes={"load": "1"})]) is before
+    assert routing_after(before, ring, [replace(one, address="new")]).pick("k").address == "new"
+    assert routing_after(before, Ring.of([one], tokens_per_weight=1), [one]) is not before
+
+
+def test_each_change_has_its_name():
+    up, silent = member("a"), member("a", "silent")
+    for old, new, kinds in (
+        (None, None, ()),
+        (None, up, ("joined",)),
+        (up, None, ("left",)),
+        (up, replace(up, joined_slot=2), ("left", "joined")),
+        (up, member("a", "drained"), ("down",)),
+        (silent, up, ("up",)),
+        (silent, replace(silent, attributes={}), ("changed",)),
+        (up, replace(up, weight=2), ("changed",)),
+        (up, replace(up, address="new"), ("changed",)),
+        (up, replace(up, attributes={"load": "1"}), ()),
+    ):
+        assert kinds_of(old, new) == kinds

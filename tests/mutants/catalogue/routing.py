@@ -1,0 +1,25 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of `pick`, and of the names of a ring's changes."""
+
+from tests.mutants.tree import one
+
+SERVING = "trex_core/metadata/members/serving.py"
+ROUTING = "trex_core/metadata/members/routing.py"
+KINDS = "trex_core/metadata/members/change_kinds.py"
+CORE = "core/metadata/members/test_routing.py::test_"
+EVERY = CORE + "every_ring_of_three"
+NAMES = CORE + "each_change_has_its_name"
+
+_EDITS = (
+    ("half", "S2: a half is not enough", SERVING, ">= 2 * up", ">= up", EVERY),
+    ("two-thirds", "S2: two thirds are enough", SERVING, ">= 2 * up", "> 2 * up", EVERY),
+    ("set-down", "S3: a member that was set down never serves", SERVING, " and not marks.set_state", "", EVERY),
+    ("stopped", "S3: a stopped member never serves", SERVING, '("silent", "failing")', '("silent", "failing", "stopped")', EVERY),
+    ("far-stand-in", "P1: the nearest member stands in", ROUTING, "stand_in = self._as_stand_in.get(name, stand_in)", "pass", EVERY),
+    ("suspect-retry", "P2: a retry prefers members that are up", ROUTING, "(self._up, self._suspect)", "(self._suspect, self._up)", EVERY),
+    ("sure-suspect", "P3: a suspect member does not surely serve", ROUTING, 'member.state == "up"', "True", EVERY),
+    ("cancel-out", "K1: a leave and a return never cancel out", KINDS, "old.joined_slot != new.joined_slot", "False", NAMES),
+    ("unsaid-suspect", "K3: a new suspect is a change", KINDS, ", is_suspect(member)", "", NAMES),
+)  # fmt: skip
+
+MUTANTS = tuple(one(f"routing-{name}", *rest) for name, *rest in _EDITS)
