@@ -1,28 +1,24 @@
 """A web application on several machines. Each machine caches the profiles of its own users."""
 
-import logging
-import math
 import os
 import signal
-import threading
+import subprocess
+import sys
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote
 
 import anyio
 import httpx
-import uvicorn
 from fastapi import FastAPI, Request
 
 from trex_paxos import connect_blocking, open_listener
-from trex_paxos.listeners import DeadlineError, Listener, Owner
+from trex_paxos.listeners import DeadlineError, Listener
 
 NAME = os.environ["APP_NAME"]
 ADDRESS = os.environ["APP_ADDRESS"]  # HOST:PORT, at which the other machines reach this one
 
-logging.basicConfig(format="%(process)d %(message)s")
-log = logging.getLogger("app")
-cache: dict[str, str] = {}
+cache: dict[str, tuple[int, str]] = {}  # for each user: a stamp, and the profile
 
 
 async def load_profile(user: str) -> str:
@@ -30,22 +26,35 @@ async def load_profile(user: str) -> str:
     return f"the profile of {user}"
 
 
-def owner_of(listener: Listener, user: str) -> Owner | None:
-    """The machine that owns ``user``; None while no owner is known."""
-    return next(iter(listener.last_known().owners(user)), None)
+def stamp_of(listener: Listener, user: str) -> int | None:
+    """None unless this machine serves ``user``. After an absence, the stamp is a new one."""
+    view = listener.last_known()
+    picked, members = view.pick(user), view.state.members
+    if picked is None or picked.id != NAME:
+        return None
+    if picked.stands_in or not picked.surely_serves:  # that depends on the other members too
+        return max(member.updated_slot for member in members.values())
+    return members[NAME].updated_slot
+
+
+async def cached_profile(listener: Listener, user: str) -> str:
+    """A profile is valid only while its stamp stays the same."""
+    stamp = stamp_of(listener, user)
+    if user in cache and cache[user][0] == stamp:
+        return cache[user][1]
+    found = await load_profile(user)
+    if stamp is not None and stamp == stamp_of(listener, user):
+        cache[user] = stamp, found
+    return found
 
 
 async def drop_what_moves(listener: Listener) -> None:
-    """After each change of the ring, forget the users that another machine owns now."""
-    seen = None
-    async for _ in listener.changes():  # also Reset and Lagged: the ring is right after each
-        ring = listener.ring
-        if ring is not seen:
-            seen = ring
-            moved = [user for user in cache if ring.owner(user) != NAME]
-            for user in moved:
+    """Forget the users that go to another machine."""
+    async for change in listener.ring_changes():
+        for user in list(cache):
+            picked = change.after.pick(user)
+            if change.kind == "missed" or picked is None or picked.id != NAME:
                 del cache[user]
-            log.warning("members: %s; dropped: %d", sorted(listener.state.members), len(moved))
 
 
 @asynccontextmanager
@@ -70,29 +79,42 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
 app = FastAPI(lifespan=lifespan)
 
 
+@app.get("/health")
+async def health() -> None:
+    """Answer the check."""
+
+
 @app.get("/profile")
 async def profile(request: Request, user: str, forwarded: bool = False) -> dict[str, str]:
-    """Forward the request to the owner of ``user``, or answer it here."""
+    """Forward the request to the machine that serves ``user``, or answer here."""
     listener: Listener = request.state.listener
-    owner = owner_of(listener, user)
-    # Forward only once: during a change, two machines may each take the other for the owner.
-    if owner and owner.id != NAME and not forwarded:
-        url = f"http://{owner.address}/profile?forwarded=true&user={quote(user)}"
-        with suppress(httpx.HTTPError):  # the owner may have died a moment ago
+    picked = listener.last_known().pick(user)
+    # Forward only once: during a change, two machines may pick each other.
+    if picked and picked.id != NAME and not forwarded:
+        url = f"http://{picked.address}/profile?forwarded=true&user={quote(user)}"
+        with suppress(httpx.HTTPError):  # that machine may have just died
             return dict((await request.state.peers.get(url)).raise_for_status().json())
-    found = cache.get(user) or await load_profile(user)
-    owner = owner_of(listener, user)  # ask again: the ring may have changed meanwhile
-    if owner and owner.id == NAME:
-        cache[user] = found
-    return {"profile": found, "machine": NAME}
+    return {"profile": await cached_profile(listener, user), "machine": NAME}
 
 
-if __name__ == "__main__":
-    # The machine is the member, not each worker. So the parent of the workers registers it.
+if __name__ == "__main__":  # the parent holds one member for all workers
     host, _, port = ADDRESS.rpartition(":")
-    with connect_blocking(deadline_s=60) as client, ExitStack() as membership:
-        member = client.registered(NAME, address=ADDRESS, deadline_s=math.inf)
-        joining = threading.Thread(target=membership.enter_context, args=[member], daemon=True)
-        joining.start()
-        joining.join(5)  # without voters, serve now and join later
-        uvicorn.run("app:app", host=host, port=int(port), workers=2)
+    uvicorn = [sys.executable, "-m", "uvicorn", "app:app", f"--app-dir={sys.path[0]}"]
+    check = f"http://{ADDRESS}/health"
+    with (
+        connect_blocking() as client,
+        client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False) as member,
+        subprocess.Popen([*uvicorn, "--host", host, "--port", port, "--workers", "2"]) as server,
+    ):
+
+        def stop(*_: object) -> None:
+            """Serve on until the other machines know."""
+            try:
+                member.unlist()
+            finally:
+                server.terminate()
+
+        signal.signal(signal.SIGTERM, stop)
+        signal.signal(signal.SIGINT, stop)
+        server.wait()
+    sys.exit(server.returncode)

@@ -1,13 +1,13 @@
 """The same for Flask or Django. This is gunicorn's configuration, and the views import it."""
 
-import math
 import os
 import signal
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from trex_paxos import connect_blocking
-from trex_paxos.listeners import BlockingListener, DeadlineError, ListenerStoppedError, Owner
+from trex_paxos.listeners import BlockingListener, DeadlineError, ListenerStoppedError, Pick
 
 NAME = os.environ["APP_NAME"]
 ADDRESS = os.environ["APP_ADDRESS"]
@@ -16,37 +16,70 @@ bind = ADDRESS
 workers = 2
 threads = 8  # workers without threads could all be waiting for each other's forwarded requests
 
-cache: dict[str, str] = {}
+cache: dict[str, tuple[int, str]] = {}  # for each key: a stamp, and the value
 listener: BlockingListener
 membership = ExitStack()
 
 
-def owner_of(key: str) -> Owner | None:
-    """For the views: the first owner of ``key``; None while no owner is known."""
-    return next(iter(listener.last_known().owners(key)), None)
+def pick(key: str) -> Pick | None:
+    """For the views: the machine that serves ``key``; None while none is known."""
+    return listener.last_known().pick(key)
+
+
+def cached(key: str, load: Callable[[str], str]) -> str:
+    """For the views: ``load(key)``. A value is valid only while its stamp stays the same."""
+    stamp, entry = stamp_of(key), cache.get(key)
+    if entry and entry[0] == stamp:
+        return entry[1]
+    found = load(key)
+    if stamp is not None and stamp == stamp_of(key):
+        cache[key] = stamp, found
+    return found
+
+
+def stamp_of(key: str) -> int | None:
+    """None unless this machine serves ``key``. After an absence, the stamp is a new one."""
+    view = listener.last_known()
+    picked, members = view.pick(key), view.state.members
+    if picked is None or picked.id != NAME:
+        return None
+    if picked.stands_in or not picked.surely_serves:  # that depends on the other members too
+        return max(member.updated_slot for member in members.values())
+    return members[NAME].updated_slot
 
 
 def drop_what_moves() -> None:
-    """After each change, forget the keys that another machine owns now."""
+    """Forget the keys that go to another machine."""
     try:
         with suppress(ListenerStoppedError):  # the worker ends
-            for _ in listener.changes():
-                ring = listener.ring
+            for change in listener.ring_changes():
                 for key in list(cache):
-                    if ring.owner(key) != NAME:
-                        cache.pop(key, None)
+                    picked = change.after.pick(key)
+                    if change.kind == "missed" or picked is None or picked.id != NAME:
+                        del cache[key]
     except Exception:
         os.kill(os.getpid(), signal.SIGTERM)  # end this worker, rather than route by an old ring
         raise
 
 
-def on_starting(_server: object) -> None:
-    """In the parent, before it opens its port: register the machine."""
-    client = membership.enter_context(connect_blocking(deadline_s=60))
-    member = client.registered(NAME, address=ADDRESS, deadline_s=math.inf)
-    joining = threading.Thread(target=membership.enter_context, args=[member], daemon=True)
-    joining.start()
-    joining.join(5)  # without voters, serve now and join later
+def when_ready(_server: object) -> None:
+    """In the parent: hold one member for all workers."""
+    check = f"http://{ADDRESS}/health"
+    client = membership.enter_context(connect_blocking())
+    member = membership.enter_context(
+        client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False)
+    )
+    gunicorns_handler = signal.getsignal(signal.SIGTERM)
+
+    def stop(*_: object) -> None:
+        """Serve on until the other machines know. gunicorn has no hook before its workers stop."""
+        try:
+            member.unlist()
+        finally:
+            signal.signal(signal.SIGTERM, gunicorns_handler)
+            signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, stop)
 
 
 def post_fork(_server: object, _worker: object) -> None:
@@ -59,5 +92,5 @@ def post_fork(_server: object, _worker: object) -> None:
 
 
 def on_exit(_server: object) -> None:
-    """In the parent: leave the ring."""
+    """In the parent: free the member for the next process."""
     membership.close()

@@ -1,25 +1,27 @@
-"""A client of many memcached servers, which asks the first owner of each key."""
+"""A client of many memcached servers, which picks the server of each key."""
 
 import anyio
 from anyio.streams.buffered import BufferedByteReceiveStream
 
-from trex_paxos.core.metadata.commands import Member
-from trex_paxos.listeners import Listener
+from trex_paxos.listeners import Listener, Pick
 
 TIMEOUT_S = 1
 CLOSED = (anyio.BrokenResourceError, anyio.EndOfStream, anyio.IncompleteRead)
 
 
 class Cache:
-    """The listener has the ring in memory, so it costs no request to find a key's first owner."""
+    """The listener has the ring in memory, so it costs no request to find a key's server."""
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
         self._idle: dict[str, BufferedByteReceiveStream] = {}
 
-    def owner(self, key: str) -> Member:
+    def owner(self, key: str) -> Pick:
         """The server that has ``key``. Raises LookupError if there are no servers."""
-        return self._listener.state.members[self._listener.ring.owner(key) or ""]
+        picked = self._listener.pick(key)
+        if picked is None:
+            raise LookupError("no memcached server is up. `trex members` says why")
+        return picked
 
     async def get(self, key: str) -> bytes | None:
         """The value of ``key``, or None. Raises OSError if its server does not answer."""

@@ -1,4 +1,4 @@
-"""Read through a ring of memcached servers while one joins, one crashes and one is drained."""
+"""Read through a ring of memcached servers while one joins, one crashes and one is unlisted."""
 
 import getpass
 import itertools
@@ -63,8 +63,13 @@ class Load:
         wrong, silent = counts["misrouted"], counts["unanswered"]
         print(f"{event}: {hits} % hits, {wrong} misrouted, {silent} unanswered")
 
+    async def _right_server(self, key: str) -> list[str]:
+        """The first owner of ``key`` that is up, as the voters see it."""
+        up = {member.id for member in await self._client.members() if member.state == "up"}
+        return [name for name in (await self._client.owner(key)).replicas if name in up][:1]
+
     async def _request(self, key: str, counts: Counter[str]) -> None:
-        owners = (await self._client.owner(key)).replicas[:1]
+        owners = await self._right_server(key)
         asked = self._cache.owner(key).id
         try:
             if await self._cache.get(key) is None:
@@ -74,14 +79,14 @@ class Load:
         except OSError:
             counts["unanswered"] += 1
         if asked not in owners:  # the ring may have changed after the first lookup
-            owners = (await self._client.owner(key)).replicas[:1]
+            owners = await self._right_server(key)
         counts["misrouted"] += asked not in owners
         counts["all"] += 1
         await anyio.sleep(PAUSE_S)
 
 
 async def main(here: LocalCluster) -> None:
-    """Run the load while servers join, crash and drain."""
+    """Run the load while servers join, crash and stop."""
     async with (
         connect(here.config_path, deadline_s=WAIT_S) as client,
         open_listener(here.config_path, name="load") as listener,
@@ -91,7 +96,8 @@ async def main(here: LocalCluster) -> None:
             up = {name for name, each in listener.state.members.items() if each.state == "up"}
             return up == {server.name for server in servers}
 
-        await client.members()  # answered once a voter leads
+        await client.put("ring/tokens_per_weight", "64")  # for even shares
+        await listener.wait_ready(WAIT_S)
         first, second = Server(here, "cache-1"), Server(here, "cache-2")
         with anyio.fail_after(WAIT_S):
             while not ring_is(first, second):
@@ -104,7 +110,7 @@ async def main(here: LocalCluster) -> None:
         first.memcached.kill()
         await load.run("cache-1 crashes", lambda: ring_is(second, third))
         second.node.send(signal.SIGTERM)
-        await load.run("cache-2 is drained", lambda: not second.node.running)
+        await load.run("cache-2 is unlisted", lambda: not second.node.running)
         second.memcached.terminate()
         await load.run("cache-2 is stopped", lambda: True)
 

@@ -1,4 +1,4 @@
-"""The guide to following the ring, as it is printed: three machines with two workers each."""
+"""The guide to following the ring, as it is printed, with each row of "What happens when"."""
 
 from __future__ import annotations
 
@@ -6,127 +6,308 @@ import os
 import re
 import shutil
 import signal
-from contextlib import closing
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 
 import httpx
+import pytest
 
-from tests.e2e.docs.test_workers import PATH, SOON_S, start  # noqa: F401 - a fixture
+from tests.e2e.docs.test_workers import SOON_S, start  # noqa: F401 - a fixture
 from tests.readme import README, blocks
 from tests.waiting import until
+from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.listeners import BlockingListener
 
 PAGE = README.parent / "docs" / "guides" / "follow-the-ring.md"
 APP = README.parent / "examples" / "follow_ring" / "app.py"
-CLUSTER, MACHINES, REQUESTS, GUNICORN, JOINS, BEFORE = blocks("sh", PAGE)
-HOOKS = APP.with_name("ring_hooks.py")
+CLUSTER, MACHINES, REQUESTS, GUNICORN, OTHER_SERVER = blocks("sh", PAGE)
+COMMANDS = dict(enumerate([*MACHINES.splitlines(), GUNICORN, OTHER_SERVER], start=1))
+USERS = [f"user {number}/&" for number in range(30)]
+LEASE_S = 10
+DATABASE = """
+import pathlib, time
+
+def load(user):
+    if user == "slow":
+        slow = pathlib.Path("slow")
+        slow.touch()
+        while slow.exists():
+            time.sleep(0.05)
+    return pathlib.Path("value").read_text()
+"""
 WSGI = """
-import ring_hooks
+import json, urllib.parse
+import database, ring_hooks
 
 def app(environ, start_response):
-    owner = ring_hooks.owner_of(environ["QUERY_STRING"])
+    user = dict(urllib.parse.parse_qsl(environ["QUERY_STRING"])).get("user", "")
+    picked = ring_hooks.pick(user)
+    answer = {"profile": ring_hooks.cached(user, database.load), "machine": picked and picked.id}
     start_response("200 OK", [])
-    return [owner.id.encode() if owner else b"unknown"]
+    return [json.dumps(answer).encode()]
 """
-USERS = [f"user {number}/&" for number in range(40)]
+
+
+class Fleet:
+    """The guide's processes. A machine is known by its number."""
+
+    def __init__(self, folder, start_process, ports, http):
+        self.folder = folder
+        self.machines = {}
+        self.voters = None
+        self.listener = None
+        self._start_process = start_process
+        self._ports = ports
+        self._http = http
+
+    def background(self, text):
+        text = re.sub(r"\b800(\d)", lambda found: str(self._ports[int(found[1])]), text)
+        return self._start_process("bash", "-e", "-c", text, TREX_CONFIG="cluster/cluster.toml")
+
+    def shell(self, text):
+        child = self.background(text)
+        assert child.wait(SOON_S) == 0, child.output
+        return child.output
+
+    def start(self, number):
+        self.machines[number] = self.background("exec env " + COMMANDS[number].removesuffix(" &"))
+
+    def workers(self, number):
+        pattern = r"(?:Started server process \[|Booting worker with pid: )(\d+)"
+        return [int(pid) for pid in re.findall(pattern, self.machines[number].output)]
+
+    def member(self, number):
+        return self.listener.state.members.get(f"app-{number}")
+
+    def wait(self, number, condition):
+        """Wait until a machine is "up", or is down for the reason ``condition``."""
+
+        def is_reached():
+            member = self.member(number)
+            return member and (marks_of(member).down or "up") == condition
+
+        until(is_reached, SOON_S)
+
+    def ask(self, number, user, **more):
+        url = f"http://127.0.0.1:{self._ports[number]}/profile"
+        return self._http.get(url, params={"user": user, **more}).raise_for_status().json()
+
+    def picks(self):
+        return [self.listener.pick(user).id for user in USERS]
+
+    def users_of(self, number):
+        return [user for user in USERS if self.listener.pick(user).id == f"app-{number}"]
+
+    def values_at(self, number):
+        return {self.ask(number, user, forwarded=True)["profile"] for user in self.users_of(number)}
+
+    def wait_routed(self, *numbers):
+        """Wait until the first of these machines routes as ``pick`` does, to exactly these."""
+
+        def is_routed():
+            picks = self.picks()
+            if set(picks) != {f"app-{number}" for number in numbers}:
+                return False
+            return [self.ask(numbers[0], user)["machine"] for user in USERS] == picks
+
+        until(is_routed)
+
+    def store(self, value):
+        (self.folder / "value").write_text(value)
+
+
+@pytest.fixture
+def fleet(tmp_path, start):  # noqa: F811
+    load = 'await anyio.to_thread.run_sync(__import__("database").load, user)'
+    (tmp_path / "app.py").write_text(APP.read_text().replace('f"the profile of {user}"', load))
+    shutil.copy(APP.with_name("ring_hooks.py"), tmp_path)
+    (tmp_path / "wsgi.py").write_text(WSGI)
+    (tmp_path / "database.py").write_text(DATABASE)
+    with (
+        closing(PortBlock()) as block,
+        httpx.Client(timeout=SOON_S, trust_env=False, headers={"Connection": "close"}) as http,
+    ):
+        fleet = Fleet(tmp_path, start, block.ports, http)
+        fleet.store("first")
+        fleet.voters = fleet.background(f"{CLUSTER}\necho all set\nwait")
+        fleet.voters.wait_for_line("^all set", SOON_S)
+        with BlockingListener(tmp_path / "cluster" / "cluster.toml", name="test") as fleet.listener:
+            fleet.listener.wait_ready(SOON_S)
+            yield fleet
+
+
+@contextmanager
+def paused(*pids):
+    """A negative number is a group of processes."""
+
+    def send(number):
+        for pid in pids:
+            with suppress(ProcessLookupError):  # a worker that was replaced
+                os.kill(pid, number)
+
+    send(signal.SIGSTOP)
+    yield
+    send(signal.SIGCONT)
+
+
+def stop_during_a_slow_request(fleet, number):
+    machine, slow = fleet.machines[number], fleet.folder / "slow"
+    with ThreadPoolExecutor(1) as threads:
+        request = threads.submit(fleet.ask, number, "slow", forwarded=True)
+        until(slow.exists)
+        machine.send(signal.SIGTERM)
+        fleet.wait(number, "stopped")
+        assert fleet.ask(number, "late", forwarded=True)["profile"]
+        machine.wait_for_line("Shutting down|Handling signal: term", SOON_S)
+        slow.unlink()
+        assert request.result()["profile"]
+    assert machine.wait(SOON_S) == 0 and "Traceback" not in machine.output, machine.output
+
+
+def machines_start(fleet):
+    for number in (1, 2, 3):
+        fleet.start(number)
+    for number in (1, 2, 3):
+        fleet.wait(number, "up")
+        assert fleet.ask(number, "early", forwarded=True)["machine"] == f"app-{number}"
+    fleet.wait_routed(1, 2, 3)
+    said = fleet.shell(REQUESTS)
+    assert len(set(re.findall(r'"machine":"(.*?)"', said))) == 1, said
+    assert "To even them out" not in said
+
+
+def parent_gets_sigterm(fleet):
+    before, joined = fleet.picks(), fleet.member(3).joined_slot
+    stop_during_a_slow_request(fleet, 3)
+    fleet.wait_routed(1, 2)
+    assert all(old in (new, "app-3") for old, new in zip(before, fleet.picks(), strict=True))
+    fleet.start(3)
+    fleet.wait_routed(1, 2, 3)
+    assert (fleet.picks(), fleet.member(3).joined_slot) == (before, joined)
+
+
+def all_processes_get_a_signal(fleet):
+    os.killpg(fleet.machines[3].pid, signal.SIGINT)
+    fleet.wait(3, "stopped")
+    assert fleet.machines[3].wait(SOON_S) == 0
+
+
+def drained_machine_restarts(fleet):
+    fleet.shell("trex members drain app-3")
+    fleet.start(3)
+    fleet.wait(3, "up")
+    fleet.wait_routed(1, 2)
+    fleet.shell("trex members drain app-3 --undo")
+    fleet.wait_routed(1, 2, 3)
+
+
+def worker_dies(fleet):
+    until(lambda: fleet.machines[1].output.count("startup complete") >= 2)
+    member, workers = fleet.member(1), fleet.workers(1)
+    os.kill(workers[-1], signal.SIGKILL)
+    until(lambda: len(fleet.workers(1)) > len(workers))
+    assert fleet.member(1) == member
+
+
+def workers_hang(fleet):
+    pid = fleet.machines[2].pid
+    with paused(-pid):
+        os.kill(pid, signal.SIGCONT)  # only the parent runs, and renews the lease
+        fleet.wait(2, "failing")
+        fleet.wait_routed(1, 3)
+    fleet.wait_routed(1, 2, 3)
+
+
+def machine_returns(fleet, number=2):
+    assert fleet.values_at(number) == {"first"}
+    with paused(-fleet.machines[number].pid):
+        fleet.wait(number, "silent")
+        fleet.store("second")
+    fleet.wait(number, "up")
+    until(lambda: all(fleet.values_at(number) == {"second"} for _ in range(3)))
+
+
+def most_machines_are_silent(fleet):
+    before = fleet.picks()
+    with paused(fleet.machines[2].pid, fleet.machines[3].pid):  # their workers serve on
+        fleet.wait(2, "silent")
+        fleet.wait(3, "silent")
+        fleet.wait_routed(1, 2, 3)
+        assert fleet.picks() == before
+        fleet.shell("trex members leave --silent")
+        fleet.wait_routed(1)
+    fleet.wait_routed(1, 2, 3)
+
+
+def machine_dies(fleet):
+    users = fleet.users_of(3)
+    os.killpg(fleet.machines[3].pid, signal.SIGKILL)
+    assert fleet.ask(1, users[0])["machine"] != "app-3"
+    fleet.wait(3, "silent")
+    fleet.wait_routed(1, 2)
+
+
+def voters_go_away_and_a_machine_starts(fleet):
+    before = fleet.member(1), fleet.member(2)
+    cached = fleet.values_at(1)
+    with paused(-fleet.voters.pid):
+        fleet.start(3)
+        fleet.machines[3].wait_for_line("startup complete", SOON_S)
+        assert fleet.ask(3, "early")["profile"]
+        until(lambda: fleet.listener.status.age_s > LEASE_S + 2)
+        fleet.wait_routed(1, 2)
+        fleet.store("third")
+    fleet.wait_routed(1, 2, 3)
+    assert (fleet.member(1), fleet.member(2)) == before, "so the stamps are the same"
+    until(lambda: fleet.values_at(1) & cached)  # the kernel chooses the worker
+
+
+ROWS = {
+    "a machine starts": machines_start,
+    "the parent gets SIGTERM": parent_gets_sigterm,
+    "all processes get a signal, as by Ctrl-C": all_processes_get_a_signal,
+    "you run `trex members drain app-3`": drained_machine_restarts,
+    "a worker dies": worker_dies,
+    "all workers hang": workers_hang,
+    "a machine returns from a pause or a cut": machine_returns,
+    "two thirds of the machines are silent or failing": most_machines_are_silent,
+    "a machine dies": machine_dies,
+    "the voters go away": voters_go_away_and_a_machine_starts,
+    "a machine starts without voters": voters_go_away_and_a_machine_starts,
+}
 
 
 def test_the_page_prints_the_example():
-    assert blocks("python", PAGE) == [file.read_text().rstrip() for file in (APP, HOOKS)]
+    assert blocks("python", PAGE) == [APP.read_text().rstrip()]
 
 
-def machines_of(port):
-    """The machine that answers for each user, if the one at ``port`` is asked."""
-    with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=SOON_S, trust_env=False) as http:
-        answers = [http.get("/profile", params={"user": user}).json() for user in USERS]
-    assert [each["profile"] for each in answers] == [f"the profile of {user}" for user in USERS]
-    return [each["machine"] for each in answers]
+def test_each_row_of_the_table_has_a_step():
+    _heading, _line, *rows = re.findall(r"(?m)^\| (.*?) \|", PAGE.read_text())
+    assert set(rows) == set(ROWS)
 
 
-def both_workers(child, pattern, since=0):
-    """What follows ``pattern`` in the first such line of each of two workers."""
-    first = child.wait_for_line(rf"^(\d+) {pattern}(.*)", SOON_S, since)
-    second = child.wait_for_line(rf"^(?!{first[1]} )(\d+) {pattern}(.*)", SOON_S, since)
-    return first[2], second[2]
+@pytest.mark.full
+@pytest.mark.timeout(600)
+def test_what_happens_when(fleet):
+    for step in dict.fromkeys(ROWS.values()):
+        print(step.__name__)
+        step(fleet)
 
 
-def wait_started(child):
-    child.wait_for_line("Application startup complete", SOON_S)
-    lines = child.output.splitlines()
-    after = next(at for at, line in enumerate(lines) if "startup complete" in line) + 1
-    child.wait_for_line("Application startup complete", SOON_S, after)
+def test_gunicorn_forgets_old_values_and_is_unlisted_before_it_stops(fleet):
+    fleet.start(4)
+    fleet.wait(4, "up")
+    fleet.wait_routed(4)
+    machine_returns(fleet, 4)
+    stop_during_a_slow_request(fleet, 4)
 
 
-def test_requests_follow_the_ring_through_a_stop_a_return_and_a_death(tmp_path, start):  # noqa: F811
-    shutil.copy(APP, tmp_path)
-    shutil.copy(HOOKS, tmp_path)
-    (tmp_path / "wsgi.py").write_text(WSGI)
-    config = {"TREX_CONFIG": "cluster/cluster.toml"}
-    with closing(PortBlock()) as block:
-        ports = block.ports[:4]
-
-        def on_our_ports(text):
-            return re.sub(r":800(\d)", lambda found: f":{ports[int(found[1]) - 1]}", text)
-
-        def shell(text):
-            child = start("bash", "-e", "-c", on_our_ports(text), **config)
-            assert child.wait(SOON_S) == 0, child.output
-            return child.output
-
-        def background(line):
-            command = "exec env " + on_our_ports(line).removesuffix(" &")
-            return start("bash", "-c", command, **config)
-
-        voters = start("bash", "-e", "-c", f"{CLUSTER}\necho all set\nwait")
-        voters.wait_for_line("^all set", SOON_S)
-        lines = MACHINES.splitlines()
-        *machines, listener = map(background, lines)
-        for machine in machines:
-            wait_started(machine)
-        listener.wait_for_line("listener.ready", SOON_S)
-        said = shell(REQUESTS)
-        assert len(set(re.findall(r'"machine":"(.*?)"', said))) == 1, said
-        assert "To even them out" not in said
-        owners = machines_of(ports[0])
-        assert set(owners) == {"app-1", "app-2", "app-3"} and machines_of(ports[1]) == owners
-
-        since = machines[0].line_count
-        assert machines[2].terminate(SOON_S) == 0
-        both_workers(machines[0], r"members: \['app-1', 'app-2'\]", since)
-        taken = machines_of(ports[0])
-        assert all(new == old for old, new in zip(owners, taken, strict=True) if old != "app-3")
-        assert "app-3" not in taken
-
-        since = machines[0].line_count
-        machines[2] = background(lines[2])
-        dropped = both_workers(
-            machines[0], r"members: \['app-1', 'app-2', 'app-3'\]; dropped:", since
-        )
-        given_back = [old for old, new in zip(owners, taken, strict=True) if old != new == "app-1"]
-        assert sum(map(int, dropped)) == len(given_back) > 0
-        wait_started(machines[2])
-        assert machines_of(ports[0]) == owners
-
-        since = machines[0].line_count
-        os.killpg(machines[1].pid, signal.SIGKILL)
-        assert "app-2" not in machines_of(ports[0])
-        both_workers(machines[0], r"members: \['app-1', 'app-3'\]", since)
-        shell("trex sql --listener here --read linearizable 'SELECT 1'")
-        changes = re.findall(r"(app-\d)\W+(insert|delete)", shell(JOINS))
-        assert changes[3:] == [("app-3", "delete"), ("app-3", "insert"), ("app-2", "delete")]
-        assert re.findall(r"app-\d", shell(BEFORE)) == ["app-1", "app-2", "app-3"]
-
-        since = machines[0].line_count
-        threaded = background(GUNICORN)
-        threaded.wait_for_line("Booting worker", SOON_S)
-        asked = partial(httpx.get, timeout=SOON_S, trust_env=False)
-        urls = [f"http://127.0.0.1:{ports[3]}/?{number}" for number in range(40)]
-        assert "app-4" in {asked(url).text for url in urls}
-        assert threaded.terminate(SOON_S) == 0 and "Traceback" not in threaded.output
-        both_workers(machines[0], r"members: \['app-1', 'app-3'\]", since)
-        assert re.search(r"app-4\W+delete\W+lease_revoke", shell(JOINS))
-
-        os.killpg(voters.pid, signal.SIGKILL)
-        assert set(machines_of(ports[0])) == {"app-1", "app-3"}
-        wait_started(background(lines[1]))
-        until(lambda: set(machines_of(ports[1])) == {"app-1", "app-3"})
+def test_a_command_holds_the_member_of_another_server(fleet):
+    fleet.start(5)
+    fleet.wait(5, "stopped")
+    (fleet.folder / "health").touch()
+    server = fleet.background("exec python -m http.server --bind 127.0.0.1 8005")
+    fleet.wait(5, "up")
+    server.kill()
+    fleet.wait(5, "failing")
