@@ -154,7 +154,10 @@ class MemoryReads(ABC):
         """The member to send a request for ``key`` to: the first one clockwise that serves, in the
         default or a named ``ring``. None if no member serves. Any thread may call this. Raises
         :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`."""
-        return self._confirmed_view("which members serve").pick(key, ring)
+        view = self._view()
+        if not view.confirmed:  # checked here, because one more call slows each request
+            view = self._confirmed_view("which members serve")
+        return view.pick(key, ring)
 
     def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
         """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,

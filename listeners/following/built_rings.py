@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, Member
-from trex_paxos.core.metadata.members.routing import Routing, routing_after
+from trex_paxos.core.metadata.members.routing import Routing
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
 from trex_paxos.core.metadata.rings import members_of, ring_of, settings_in
@@ -47,7 +47,7 @@ class BuiltRings:
         else:
             old_members, old_ring, routing = known
             if old_members is not state.members or old_ring is not ring:
-                routing = routing_after(routing, ring, members_of(state, name))
+                routing = Routing(ring, members_of(state, name), earlier=routing)
         self._routings[name] = state.members, ring, routing
         return routing
 

@@ -36,6 +36,8 @@ READS = (
     lambda listener: listener.ring,
     lambda listener: listener.rings["default"],
     lambda listener: listener.plans,
+    lambda listener: listener.pick("k"),
+    lambda listener: listener.picks("k"),
     lambda listener: listener.owners("k"),
     lambda listener: listener.writers("k"),
     lambda listener: listener.last_known(),

@@ -66,7 +66,7 @@ async def test_each_ring_has_its_own_ranges_and_owners(rings):
 
 
 async def test_an_unknown_ring_is_never_answered_with_the_default_one(rings):
-    for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring="):
+    for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring=", "/v1/ring/pick?key=k&ring="):
         missing = await rings.web.ask(path + "cash")
         assert missing.error == (404, "not_found") and b"no ring 'cash'" in missing.body
         assert (await rings.web.ask(path)).error == (400, "invalid")
@@ -109,6 +109,26 @@ async def test_a_tag_holds_until_an_owner_of_its_key_changes(rings):
         tag = f'"{rings.listener.applied}"'
         await rings.add(engine(update))
         assert (await rings.web.ask(path, if_none_match=tag)).status == status, update
+
+
+async def test_a_pick_is_waited_for_until_its_own_ring_changes(rings):
+    path = "/v1/ring/pick?ring=cache&key=k"
+    owner, other = (each.id for each in rings.listener.picks("k", ring="cache"))
+    first = (await rings.web.ask(f"{path}&count=3")).json
+    assert (first["id"], [each["id"] for each in first["picks"]]) == (owner, [owner, other])
+    assert (await rings.web.ask(f"{path}&count=0")).error == (400, "invalid")
+
+    waiting = asyncio.create_task(rings.web.ask(f"{path}&after={first['as_of']}&wait=5m"))
+    await rings.add(engine(MemberUpdate("a", state="down")))
+    await rings.add(engine(MemberUpdate(owner, attributes={"load": "1"})))
+    assert (await rings.web.ask(path, if_none_match=f'"{first["as_of"]}"')).status == 304
+    await rings.add(engine(MemberUpdate(owner, state="down")))
+    second = (await waiting).json
+    assert (second["id"], second["stands_in"], second["surely_serves"]) == (other, True, True)
+
+    await rings.add(engine(MemberUpdate(other, state="down")))
+    nobody = (await rings.web.ask(path)).json
+    assert (nobody["id"], nobody["picks"]) == (None, [])
 
 
 async def test_a_wait_for_owners_ends_when_a_node_goes_down_or_returns(here):  # noqa: F811
@@ -170,7 +190,11 @@ async def test_a_limit_on_reading_shows_only_rings_within_it(backbone, tmp_path)
         assert found["owner"] == found["owners"][0]["id"] == "app/nodes/1"
         assert (await ask("/v1/ring?ring=own")).status == 200
         for name in ("default", "wider", "missing"):
-            for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring="):
+            for path in (
+                "/v1/ring?ring=",
+                "/v1/ring/owner?key=k&ring=",
+                "/v1/ring/pick?key=k&ring=",
+            ):
                 assert (await ask(path + name)).error == FORBIDDEN
         hidden = ("ring/spread", "ring/wider/spread")
         assert await status_after(*(put(key, "none") for key in hidden)) == 304

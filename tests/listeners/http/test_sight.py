@@ -67,7 +67,7 @@ async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_
             assert (await ask(path)).error == FORBIDDEN
             assert (await ask(path, "HEAD", if_none_match="*")).status == 403
             assert (await ask(f"{path}?after={here.backbone.tip}&wait=10m")).error == FORBIDDEN
-    for path in ("/v1/ring", "/v1/ring/owner?key=app%2Fa"):
+    for path in ("/v1/ring", "/v1/ring/owner?key=app%2Fa", "/v1/ring/pick?key=app%2Fa"):
         assert (await ask(path)).error == FORBIDDEN
     refused = await here.web.sql("SELECT 1")
     assert refused.error == FORBIDDEN

@@ -20,6 +20,8 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.serving import serving_among
+from trex_paxos.core.metadata.ordered import Ordered
+from trex_paxos.core.metadata.rings.balanced import Entry
 from trex_paxos.core.metadata.rings.ring import Ring, key_token
 
 
@@ -36,8 +38,24 @@ class Pick(msgspec.Struct, frozen=True, gc=False):
     stands_in: bool
 
 
-_Table: TypeAlias = tuple["array[int]", list[Pick]]
-"""The tokens of one chunk of the ring, and the pick for each token."""
+_Table: TypeAlias = tuple["array[int]", list[str]]
+"""The tokens of one chunk of the ring, and the member of each token."""
+
+
+class _Index:
+    """A ring's tokens in a form that is fast to search. Routings share the index for as long as the
+    tokens stay the same, so also when members go down or up."""
+
+    def __init__(self, entries: Ordered[Entry]) -> None:
+        self.entries: Final = entries
+        self.ends: Final = [chunk[-1][0] for chunk in entries.chunks]
+        self.tables: Final[list[_Table | None]] = [None] * len(self.ends)
+
+    def table(self, at: int) -> _Table:
+        """Compute and keep the table of the chunk ``at``."""
+        tokens, names, _zones = zip(*self.entries.chunks[at], strict=True)
+        table = self.tables[at] = array("Q", tokens), list(names)
+        return table
 
 
 class Routing:
@@ -45,18 +63,23 @@ class Routing:
     ask."""
 
     # A change must not cost a pass over all tokens, and a pick must not walk past all stopped
-    # members. So the picks are computed for one chunk of tokens at a time, at its first use.
-    # Threads that race compute equal tables.
+    # members. So tables and stand-ins are computed for one chunk of tokens, at its first use.
+    # Threads that race compute equal results.
 
-    def __init__(self, ring: Ring, members: Iterable[Member]) -> None:
+    def __init__(
+        self, ring: Ring, members: Iterable[Member], earlier: Routing | None = None
+    ) -> None:
         serving = serving_among(members)
-        self._entries: Final = ring.entries
+        self._entries: Final[Ordered[Entry]] = ring.entries
         self._as_owner: Final = _picks_of(serving.members, stands_in=False)
         self._as_stand_in: Final = _picks_of(serving.members, stands_in=True)
         self._up: Final = frozenset(member.id for member in serving.up)
         self._suspect: Final = self._as_owner.keys() - self._up
-        self._ends: Final = [chunk[-1][0] for chunk in ring.entries.chunks]
-        self._tables: Final[list[_Table | None]] = [None] * (len(self._ends) + 1)
+        if earlier is not None and earlier._entries is ring.entries:  # noqa: SLF001 - same class
+            self._index: _Index = earlier._index  # noqa: SLF001 - same class
+        else:
+            self._index = _Index(ring.entries)
+        self._stand_ins: Final[dict[int, list[Pick]]] = {}
         self._first_from: Final[dict[int, Pick]] = {}
 
     def pick(self, key: str | bytes) -> Pick | None:
@@ -64,9 +87,16 @@ class Routing:
         if not self._as_owner:
             return None
         token = key_token(key)
-        at = bisect_left(self._ends, token)
-        tokens, picks = self._tables[at] or self._table(at)
-        return picks[bisect_left(tokens, token)]
+        index = self._index
+        if token > index.ends[-1]:  # the ring wraps around
+            token = 0
+        at = bisect_left(index.ends, token)
+        tokens, names = index.tables[at] or index.table(at)
+        place = bisect_left(tokens, token)
+        owner = self._as_owner.get(names[place])
+        if owner is not None:
+            return owner
+        return (self._stand_ins.get(at) or self._find_stand_ins(at, names))[place]
 
     def picks(self, key: str | bytes, count: int = 2) -> tuple[Pick, ...]:
         """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,
@@ -93,21 +123,16 @@ class Routing:
         entries = chain(above, chain.from_iterable(self._entries.chunks))
         return (name for _, name, _ in entries if name in group)
 
-    def _table(self, at: int) -> _Table:
-        """Compute and keep the picks of the chunk ``at`` (P1)."""
-        chunks = self._entries.chunks
-        if at == len(chunks):  # keys above the last token belong to the first token
-            _, first_picks = self._tables[0] or self._table(0)
-            table = array("Q"), first_picks[:1]
-        else:
-            stand_in = self._first_serving(at + 1)
-            picks = []
-            for _, name, _ in reversed(chunks[at]):
-                picks.append(self._as_owner.get(name, stand_in))
-                stand_in = self._as_stand_in.get(name, stand_in)
-            table = array("Q", [token for token, _, _ in chunks[at]]), picks[::-1]
-        self._tables[at] = table
-        return table
+    def _find_stand_ins(self, at: int, names: list[str]) -> list[Pick]:
+        """The next member that serves, for each of the ``names`` of the chunk ``at`` (P1)."""
+        stand_in = self._first_serving(at + 1)
+        found = []
+        for name in reversed(names):
+            stand_in = self._as_stand_in.get(name, stand_in)
+            found.append(stand_in)
+        found.reverse()
+        self._stand_ins[at] = found
+        return found
 
     def _first_serving(self, at: int) -> Pick:
         """The first member that serves, clockwise from the start of the chunk ``at``."""
@@ -129,12 +154,3 @@ def _picks_of(members: Iterable[Member], *, stands_in: bool) -> dict[str, Pick]:
         member.id: Pick(member.id, member.address, member.zone, member.state == "up", stands_in)
         for member in members
     }
-
-
-def routing_after(before: Routing, ring: Ring, members: Iterable[Member]) -> Routing:
-    """The routing of ``ring`` and its ``members``. If no answer differs, the result is ``before``,
-    which has its tables already."""
-    after = Routing(ring, members)
-    has_same_tokens = before._entries is ring.entries  # noqa: SLF001 - of this module
-    has_same_members = before._as_owner == after._as_owner  # noqa: SLF001 - of this module
-    return before if has_same_tokens and has_same_members else after

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
-from trex_paxos.core.metadata.members.routing import Pick, Routing, routing_after
+from trex_paxos.core.metadata.members.routing import Pick, Routing
 from trex_paxos.core.metadata.rings.ring import SPREADS, Ring, key_token, member_tokens
 
 MARKS = {
@@ -88,13 +88,13 @@ def test_a_count_below_one_is_refused():
         Routing(Ring.of(), ()).picks("key", 0)
 
 
-def test_a_routing_is_kept_only_while_its_answers_hold():
-    one = member("a")
-    ring = Ring.of([one])
-    before = Routing(ring, [one])
-    assert routing_after(before, ring, [replace(one, attributes={"load": "1"})]) is before
-    assert routing_after(before, ring, [replace(one, address="new")]).pick("k").address == "new"
-    assert routing_after(before, Ring.of([one], tokens_per_weight=1), [one]) is not before
+def test_an_earlier_routing_changes_no_answer():
+    members = [member("a"), member("b")]
+    ring = Ring.of(members)
+    earlier = Routing(ring, members)
+    assert {earlier.pick(key).id for key in KEYS} == {"a", "b"}
+    for now in ((ring, [member("a", "down"), member("b")]), (Ring.of(members[1:]), members[1:])):
+        assert list(map(Routing(*now, earlier).pick, KEYS)) == list(map(Routing(*now).pick, KEYS))
 
 
 def test_each_change_has_its_name():
