@@ -10,12 +10,16 @@ import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+import msgspec
+from msgspec.structs import replace
+
 from trex_paxos.core.metadata.commands import (
     KEY_BYTES_MAX,
     NAME_BYTES_MAX,
     Command,
     ConfigRangeCompare,
     Done,
+    Member,
     MemberJoin,
     MemberRangeCompare,
     MemberUpdate,
@@ -27,6 +31,7 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     text_bytes,
 )
+from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.listeners.http.parameters import json_of
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.writes.parameters import (
@@ -44,6 +49,8 @@ from trex_paxos.listeners.writes.parameters import (
 )
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.marked import keeping_marks
+from trex_paxos.voters.driver.errors import Rejected
 from trex_paxos.voters.txnfile import FileError, read_txn, rows_of
 
 _STATUS: Final = {
@@ -112,10 +119,13 @@ def delete_key(about: KeyWrite, headers: IfHeaders, _body: bytes) -> Order:
     return _if(headers, ConfigRangeCompare, about.key, write) or Order(write)
 
 
-def put_member(about: FieldsWrite, headers: IfHeaders, body: bytes) -> Order:
+def put_member(
+    about: FieldsWrite, headers: IfHeaders, body: bytes, found: Member | None = None
+) -> Order:
     """Add a member, or replace all its fields.
 
-    A member that exists stays in the ring, and keeps its `joined_slot`.
+    A member that exists stays in the ring, and keeps its `joined_slot`. One with a check or a grace
+    time also keeps its attributes `trex.*`, and its `state` and `lease` unless you give them.
     """
     check_name("id", about.id, NAME_BYTES_MAX)
     new = json_of(body, MemberFields)
@@ -126,8 +136,24 @@ def put_member(about: FieldsWrite, headers: IfHeaders, body: bytes) -> Order:
     same = new.weight, new.state, new.attributes
     join = MemberJoin(name, new.address, new.zone, *same, tokens, lease)
     update = MemberUpdate(name, new.address or "", new.zone or "", *same, tokens or (), lease)
+    if found and marks_of(found) and not headers.none_match:
+        # A state that was only copied from a GET, with the marks, is no operator's wish.
+        copied = marks_of(replace(found, attributes=new.attributes))
+        is_given = "state" in msgspec.json.decode(body.decode("utf-8-sig") or "{}")
+        state = new.state if is_given and not (copied and copied.state == new.state) else None
+        return _keep_marks(found, replace(update, state=state, lease=lease or None), headers)
     conditional = _if(headers, MemberRangeCompare, name, update if headers.match else join)
     return conditional or Order(Txn((when.member(name, exists=True),), (update,), (join,)))
+
+
+def _keep_marks(found: Member, update: MemberUpdate, headers: IfHeaders) -> Order:
+    try:
+        write = keeping_marks(found, update) or update
+    except Rejected as error:
+        raise RefusedError(400, error.reason, f"{error.detail}. Nothing was changed") from None
+    slot_max = min(found.updated_slot, headers.slot_max) if headers.match else found.updated_slot
+    unchanged = MemberRangeCompare(found.id, found.id + "\0", exists=True, slot_max=slot_max)
+    return Order(Txn((unchanged,), (write,)), unmet=f"{found.id!r} was written meanwhile")
 
 
 def delete_member(about: MemberWrite, headers: IfHeaders, _body: bytes) -> Order:

@@ -95,6 +95,8 @@ _FIELDS: Final = _body(
     JSON, msgspec.json.schema(MemberFields)["$defs"][MemberFields.__name__], required=False
 )
 _TXN: Final = _body(JSON, txn_schema(), required=True)
+MEMBER_ATTEMPTS: Final = 5
+"""How often a member's write is tried while the member's holder changes the marks."""
 ROUTES: Final = (
     WriteRoute("PUT", _KEY, orders.put_key, ValueWrite, IfHeaders, _VALUE),
     WriteRoute("DELETE", _KEY, orders.delete_key, KeyWrite, IfHeaders),
@@ -148,11 +150,24 @@ class WriteService:
             raise RefusedError(412, "precondition_failed", why)
         body = await body_of(request, route.bytes_max, BODY_S)
 
-        async def attempt() -> Receipt:
-            make = partial(route.order, about, headers, body)
+        async def send(order_of: Callable[..., orders.Order]) -> Receipt:
+            make = partial(order_of, about, headers, body)
             is_long = len(body) > LONG_BYTES
             order = await run_sync(make, limiter=self._parsing) if is_long else make()
             return await sender.send(order, caller, about.wait_s, has_key=bool(headers.once))
+
+        async def attempt() -> Receipt:
+            if not isinstance(about, FieldsWrite):
+                return await send(route.order)
+            for _ in range(MEMBER_ATTEMPTS):
+                found = await sender.marked_member(about.id, about.wait_s)
+                receipt = await send(partial(orders.put_member, found=found))
+                if found is None or receipt.status != 412:
+                    break
+                await sender.watch.include(receipt.slot)
+                if found == await sender.marked_member(about.id, about.wait_s):
+                    break  # the caller's own condition has failed
+            return receipt
 
         if headers.once:
             what = route.method, route.path, msgspec.structs.replace(about, wait=""), headers, body

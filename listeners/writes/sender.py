@@ -21,6 +21,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
+from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.listeners.http.parameters import Level
@@ -117,6 +118,12 @@ class WriteSender:
 
         call = submit_for(driver, caller, data, until_s - anyio.current_time())
         return await settled(call, goes_on=has_key)
+
+    async def marked_member(self, member_id: str, wait_s: float) -> Member | None:
+        """The member in the listener's state, if it has a check or a grace time."""
+        await self._ready(wait_s)
+        found = self.watch.listener.state.members.get(member_id)
+        return found if found and marks_of(found) else None
 
     def check(self, command: Command, caller: Grant | None) -> None:
         """Raise :class:`RefusedError` (403) for a ``caller`` that may not send ``command``, and for

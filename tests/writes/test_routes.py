@@ -275,3 +275,19 @@ async def test_a_malformed_header_or_time_is_explained_in_words(web):
         (await web.ask("/v1/config/a?wait=soon"), "wait"),
     ):
         assert answer.error == (400, "invalid") and answer.json["message"].startswith(name)
+
+
+async def test_put_keeps_the_marks_and_the_drain_of_a_kept_member(web, client):
+    async with client.registered("kept", grace_s=600, linger_s=0):
+        pass
+    shown = (await web.get(f"members/kept?at_least={client.slot}")).json
+    assert (await web.put("members/kept", shown)).status == 200
+    assert (await client.member("kept")).attributes == shown["attributes"]
+    await client.drain("kept")
+    for fields, state in (({}, "draining"), ({"state": "up"}, "down")):
+        slot = (await web.put("members/kept", fields | {"attributes": {"a": "b"}})).json["slot"]
+        found = await client.member("kept")
+        assert (found.state, found.updated_slot) == (state, slot)
+    assert found.attributes == shown["attributes"] | {"a": "b"}
+    assert (await web.put("members/kept", {}, if_match='"1"')).status == 412
+    await client.leave("kept")

@@ -304,7 +304,7 @@ class BaseClient:
             return Done(self.slot)
         result = await self.update(member, state="up" if undo else "draining", deadline_s=left_s())
         if not undo and found and (why := why_state_ends(found)):
-            fields = {"member": member, "why": why}
+            fields: dict[str, object] = {"member": member, "why": why}
             log_event(LOG, logging.WARNING, "client.member.drain_not_kept", fields)
         return result
 

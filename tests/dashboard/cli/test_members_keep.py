@@ -16,9 +16,9 @@ KEEP = ("members", "join", ID, "--keep", "--json", "--deadline", "60", "--addres
 
 
 @contextmanager
-def kept(ttl):
+def kept(ttl, *more):
     """The process, and the row of its first join."""
-    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", *KEEP, "--ttl", ttl]
+    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", *KEEP, "--ttl", ttl, *more]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, text=True, **pipes) as child:
         try:
@@ -59,3 +59,40 @@ def test_bad_options_and_an_id_in_use_are_refused(trex_client):
     trex_client.join(ID)
     ran = Ran(*KEEP)
     assert (ran.code, ran.out) == (1, "") and "exists without a lease" in ran.err
+
+
+def wait_until_down_as(client, why):
+    while (member := client.member(ID)).attributes.get("trex.down") != why:
+        slot = member.updated_slot
+        assert client.wait_changed(ID, slot, table="member", deadline_s=SOON_S) != slot
+    return member
+
+
+def test_drain_lasts_through_a_restart_and_silent_members_can_be_removed(trex_client):
+    options = ("--check-command", "true", "--grace", "10m", "--linger", "0")
+    with kept("600", *options) as (child, _):
+        ran = Ran("members", "drain", ID)
+        assert (ran.code, ran.err) == (0, "")
+        child.terminate()
+        assert child.wait(SOON_S) == 0
+    with kept("600", *options) as (_, second):
+        assert wait_until_down_as(trex_client, None).state == "draining"
+    trex_client.revoke(second["lease"])
+    wait_until_down_as(trex_client, "silent")
+    assert Ran("members", "leave", "--silent").code == 0
+    assert Ran("members", "drain", ID, "--undo").code == 0
+    assert trex_client.member(ID).state == "down"
+    assert ID in Ran("members", "leave", "--silent").out
+    assert trex_client.member(ID) is None
+
+
+def test_drain_says_when_it_cannot_last(trex_client):
+    with trex_client.registered(ID):
+        assert Ran("members", "drain", ID).err.count("has no grace time") == 1
+
+
+def test_bad_checks_and_times_are_refused(trex_client):
+    for more in (("--check", "true"), ("--grace", "0"), ("--grace", "soon"), ("--linger", "1")):
+        assert Ran(*KEEP, *more).code == 2, more
+    assert Ran("members", "join", ID, "--grace", "2m").code == 2
+    assert trex_client.member(ID) is None

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F401 - a fixture
 from tests.voters.client.test_registration import ID, limited
+from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.voters import Rejected, do
-from trex_paxos.voters.client.holding import checks
+from trex_paxos.voters.client.holding import checks, holder
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio
@@ -143,3 +144,17 @@ async def test_old_voter_is_named(here, monkeypatch):
         with pytest.raises(Rejected, match="voter 2 is too old"):
             await client.registered(ID, **KEPT).__aenter__()
         assert await client.member(ID) is None
+
+
+async def test_lease_that_could_not_be_renewed_in_time_is_no_loss(here, monkeypatch):
+    clock, app = HeldClock(monkeypatch), Application()
+    monkeypatch.setattr(holder, "clock_s", lambda: clock.now_s)
+    app.is_well = True
+    async with client_of(here) as client, client.registered(ID, check=app.check, **KEPT) as kept:
+        before = await shown_as(client, "up")
+        clock.now_s += LONG_MS / 1000
+        assert not kept.joined
+        with anyio.fail_after(SOON_S):
+            while not kept.joined:
+                await app.rounds(1)
+        assert (kept.losses, await client.member(ID)) == (0, before)

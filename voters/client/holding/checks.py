@@ -28,6 +28,7 @@ EVERY_S: Final = 1.0
 """Seconds from the start of one check to the start of the next."""
 TIMEOUT_S: Final = 1.25
 """A check that takes longer has failed. So a hung program is down within 5 seconds."""
+POLL_S: Final = 0.01
 ERROR_BYTES_MAX: Final = 200
 BODY_BYTES_MAX: Final = 64 << 10
 
@@ -60,6 +61,11 @@ class Checker:
                 task.cancel()
             return "the check was cancelled" if task.cancelled() else _short(task.result())
         return f"the check has not ended within {TIMEOUT_S:g} s"
+
+    async def close(self) -> None:
+        """Give a cancelled check time to clean up. A thread cannot be cancelled, and is left."""
+        if self._running:
+            await asyncio.wait(self._running[:1], timeout=TIMEOUT_S)
 
     async def _wait_idle(self) -> None:
         """Wait until the last check has ended."""
@@ -149,17 +155,25 @@ def _get(url: SplitResult, tls: ssl.SSLContext | None) -> None:
 async def run_command(command: str) -> None:
     """A check that passes if the shell's ``command`` ends with 0. No process of it stays behind.
     Its output is not kept, since every listener can read a member's error."""
-    process = await asyncio.create_subprocess_shell(
+    # asyncio's own call, if cancelled during the start, would leave the shell's children running.
+    process = subprocess.Popen(  # noqa: ASYNC220, S602
         command,
+        shell=True,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     )
     try:
-        if code := await process.wait():
+        if code := await _exit_code(process):
             raise CheckFailedError(f"the command ended with {code}")
     finally:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
-        await process.wait()
+        await _exit_code(process)
+
+
+async def _exit_code(process: subprocess.Popen[bytes]) -> int:
+    while (code := process.poll()) is None:
+        await anyio.sleep(POLL_S)
+    return code

@@ -428,3 +428,5 @@ async def registered(
     finally:
         with anyio.CancelScope(shield=True):
             await holder.release()
+            if options.checker:
+                await options.checker.close()
