@@ -74,7 +74,7 @@ async def test_a_running_member_says_since_when_it_is_drained(tmp_path):
             await until_said(cluster, "but none serves", "status")
             await client.drain("a", undo=True)
             assert shown() == (None, None)
-            await until_said(cluster, '"member_troubles": []', "status", "--json")
+            await until_said(cluster, '"member_troubles":[]', "status", "--json")
 
 
 async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
@@ -87,7 +87,8 @@ async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
             await client.join("web-1", attributes=marked("web-1", lease=1).attributes)
         said = await until_said(cluster, "held by no living lease: web-1", "doctor", "--json")
         assert "is too old to watch members" in said
+        await stop(cluster, "voter-1")
         await start(cluster, "voter-1", None)
         await until_said(cluster, "`trex members leave --silent`", "status")
         assert trex(cluster, "members", "leave", "--silent", *PATIENT)[0] == 0
-        await until_said(cluster, '"member_troubles": []', "status", "--json")
+        await until_said(cluster, '"member_troubles":[]', "status", "--json")
