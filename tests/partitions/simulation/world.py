@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
-from contextlib import contextmanager
 
 from tests.core.metadata.partitions.oracle import even_shares
-from tests.partitions.simulation.clock import Clock
 from tests.partitions.simulation.judge import GROUP, KEYS, OPERATOR, Judge
+from tests.partitions.simulation.network import Network, running
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import Worker
 from tests.partitions.simulation.voters import Voters
@@ -16,60 +14,23 @@ from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MAX, PROOF_S_MI
 from trex_paxos.core.metadata.partitions.layout import numbered
 from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
 
-DELAY_S_MIN = 0.001
 QUIET_S = PROOF_S_MIN + 2
 """Longer than every lease, grace time and delay of a message."""
 SETTLE_S = PAUSE_S_MAX + REST_S_MAX + 10 * QUIET_S
 
 
-class World:
+class World(Network):
     """A group of ``count`` partitions (None: of names). ``tell`` gets the lines of a trace."""
 
     def __init__(self, seed, count, tell):
+        super().__init__(seed, tell)
         self.count = count
-        self.clock = Clock(seed)
-        self.chance = self.clock.chance
         self.judge = Judge(self)
         self.voters = Voters(self.clock, self.judge.applied)
-        self.processes = []
-        self.is_stormy = False
         self.poisoned = set()
         """The partitions whose function raises at every worker."""
         self.older_partitions = None
         """The class ``Partitions`` of an older release, if some workers are to run that."""
-        self.slow_share = 0.0
-        """The share of messages that take seconds in a storm."""
-        self.seen = Counter()
-        self._tell = tell
-
-    def trace(self, *words):
-        if self._tell:
-            self._tell(f"{self.clock.now_s:.4f} {' '.join(map(str, words))}")
-
-    def note(self, case, *details):
-        self.seen[case] += 1
-        self.trace("#", case, *details)
-
-    def by_chance(self, share, case):
-        happens = self.is_stormy and self.chance.random() < share
-        if happens:
-            self.note(case)
-        return happens
-
-    def delay_s(self):
-        if self.is_stormy and self.chance.random() < self.slow_share:
-            return self.chance.uniform(0, self.chance.choice((0.3, 2, 8)))
-        return self.chance.uniform(DELAY_S_MIN, 10 * DELAY_S_MIN)
-
-    def lose_leader(self, seconds):
-        def elect():
-            self.voters.elect()
-            for process in self.processes:
-                process.driver.reconnect()
-
-        if self.voters.has_leader:
-            self.voters.has_leader = False
-            self.clock.after(seconds, elect)
 
     def operate(self, verb, *arguments):
         """Begin ``client.partitions.verb(GROUP, *arguments)`` in a process of its own."""
@@ -77,13 +38,6 @@ class World:
         return Process(
             self, OPERATOR, lambda client: getattr(client.partitions, verb)(GROUP, *arguments)
         )
-
-    def until(self, look, seconds, what):
-        """Run until ``look`` is true. The answer to what made it so is then still on its way."""
-        ends_s = self.clock.now_s + seconds
-        while not look():
-            assert self.clock.now_s < ends_s, f"{what}: not within {seconds} s"
-            self.clock.run(DELAY_S_MIN / 2)
 
     def ask(self, verb, *arguments):
         """As :meth:`operate`, to its end. Returns the result."""
@@ -170,17 +124,6 @@ class World:
         return any(entry and '"limit":null' not in entry.value for entry in entries)
 
 
-@contextmanager
 def opened(seed=0, count=None, tell=None):
     """A world for the block."""
-    world = World(seed, count, tell)
-    logging.disable()  # formatting the tracebacks of functions would take most of the time
-    try:
-        with world.clock.installed():
-            try:
-                yield world
-            finally:
-                for process in world.processes:
-                    process.kill()
-    finally:
-        logging.disable(logging.NOTSET)
+    return running(World(seed, count, tell))
