@@ -8,8 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable
 
+from msgspec.structs import replace
+
 from trex_paxos.core.metadata.commands import Change, Member
-from trex_paxos.core.metadata.members.marks import GRACE, LEASE, Marks, marks_of, with_marks
+from trex_paxos.core.metadata.members.marks import (
+    GRACE,
+    LEASE,
+    SET_AT,
+    SET_STATE,
+    Marks,
+    marks_of,
+    with_marks,
+)
 
 
 class MarkMemory:
@@ -57,6 +67,8 @@ class MarkMemory:
         elif known is None or _is_another(member, known) or _is_sound(member, known, leases):
             self._forget(change.key)
             self._remember(member)
+        else:
+            self._rows[member.id] = _with_drain_of(member, known)
 
     def _remember(self, member: Member) -> None:
         if GRACE in member.attributes and member.node is None:
@@ -75,6 +87,18 @@ class MarkMemory:
 def _is_another(member: Member, known: Member) -> bool:
     """True if ``member`` has joined anew, or a process has taken it onto a lease of its own."""
     return member.joined_slot != known.joined_slot or member.lease not in (0, known.lease)
+
+
+def _with_drain_of(damaged: Member, known: Member) -> Member:
+    """``known`` after an operator has drained the ``damaged`` member, or has undone that. A write
+    of attributes leaves the state alone, so the state tells even while the marks are damaged."""
+    attributes = dict(known.attributes)
+    if damaged.state == "draining":
+        attributes[SET_STATE] = "draining"
+    elif attributes.get(SET_STATE) == "draining" and SET_STATE not in damaged.attributes:
+        del attributes[SET_STATE]
+        attributes.pop(SET_AT, None)
+    return replace(known, attributes=attributes)
 
 
 def _is_sound(member: Member, known: Member, leases: Container[int]) -> bool:

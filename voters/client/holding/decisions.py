@@ -67,6 +67,8 @@ def marks_to_keep(found: Member, remembered: Marks | None, lease: int, *, serves
     is_own = marks is not None and holder_of(found) == lease
     if remembered and not is_own:
         marks = remembered
+        if marks.set_state == "draining" and found.state == "up":
+            marks = replace(marks, set_state="", set_at_ms=0)  # undone since the damage
     marks = marks or Marks(grace_ms=0)
     if found.state in (marks.state, "up"):
         return marks

@@ -248,6 +248,10 @@ class Holder:
         True. Raises Rejected if the first join must not wait any longer."""
         other = holder_of(found)
         ttl_s = await self._ttl_s(other)
+        if other and not ttl_s and self._awaited:
+            # A tool may have written an outdated copy of the marks over those of a living holder.
+            _, other = self._awaited
+            ttl_s = await self._ttl_s(other)
         if not ttl_s and (self._holds or decisions.can_be_taken_over(found)):
             return False
         self._let_go(f"another client has taken member {self._id!r}")
