@@ -51,6 +51,7 @@ class Clock:
         with (
             patch("time.clock_gettime", lambda _: self.now_s),
             patch("time.time_ns", lambda: int(self.now_s * 1e9)),
+            patch("time.time", lambda: self.now_s),
             patch.object(pool_threads, "are_probed", ContextVar("no threads", default=False)),
             patch.object(
                 SystemRandom, "uniform", lambda _, *ends: self.chance_for().uniform(*ends)

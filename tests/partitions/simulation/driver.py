@@ -42,6 +42,7 @@ class Driver:
 
     def __init__(self, world, process):
         self.leader = 0
+        self.slot = 0
         self.cuts = 0
         self.stalled_until_s = 0.0
         """Until then its commands wait, as at an overloaded leader, but its reads are answered."""
@@ -85,6 +86,9 @@ class Driver:
             if not self._is_connected:
                 raise
             return version
+
+    async def statuses(self, _deadline_s, _patience_s):
+        return {}  # no voter is known to be too old
 
     async def _reach_level(self, level, _what, _deadline_s):
         assert self._voters.state.level >= level
@@ -161,6 +165,7 @@ class Driver:
         def arrive():
             if not request.reply.done():
                 self.leader = self._voters.leader
+                self.slot = max(self.slot, getattr(reply, "slot", 0))
                 request.reply.set_result(reply)
                 self._process.run()
 

@@ -1,0 +1,76 @@
+"""The machines, voters and judge of one simulation, and rules 4 to 6: a fleet at rest."""
+
+from __future__ import annotations
+
+from tests.partitions.simulation.network import Network
+from tests.simulator.members.judge import Judge
+from tests.simulator.members.programs import Machine, Server
+from tests.simulator.members.voters import ControllingVoters
+
+GRACE_S_MAX = 20
+FAULT_S_MAX = 25
+SETTLE_S = 2 * GRACE_S_MAX
+"""Enough for a lease to end, a waiting process to come and go, and a grace time."""
+QUIET_S = 15
+
+
+class Fleet(Network):
+    """Three machines: with a check and a grace time, and with only one of the two."""
+
+    def __init__(self, seed, tell):
+        super().__init__(seed, tell)
+        self.judge = Judge(self)
+        self.voters = ControllingVoters(self)
+        ttl_ms = self.chance.choice((3000, 10_000))
+        grace_s = self.chance.choice((2, GRACE_S_MAX))
+        machines = (
+            Machine("both", ttl_ms, grace_s, has_check=True),
+            Machine("kept", ttl_ms, grace_s, has_check=False),
+            Machine("checked", ttl_ms, None, has_check=True),
+        )
+        self.machines = {machine.id: machine for machine in machines}
+
+    @property
+    def servers(self):
+        return [each for each in self.processes if isinstance(each, Server) and each.is_alive]
+
+    def settle(self):
+        """End the faults, and check rules 4 and 5. A check that fails goes on failing."""
+        self.is_stormy = False
+        self.clock.run(FAULT_S_MAX)
+        if self.voters.is_leader_old:
+            self.lose_leader(0)
+        self.clock.run(SETTLE_S)
+        self._check_members()
+        slot = self.voters.state.slot
+        self.clock.run(QUIET_S)
+        assert self.voters.state.slot == slot, "rule 5: the log grows at rest"
+
+    def lose_all_voters(self, seconds):
+        """Check rule 6 on a fleet at rest."""
+        self.note("all voters are away")
+        self.judge.taken_out.clear()
+        losses = self._losses()
+        self.lose_leader(seconds)
+        self.clock.run(seconds + QUIET_S)
+        assert not self.judge.taken_out, f"rule 6: {self.judge.taken_out} were taken out"
+        assert self._losses() == losses, f"rule 6: the losses {losses} are now {self._losses()}"
+        self._check_members()
+
+    def _losses(self):
+        return {holder: holder.registration.losses for holder in self.judge.holders.values()}
+
+    def _check_members(self):
+        for machine in self.machines.values():
+            member = self.voters.state.members.get(machine.id)
+            servers = [server.name for server in self.servers if server.machine is machine]
+            if machine.id in self.judge.drained:
+                expected = "draining"
+            elif not servers:
+                expected = "gone"
+            else:
+                expected = "up" if machine.health == "passes" else "down"
+            found = member.state if member else "gone"
+            assert found == expected, f"rule 4: {machine.id} is {found}, not {expected}: {member}"
+            assert not servers or member.address in servers, f"rule 4: {servers} have {member}"
+            self.note(f"at rest, a member is {found}")

@@ -1,0 +1,92 @@
+"""Rules 1 to 3, checked at every slot. The judge goes by who has sent a command, so marks that a
+tool has damaged do not mislead the judge."""
+
+from __future__ import annotations
+
+from tests.simulator.members.programs import Operator, Server, drain, undo
+from tests.simulator.members.voters import CONTROLLER, ROUND_S
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.marks import marks_of
+
+
+class Judge:
+    """The judge of ``fleet``."""
+
+    def __init__(self, fleet):
+        self.holders = {}
+        """For each id, the process that has taken the member, while its lease lives."""
+        self.drained = set()
+        self.taken_out = []
+        """The id of each member that was up, and then was not."""
+        self._fleet = fleet
+        self._leases = {}
+        self._abandoned_s = {}
+
+    def applied(self, sender, changes):
+        for member_id, lease in list(self._leases.items()):
+            if lease not in self._fleet.voters.state.leases:
+                self._let_go(member_id)
+        for change in changes:
+            self._fleet.trace(sender, "writes", change.kind, change.key, _shown(change.new))
+            if change.kind != "member":
+                continue
+            if isinstance(sender, Server):
+                self._server_wrote(sender, change.key, change.new)
+            elif sender == CONTROLLER:
+                self._controller_wrote(change.key, change.new)
+            self._follow_drain(sender, change.key, change.new)
+            if _is_up(change.old) and not _is_up(change.new):
+                self.taken_out.append(change.key)
+
+    def has_run(self, _process):
+        servers = self._fleet.servers
+        sure = [each for each in servers if each.registration and each.registration.joined]
+        ids = {server.machine.id for server in sure}
+        assert len(ids) == len(sure), f"rule 1: all of {sure} believe that they hold their id"
+
+    def has_died(self, process):
+        self._fleet.trace(process, "has ended")
+
+    def _let_go(self, member_id):
+        del self.holders[member_id], self._leases[member_id]
+        self._abandoned_s[member_id] = self._fleet.clock.now_s
+
+    def _server_wrote(self, server, member_id, member):
+        holder = self.holders.get(member_id, server)
+        assert holder is server, f"rule 1: {server} writes the member that {holder} holds"
+        lease = member and (member.lease or marks_of(member).lease)
+        if lease in self._fleet.voters.state.leases:
+            self.holders[member_id], self._leases[member_id] = server, lease
+        elif member_id in self.holders:
+            self._let_go(member_id)
+
+    def _controller_wrote(self, member_id, member):
+        fleet, holder = self._fleet, self.holders.get(member_id)
+        if member is None:
+            fleet.note("a grace time ends")
+            assert not holder, f"rule 2: the member that {holder} holds is removed"
+            absent_s = fleet.clock.now_s - self._abandoned_s[member_id]
+            is_early = absent_s < fleet.machines[member_id].grace_s - ROUND_S
+            assert not is_early, f"rule 2: {member_id} is removed after only {absent_s} s"
+        elif (marks := marks_of(member)) and marks.down == "silent" and not marks.lease:
+            fleet.note("a member is marked silent")
+            assert not holder, f"rule 2: the member that {holder} holds is marked silent"
+
+    def _follow_drain(self, sender, member_id, member):
+        tool = sender.tool if isinstance(sender, Operator) else None
+        is_kept = self._fleet.machines[member_id].grace_s
+        if tool is drain and is_kept:
+            self.drained.add(member_id)
+        elif tool is undo:
+            self.drained.discard(member_id)
+        if member_id in self.drained:
+            is_draining = member and member.state == "draining"
+            assert is_draining, f"rule 3: {sender} has ended the drain of {member_id}"
+
+
+def _is_up(member):
+    return member is not None and member.state == "up"
+
+
+def _shown(row):
+    return (row.address, row.state, row.lease, row.attributes) if isinstance(row, Member) else row

@@ -1,0 +1,99 @@
+"""The programs of the simulation: a server that holds a member, and an operator's tools."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import anyio
+
+from tests.partitions.simulation.process import Process
+from trex_paxos.core.metadata.commands import MemberUpdate, encode_command
+
+
+@dataclass
+class Machine:
+    """The settings and the health that all processes with one id share."""
+
+    id: str
+    ttl_ms: int
+    grace_s: float | None
+    has_check: bool
+    health: str = "passes"
+    """What the check does: "passes", "fails" or "hangs"."""
+
+
+class Server(Process):
+    """Holds the member of ``machine`` until it is stopped. Its name is the member's address."""
+
+    def __init__(self, fleet, machine):
+        super().__init__(fleet, f"{machine.id}:{len(fleet.processes) + 1}", self._serve)
+        self.machine = machine
+        self.registration = None
+        self._waits = fleet.chance.random() < 0.5
+        self._clearing_s = fleet.chance.choice((0, 2))
+        self._stopping = anyio.Event()
+
+    def stop(self):
+        self._loop.call_soon(self._stopping.set)
+        self.run()
+
+    async def _serve(self, client):
+        machine = self.machine
+        async with client.registered(
+            machine.id,
+            address=self.name,
+            ttl_ms=machine.ttl_ms,
+            grace_s=machine.grace_s,
+            check=self._check if machine.has_check else None,
+            on_lost=self._clear_cache,
+            wait=self._waits,
+        ) as self.registration:
+            await self._stopping.wait()
+
+    async def _check(self):
+        if self.machine.health == "hangs":
+            await anyio.sleep_forever()
+        if self.machine.health == "fails":
+            raise OSError(f"an error whose text changes: {anyio.current_time()}")
+        return True
+
+    async def _clear_cache(self, _registration):
+        await anyio.sleep(self._clearing_s)
+
+
+class Operator(Process):
+    """Runs ``tool`` on one member."""
+
+    def __init__(self, fleet, tool, member_id):
+        super().__init__(fleet, tool.__name__, lambda client: tool(client, member_id))
+        self.tool = tool
+        self.member_id = member_id
+
+
+async def drain(client, member_id):
+    await client.drain(member_id)
+
+
+async def undo(client, member_id):
+    await client.drain(member_id, undo=True)
+
+
+async def replace_attributes(client, member_id):
+    await client.update(member_id, attributes=_label())
+
+
+async def erase_marks(client, member_id):
+    """Replace the attributes as 0.5.0 does."""
+    await client.driver.submit(encode_command(MemberUpdate(member_id, attributes=_label())))
+
+
+async def write_outdated_marks(client, member_id):
+    """Add an attribute as a slow script with 0.5.0 does: read all, and later write all."""
+    if member := await client.member(member_id):
+        await anyio.sleep(3)
+        update = MemberUpdate(member_id, attributes=member.attributes | _label())
+        await client.driver.submit(encode_command(update))
+
+
+def _label():
+    return {"label": f"{anyio.current_time():.0f}"}
