@@ -100,11 +100,12 @@ async def profile(request: Request, user: str, forwarded: bool = False) -> dict[
 if __name__ == "__main__":  # the parent holds one member for all workers
     host, _, port = ADDRESS.rpartition(":")
     uvicorn = [sys.executable, "-m", "uvicorn", "app:app", f"--app-dir={sys.path[0]}"]
+    uvicorn += ["--host", host, "--port", port, "--workers", "2", "--no-access-log"]
     check = f"http://{ADDRESS}/health"
     with (
         connect_blocking() as client,
         client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False) as member,
-        subprocess.Popen([*uvicorn, "--host", host, "--port", port, "--workers", "2"]) as server,
+        subprocess.Popen(uvicorn) as server,
     ):
 
         def stop(*_: object) -> None:

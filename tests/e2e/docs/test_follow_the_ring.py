@@ -311,3 +311,26 @@ def test_a_command_holds_the_member_of_another_server(fleet):
     fleet.wait(5, "up")
     server.kill()
     fleet.wait(5, "failing")
+
+
+@pytest.mark.full
+@pytest.mark.skipif(shutil.which("memcached") is None, reason="memcached is not installed")
+def test_memcached_is_emptied_after_a_hang_but_not_for_silent_voters(fleet):
+    program, node = shutil.which("memcached"), APP.parents[1] / "memcached_ring" / "node.py"
+    server = fleet.background(f'exec {program} -vv -l 127.0.0.1 -p 8001 -u "$(id -un)"')
+    server.wait_for_line("server listening", SOON_S)
+    fleet.background(f"exec python {node} app-1 127.0.0.1:8001")
+    fleet.wait(1, "up")
+
+    def wait_for_checks(count):
+        wanted = server.output.count("version") + count
+        until(lambda: server.output.count("version") >= wanted)
+
+    with paused(-fleet.voters.pid):
+        wait_for_checks(6)  # twice as long as the lease
+    wait_for_checks(4)
+    assert server.output.count("flush_all") == 1
+    with paused(server.pid):
+        fleet.wait(1, "failing")
+    fleet.wait(1, "up")
+    until(lambda: server.output.count("flush_all") > 1)
