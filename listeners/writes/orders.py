@@ -152,7 +152,7 @@ def _keep_marks(found: Member, update: MemberUpdate, headers: IfHeaders) -> Orde
     except Rejected as error:
         raise RefusedError(400, error.reason, f"{error.detail}. Nothing was changed") from None
     slot_max = min(found.updated_slot, headers.slot_max) if headers.match else found.updated_slot
-    unchanged = MemberRangeCompare(found.id, found.id + "\0", exists=True, slot_max=slot_max)
+    unchanged = MemberRangeCompare(found.id, found.id + "\0", slot_max=slot_max, exists=True)
     return Order(Txn((unchanged,), (write,)), unmet=f"{found.id!r} was written meanwhile")
 
 

@@ -384,11 +384,10 @@ class Holder:
     async def release(self) -> None:
         """Free the id, after :meth:`run` has ended. Without an answer, the lease expires."""
         client, self._is_stopping = self._client, True
+        ends_s = anyio.current_time() + self._patience_s()
         self.registration._set(None, None, f"the block that kept member {self._id!r} has ended")
         if not self._lease:
             return
-        voters_answer = self._is_unlisted.is_set()
-        ends_s = anyio.current_time() + (client.driver.deadline_s if voters_answer else RELEASE_S)
         try:
             while not await self._try_release(ends_s):
                 await pause(PAUSE_S_MIN)
@@ -397,6 +396,15 @@ class Holder:
         except TrexError as error:
             self.registration.error = error
             self._log("client.member.not_left", error)
+
+    def _patience_s(self) -> float:
+        """For how long a release waits: slow voters get time, but not beyond the lease's end."""
+        held, deadline_s = self.registration._held, self._client.driver.deadline_s
+        if self._is_unlisted.is_set():
+            return deadline_s
+        if held is None or self._serves_until_s is None:  # or the block was cancelled
+            return RELEASE_S
+        return max(RELEASE_S, min(deadline_s, held.sure_until_s - clock_s()))
 
     async def _try_release(self, ends_s: float) -> bool:
         """Returns False if another write of the member came between."""
