@@ -25,11 +25,18 @@ class Cache:
 
     async def get(self, key: str) -> bytes | None:
         """The value of ``key``, or None. Raises OSError if its server does not answer."""
-        return await self._ask(key, f"mg {key} v\r\n".encode())
+        return await self._ask(key, b"mg %b v\r\n" % self._stored_as(key))
 
     async def set(self, key: str, value: bytes) -> None:
         """Store a value. Raises OSError if the server of ``key`` does not answer."""
-        await self._ask(key, b"ms %b %d\r\n%b\r\n" % (key.encode(), len(value), value))
+        await self._ask(key, b"ms %b %d\r\n%b\r\n" % (self._stored_as(key), len(value), value))
+
+    def _stored_as(self, key: str) -> bytes:
+        """A server that stands in must not give what it has kept from the owner's last absence."""
+        if not self.owner(key).stands_in:
+            return key.encode()
+        absent = self._listener.state.members[self._listener.ring.replicas(key)[0]]
+        return f"{key}@{absent.updated_slot}".encode()
 
     async def _ask(self, key: str, request: bytes) -> bytes | None:
         address = self.owner(key).address or ""
