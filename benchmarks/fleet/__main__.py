@@ -1,0 +1,94 @@
+"""Days of a fleet: what deployments and faults cost the program of the guide "Follow the ring".
+
+    python -m benchmarks.fleet [DAY ...] [--version this|0.5.0] [--logs FOLDER]
+
+Prints a line of JSON for each day and version. All days take about ten minutes for each version.
+Everything runs in namespaces that end with the benchmark. That needs root, `ip` and `nft`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory, mkdtemp
+from typing import Final
+
+import anyio
+
+from benchmarks.fleet.days import DAYS, Figures, Fleet
+from benchmarks.fleet.machines import WAIT_S, Voters
+from benchmarks.fleet.rest import at_rest
+from benchmarks.fleet.router import Router
+from tests.releases import ROOT, SIXTH, check_out, environment_of
+from trex_paxos.listeners import BlockingListener
+
+RELEASED: Final = "0.5.0"
+VERSIONS: Final = (RELEASED, "this")
+REST: Final = "rest"
+"""This row needs no machines, and 0.5.0 has no checks. The row runs last, as its members stay."""
+ROWS: Final = (*DAYS, REST)
+UNSHARE: Final = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
+"""When the first process of these namespaces ends, the kernel ends all others."""
+
+
+def report(day: str, version: str, figures: Figures, aim: str) -> None:
+    """Print one row."""
+    print(json.dumps({"day": day, "version": version, **figures, "aim": aim}), flush=True)
+
+
+def measure(version: str, checkout: Path, days: list[str]) -> None:
+    """Run ``days`` on one fleet, in the current folder and namespaces."""
+    program = (checkout / "examples/follow_ring/app.py").read_text()
+    voters = Voters()
+    with BlockingListener(name="router") as listener:
+        listener.wait_ready(WAIT_S)
+        fleet = Fleet(voters, Router(listener, released=version == RELEASED), program)
+        for name in days:
+            if day := DAYS.get(name):
+                fleet.mend()
+                report(name, version, day.measure(fleet), day.aim)
+        if REST in days and version != RELEASED:
+            fleet.keep_only([])
+            report(REST, version, anyio.run(at_rest, listener), "no slot is written")
+
+
+def measure_apart(version: str, days: list[str], logs: Path | None) -> int:
+    """Run ``measure`` in new namespaces, with the code of ``version``. Returns the exit code."""
+    with TemporaryDirectory() as temporary:
+        checkout = check_out(SIXTH, Path(temporary, "code")) if version == RELEASED else ROOT
+        environment = os.environ | {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PYTHONPATH": f"{environment_of(checkout)['PYTHONPATH']}:{ROOT}",
+            "PYTHONDONTWRITEBYTECODE": "",
+        }
+        command = [*UNSHARE, sys.executable, "-m", "benchmarks.fleet", *days]
+        return subprocess.call(
+            [*command, "--version", version, "--inside", str(checkout)],
+            cwd=mkdtemp(prefix=f"{version}-", dir=logs or temporary),
+            env=environment,
+        )
+
+
+def main() -> None:
+    """Read the command line, and run the days."""
+    parser = argparse.ArgumentParser(description="Days of a fleet.")
+    parser.add_argument("days", nargs="*", default=list(ROWS), help=", ".join(ROWS))
+    parser.add_argument("--version", choices=VERSIONS, help="default: both")
+    parser.add_argument("--logs", type=Path, help="an existing folder in which the logs stay")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if unknown := [day for day in options.days if day not in ROWS]:
+        parser.error(f"there is no day {unknown[0]!r}. Choose from: {', '.join(ROWS)}")
+    if options.inside:
+        measure(options.version, options.inside, options.days)
+        return
+    versions = [options.version] if options.version else VERSIONS
+    sys.exit(max(measure_apart(version, options.days, options.logs) for version in versions))
+
+
+if __name__ == "__main__":
+    main()
