@@ -60,7 +60,7 @@ def findings(read: MembersRead, leader: Status | None, now_ms: int) -> Iterator[
         words = "leads, and is too old to watch members with a grace time: dead ones stay up"
         yield Finding(CHECK, "warn", f"voter {leader.voter}", words, "Upgrade this voter.")
     if read.unheld:
-        words = f"up and getting requests, but held by no living lease: {_named(read.unheld)}"
+        words = f"up and getting requests, but held by no process: {_named(read.unheld)}"
         advice = "Start the member's process, or run `trex members leave MEMBER`."
         yield Finding(CHECK, "bad", plural(len(read.unheld), "member"), words, advice)
     yield from _suspects(members, now_ms)

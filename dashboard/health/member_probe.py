@@ -7,6 +7,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.dashboard.health.member_checks import MembersRead, holding_lease
 from trex_paxos.voters.client import Client
 
@@ -29,10 +30,16 @@ async def _ordinary(client: Client) -> tuple[Member, ...]:
     return tuple(each for each in await client.members() if each.node is None)
 
 
+def _is_moved(member: Member) -> bool:
+    """True if a transaction has put a kept member on a lease, or a checked member on none."""
+    marks = marks_of(member)
+    return marks is not None and bool(marks.grace_ms) == bool(member.lease)
+
+
 async def _unheld(client: Client, members: tuple[Member, ...]) -> dict[str, Member]:
     kept = [each for each in members if each.state == "up" and holding_lease(each) is not None]
     living = {lease.id for lease in await client.leases()} if kept else set()
-    unheld = {}
+    unheld = {each.id: each for each in members if each.state == "up" and _is_moved(each)}
     for member in kept:
         lease = holding_lease(member)
         # A certificate with read prefixes does not get such leases in the list.

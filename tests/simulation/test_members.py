@@ -10,7 +10,8 @@ from tests.simulator.members.fleet import Fleet
 from tests.simulator.members.programs import Machine, Operator, Server
 from tests.simulator.members.storm import FAULTS, simulate
 
-SEEDS = range(12)
+SEEDS = (*range(12), 107, 120, 126, 300)
+"""In the last four, a tool writes an outdated copy of the marks at a bad moment."""
 CASES = {
     *FAULTS,
     "two processes have one id",

@@ -267,7 +267,7 @@ class BaseClient:
         until you set "up", after which the member is up whenever its process serves."""
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
-        if not state and attributes is None:
+        if not state and (attributes, address, lease) == (None, None, None):
             return await self.execute(command, deadline_s=deadline_s)
         return await self._update_keeping_marks(command, deadline_s)
 

@@ -27,12 +27,24 @@ def check_room(attributes: Mapping[str, str]) -> None:
         )
 
 
+def _check_stays_with_holder(found: Member, update: MemberUpdate) -> None:
+    """Raises Rejected if ``update`` would send requests to a server that nobody watches."""
+    keeps_address = update.address in (None, found.address or "")
+    if not keeps_address or update.lease not in (None, found.lease):
+        raise Rejected(
+            Reason.INVALID,
+            f"member {found.id!r} has a check or a grace time, so only its own process sets its "
+            "address and lease. Restart that process with the new address, or drain the member",
+        )
+
+
 def keeping_marks(found: Member, update: MemberUpdate) -> MemberUpdate | None:
     """``update`` with the marks of ``found``; None if that has none. A state in ``update`` lasts,
     and "up" gives the decision back to the holder."""
     marks = marks_of(found)
     if marks is None:
         return None
+    _check_stays_with_holder(found, update)
     if update.state == "up":
         marks = replace(marks, set_state="", set_at_ms=0)
     elif update.state is not None:

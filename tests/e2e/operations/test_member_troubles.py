@@ -85,7 +85,7 @@ async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
         await start(cluster, "voter-1", release)
         async with client_of(cluster) as client:
             await client.join("web-1", attributes=marked("web-1", lease=1).attributes)
-        said = await until_said(cluster, "held by no living lease: web-1", "doctor", "--json")
+        said = await until_said(cluster, "held by no process: web-1", "doctor", "--json")
         assert "is too old to watch members" in said
         await stop(cluster, "voter-1")
         await start(cluster, "voter-1", None)

@@ -14,8 +14,8 @@ DRAIN = TEST + "a_drain_counts_while_the_marks_are_erased"
 COPY = TEST + "outdated_marks_do_not_give_the_id_to_a_waiting_process"
 
 _EDITS = (
-    ("1-lease-unseen", "a process waits for the lease in the marks", HOLDER, ("ttl_s = await self._ttl_s(other)\n        if other", "ttl_s = await self._ttl_s(found.lease)\n        if other"), ("compare=compare, then", "compare=compare[:2], then"), STORM),
-    ("1-outdated-marks", "and goes on waiting if a tool writes older marks", HOLDER, ("if other and not ttl_s and self._awaited:", "if False:"), COPY),
+    ("1-lease-unseen", "a process waits for the lease in the marks", HOLDER, ("ttl_s = await self._ttl_s(other)\n        if not", "ttl_s = await self._ttl_s(found.lease)\n        if not"), ("compare=compare, then", "compare=compare[:2], then"), STORM),
+    ("1-outdated-marks", "and goes on waiting if a tool writes older marks", HOLDER, ("if not ttl_s and self._awaited:", "if False:"), COPY),
     ("2-late-step", "a step that comes late does nothing", CONTROL, ("Txn(tuple(compare), (write,))", "Txn((), (write,))"), LATE),
     ("2-no-grace", "a member stays for its grace time", CONTROL, (" and absent_ms >= marks.grace_ms", ""), STORM),
     ("3-drained-removed", "a drain outlasts the grace time", CONTROL, ('not in ("draining", "down")', '!= "down"'), DRAIN),

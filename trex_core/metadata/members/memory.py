@@ -111,6 +111,5 @@ def _is_sound(member: Member, known: Member, leases: Container[int]) -> bool:
     if not marks.grace_ms:
         return bool(member.lease)
     if before.lease in leases and marks.lease not in leases:
-        # Only a stop lets go of a living lease. Anything else is an outdated copy of the marks.
-        return marks.down == "stopped" and not marks.lease
+        return False  # an outdated copy of the marks: even a stop leaves the lease in them
     return bool(marks.lease or marks.down)

@@ -149,7 +149,7 @@ def _get(url: SplitResult, tls: ssl.SSLContext | None) -> None:
         with connection.getresponse() as response:
             if not http.client.OK <= response.status < http.client.MULTIPLE_CHOICES:
                 raise CheckFailedError(f"HTTP status {response.status}")
-            response.read1(BODY_BYTES_MAX)  # or the server would log a broken connection
+            response.read(BODY_BYTES_MAX)  # a server may hang in the middle of its answer
 
 
 async def run_command(command: str) -> None:

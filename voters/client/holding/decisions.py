@@ -57,6 +57,8 @@ def can_be_taken_over(member: Member) -> bool:
     marks = marks_of(member)
     if marks is None or member.lease or not marks.grace_ms:
         return False
+    if member.state == "up" and marks.down:
+        return False  # an outdated copy of the marks hides the holder
     return bool(marks.lease or marks.down)
 
 
@@ -70,6 +72,8 @@ def marks_to_keep(found: Member, remembered: Marks | None, lease: int, *, serves
         if marks.set_state == "draining" and found.state == "up":
             marks = replace(marks, set_state="", set_at_ms=0)  # undone since the damage
     marks = marks or Marks(grace_ms=0)
+    if remembered and marks.state != found.state == remembered.state:
+        return remembered  # the state is as before, so the marks are an outdated copy
     if found.state in (marks.state, "up"):
         return marks
     if found.state == "down" and not is_own and not (remembered and serves):
@@ -135,8 +139,8 @@ def write_for(
 
 
 def release_of(found: Member, marks: Marks, time_ms: int) -> MemberUpdate | MemberLeave:
-    """The last write of the holder of ``found``, after which the id is free."""
+    """The last write of the holder of ``found``. The id is free once the lease has ended."""
     if found.lease:
         return MemberLeave(found.id)
-    marks = replace(with_health(marks, STOPPED, time_ms), lease=0)
+    marks = with_health(marks, STOPPED, time_ms)
     return MemberUpdate(found.id, state=marks.state, attributes=with_marks(found.attributes, marks))

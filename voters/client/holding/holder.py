@@ -248,10 +248,11 @@ class Holder:
         True. Raises Rejected if the first join must not wait any longer."""
         other = holder_of(found)
         ttl_s = await self._ttl_s(other)
-        if other and not ttl_s and self._awaited:
+        if not ttl_s and self._awaited:
             # A tool may have written an outdated copy of the marks over those of a living holder.
-            _, other = self._awaited
-            ttl_s = await self._ttl_s(other)
+            _, seen = self._awaited
+            if ttl_s := await self._ttl_s(seen):
+                other = seen
         if not ttl_s and (self._holds or decisions.can_be_taken_over(found)):
             return False
         self._let_go(f"another client has taken member {self._id!r}")
@@ -311,10 +312,11 @@ class Holder:
         marks = self._marks_to_keep(found)
         if self._holds:
             self._note_marks(marks)
-        # An operator's changes outlast a lost lease, but another process's address does not.
+        # An operator's changes outlast a lost lease. The checked address never changes.
         if found and found.joined_slot == self._joined_slot:
             is_own = self._holds or found.address == self._fields.address
-            self._fields = decisions.fields_of(found) if is_own else self._fields
+            if is_own:
+                self._fields = replace(decisions.fields_of(found), address=self._fields.address)
         health = STOPPED if self._is_stopping else self._health
         if health.down is None and self._awaits_on_lost:
             health = Health(marks.down or "stopped", marks.error)

@@ -140,7 +140,9 @@ def test_each_holder_begins_the_grace_time_anew(world):
     world.apply(c.LeaseExpire(world.hold()))
     for _ in range(30):
         world.run(500)
-        world.apply(marking("a", kept(world.grant())), marking("a", kept(down="stopped")))
+        lease = world.grant()
+        world.apply(marking("a", kept(lease)), c.LeaseRevoke(lease))
+        world.apply(marking("a", kept(down="stopped")))
     assert len(world.controller._queue) <= 3
     assert world.run(GRACE_MS - 500) == 0 and "a" in world.state.members
     assert world.run(500) == 1 and not world.memory.ids
