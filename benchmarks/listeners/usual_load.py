@@ -2,9 +2,10 @@
 
     python -m benchmarks.listeners.usual_load [--seconds S] [--crowd N] [--ports]
 
-Five voters, a listener in a program, a ``trex-listener`` with a store, and five agents of Serf run
-together on 127.0.0.1. They are measured at rest, at five writes a second, and at rest among
-``--crowd`` further listeners. ``--ports`` adds a listener that serves HTTP and etcd's API.
+Five voters, a listener in a program, a ``trex-listener`` with a store, a ``trex render`` and five
+agents of Serf run together on 127.0.0.1. They are measured at rest, at five writes a second, and at
+rest among ``--crowd`` further listeners. ``--ports`` adds a listener that serves HTTP and etcd's
+API, and a ``trex render`` that follows through that listener.
 
 It prints JSON lines. ``percent`` is the share of a core that a process and its children take, and
 ``wakes_per_s`` how often one of their threads woke. A ``ratio`` above its ``aim`` misses that aim.
@@ -100,6 +101,16 @@ def start_listeners(cluster: LocalCluster, *, with_ports: bool) -> dict[str, int
     return {name: child.pid for name, child in children.items()}
 
 
+def start_render(cluster: LocalCluster, name: str, *options: str) -> int:
+    """Start a ``trex render`` whose file no write changes, and return its process."""
+    template = cluster.directory / f"{name}.j2"
+    template.write_text("{{ serving() }} {{ config.get('color', 'red') }}")
+    words = ("render", template, "--to", template.with_suffix(".conf"), "--allow-empty", *options)
+    child = cluster.start(name, "trex_paxos.dashboard.cli", *words)
+    child.wait_for_line("render.file.written", START_S)
+    return child.pid
+
+
 def compare(asked: argparse.Namespace, serf: str) -> None:
     """Measure the three loads, and print the ratios."""
     from benchmarks.nodes.gossip import serf_agents
@@ -112,6 +123,10 @@ def compare(asked: argparse.Namespace, serf: str) -> None:
         cluster.start_voters()
         write(cluster, 1)
         pids = start_listeners(cluster, with_ports=asked.ports)
+        pids["render"] = start_render(cluster, "render")
+        if asked.ports:
+            via = f"--via=unix:{cluster.directory}/ports.http"
+            pids["render --via"] = start_render(cluster, "render-via", via)
         pids |= {"serf": list(agents)[-1].pid, "voter 1": cluster.voter(1).pid}
         rest = partial(time.sleep, asked.seconds)
         time.sleep(SETTLE_S)
@@ -123,6 +138,7 @@ def compare(asked: argparse.Namespace, serf: str) -> None:
         crowded = measure("crowd", pids, rest)
     for what, ratio, aim in (
         ("at rest, to Serf", idle["listener"] / idle["serf"], 1.0),
+        ("at rest, render to a listener", idle["render"] / idle["listener"], 1.2),
         ("in a crowd, to Serf", crowded["listener"] / crowded["serf"], 1.5),
         ("under writes, with a store to without", busy["with a store"] / busy["listener"], 1.5),
     ):

@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "elect": "locks",
     "locks": "locks",
     "watch": "watch",
+    "render": "render",
     "sql": "sql",
     "import": "demo",
     "demo": "demo",
@@ -61,7 +62,7 @@ GROUPS: Final = {
 """Groups of commands, each with the module that has ``NAME_app``."""
 SECTIONS: Final = {
     "Start": ("dev", "init", "deploy-files", "demo"),
-    "Read and write": ("config", "txn", "watch", "sql", "members", "ring"),
+    "Read and write": ("config", "txn", "watch", "render", "sql", "members", "ring"),
     "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
     "Services": ("call", "service", "shards"),
     "Operate": ("status", "doctor", "leader", "voters", "snapshot", "upgrade"),

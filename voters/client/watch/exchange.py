@@ -75,6 +75,8 @@ class PortExchange:
         self.silence_s = silence_s
         self.headers: dict[str, str] = {}
         """Further headers of each request."""
+        self.answer_headers: dict[bytes, bytes] = {}
+        """The headers of the last answer, with names in lower case."""
         self._reader, self._writer = streams
         self._http = h11.Connection(h11.CLIENT)
         self._unread = bytearray()
@@ -100,6 +102,7 @@ class PortExchange:
         async with asyncio.timeout(self.silence_s):
             while not isinstance(event := await self._event(), h11.Response):
                 pass
+        self.answer_headers = dict(event.headers)
         return event.status_code
 
     async def begin(self, path: str, body: object = None) -> None:

@@ -98,7 +98,7 @@ class PortFollower:
                 first_slot = await self._follow(address, answer_s, 0, began, deliver)
                 await self._follow(address, answer_s, first_slot, began, deliver)
             except (OSError, NotNowError, ConfigError) as error:
-                failure = _plain(error, address)
+                failure = in_plain_words(error, address)
             else:
                 failure = NotNowError("it no longer has the next changes")
             if self._has_worked(failure, now_s()):
@@ -244,7 +244,7 @@ async def _is_etcd(port: PortExchange) -> bool:
     raise error_of(status, failure, port.address)
 
 
-def _plain(error: Exception, address: PortAddress) -> Exception:
+def in_plain_words(error: Exception, address: PortAddress) -> Exception:
     """``error`` in plain words. The result is a :class:`ConfigError` if trying again will not
     help."""
     if isinstance(error, TimeoutError):

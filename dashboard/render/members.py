@@ -1,0 +1,131 @@
+"""Members as a template sees them.
+
+Each program has its own quoting, so no escaping is safe for all files. Instead a template never
+gets a member's text unless that text is one plain word. So no filter or macro can leak other text.
+If the template asks for such text, the member is left out, and the template runs again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, TypeAlias
+
+from jinja2 import Undefined, UndefinedError
+
+from trex_paxos.core.addresses import is_address, is_ipv6, kept, split_port, why_no_host, with_port
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.marks import own_attributes
+
+_WORD: Final = re.compile(r"[A-Za-z0-9_/]([A-Za-z0-9_/.:@+-]{0,254}[A-Za-z0-9_/])?")
+_NO_WORD: Final = "is not one word of letters, digits and _/.:@+-"
+
+LeaveOut: TypeAlias = Callable[[str], object]
+"""Leaves one member out of the file. The argument is the reason."""
+
+
+class Absent(Undefined):
+    """What a member does not have. A template may test for that, or give a default. Any other use
+    leaves the member out, because an error would freeze the file for all members."""
+
+    __slots__ = ("_leave_out",)
+
+    def __init__(self, why: str, leave_out: LeaveOut) -> None:
+        def error(_message: str) -> UndefinedError:
+            leave_out(why)
+            return UndefinedError(why)
+
+        super().__init__(why, exc=error)  # type: ignore[arg-type]
+        self._leave_out = lambda: leave_out(why)
+
+    def __str__(self) -> str:
+        self._leave_out()
+        return ""
+
+    __repr__ = __str__
+
+
+class _Guarded(Mapping[str, object]):
+    """A mapping of a member's text. The sandbox hides names that begin with an underscore."""
+
+    def __init__(self, member: Member, leave_out: LeaveOut) -> None:
+        self._member = member
+        self._leave_out = leave_out
+
+    def _word(self, what: str, text: str | None) -> str | Absent:
+        if not text:
+            return Absent(f"it has no {what}", self._leave_out)
+        if _WORD.fullmatch(text):
+            return text
+        self._leave_out(f"its {what} {_NO_WORD}")
+        return ""
+
+    def get(self, name: str, default: object = Undefined) -> object:
+        value = self[name]
+        has_default = default is not Undefined
+        return default if has_default and isinstance(value, Absent) else value
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and not isinstance(self[name], Absent)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+
+class _Attributes(_Guarded):
+    def __getitem__(self, name: str) -> object:
+        return self._word(f"attribute {name!r}", self._member.attributes.get(name))
+
+    def __iter__(self) -> Iterator[str]:
+        for name in own_attributes(self._member.attributes):
+            yield str(self._word("attribute's name", name))
+
+
+class TemplateMember(_Guarded):
+    """One member, whose fields a template reads as ``member.address``."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(
+            ("id", "address", "host", "ip", "port", "zone", "weight", "state", "attributes")
+        )
+
+    def __getitem__(self, name: str) -> object:
+        member = self._member
+        match name:
+            case "id" | "zone" | "state":
+                return self._word(name, getattr(member, name))
+            case "weight":
+                return member.weight
+            case "attributes":
+                return _Attributes(member, self._leave_out)
+            case "address" | "host" | "ip" | "port":
+                parts = _address_parts(member.address or "")
+                if not parts:
+                    self._leave_out("it has no address of the form HOST:PORT or HOST")
+                return parts.get(name) or Absent(f"its address has no {name}", self._leave_out)
+            case _:
+                raise KeyError(name)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, TemplateMember) and other._member is self._member
+
+    def __hash__(self) -> int:
+        return hash(self._member.id)
+
+
+def _address_parts(text: str) -> dict[str, object]:
+    """The fields that come from an address; none if ``text`` is neither HOST:PORT nor HOST."""
+    host, port = split_port(text) or (kept(text), None)
+    is_socket = host.lower() == "unix"  # nginx reads unix:80 as the path of a socket
+    if why_no_host(host) or is_socket:
+        return {}
+    address = f"[{host}]" if is_ipv6(host) else host
+    return {
+        "address": with_port(host, port) if port else address,
+        "host": host,
+        "ip": host if is_address(host) else None,
+        "port": port,
+    }

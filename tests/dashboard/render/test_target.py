@@ -1,0 +1,74 @@
+"""Replacing the file, and the commands around that."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import closing
+
+import pytest
+
+from trex_paxos.dashboard.render.target import TargetFile
+from trex_paxos.dashboard.render.template import RenderError
+from trex_paxos.runtime import durable
+
+
+@pytest.fixture
+def file(tmp_path):
+    (tmp_path / "f").write_text("old")
+    return tmp_path / "f"
+
+
+def opened(file, check=None, then=None, deadline_s=60):
+    return closing(TargetFile(file, check, then, deadline_s))
+
+
+def is_untouched(file):
+    names = {each.name for each in file.parent.iterdir()}
+    return file.read_text() == "old" and names == {"f", ".f.trex"}
+
+
+async def test_only_new_text_that_passes_the_check_is_written(file):
+    with opened(file, 'grep -q good "$TREX_FILE"', "true") as target:
+        assert not await target.write(b"old")
+        with pytest.raises(RenderError, match="--check ended with 1"):
+            await target.write(b"bad")
+        assert is_untouched(file) and not await target.reload()
+        assert await target.write(b"good") and file.read_text() == "good"
+        assert await target.reload() and not await target.reload()
+
+
+async def test_a_link_the_mode_and_the_owner_stay(file):
+    link = file.with_name("link")
+    link.symlink_to(file.name)
+    file.chmod(0o640)
+    owner = os.getuid() or 1234
+    os.chown(file, owner, -1)
+    with opened(link) as target:
+        await target.write(b"new")
+    assert link.is_symlink() and file.read_text() == "new"
+    assert (file.stat().st_mode & 0o777, file.stat().st_uid) == (0o640, owner)
+
+
+async def test_a_full_disk_leaves_the_old_file(file, monkeypatch):
+    def fail(_descriptor):
+        raise OSError(errno.ENOSPC, "No space")
+
+    monkeypatch.setattr(durable, "sync_file", fail)
+    with opened(file) as target, pytest.raises(OSError, match="No space"):
+        await target.write(b"new")
+    assert is_untouched(file)
+
+
+async def test_a_command_that_hangs_has_failed(file):
+    with opened(file, "sleep 600", deadline_s=0.05) as target:
+        with pytest.raises(RenderError, match="--check was killed"):
+            await target.write(b"new")
+        assert is_untouched(file)
+
+
+def test_a_second_writer_and_a_folder_are_refused(file):
+    with opened(file), pytest.raises(RenderError, match="another `trex render`"):
+        opened(file)
+    with pytest.raises(OSError, match="no regular file"):
+        opened(file.parent)

@@ -1,0 +1,139 @@
+"""What a template sees, and what a member cannot do to the text."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from trex_paxos.core.metadata.commands import Change, Member, entry_of
+from trex_paxos.core.metadata.members.marks import Marks, with_marks
+from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
+from trex_paxos.dashboard.render.template import Facts, FileTemplate, RenderError
+
+
+def member(name="web/1", address="10.0.0.1:80", zone="a", state="up", attributes=None):
+    attributes = {"role": "main"} if attributes is None else attributes
+    return Member(name, address, zone, 1, state, attributes, None, 0, 1, 1)
+
+
+def facts(*members, **config):
+    entries = {key: entry_of(key, value, 1) for key, value in config.items()}
+    rings = RingSpecs([RingSpec("web", "web/")])
+    return Facts(1, entries, {each.id: each for each in members}, rings)
+
+
+def for_each(line, call="serving('web')", **options):
+    return FileTemplate(f"{{% for m in {call} %}}{line}\n{{% endfor %}}", "t", **options)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "{{ m.id }} {{ m.address }} {{ m.zone }} {{ m.attributes }}",
+        "{{ (m.id ~ m.host + m['zone'] ~ m.attributes | dictsort) | safe | upper }}",
+        "{% macro all(x) %}{{ x.values() | join }}{% endmacro %}{{ all(m) }}",
+        "{{ '{0.id} {0[address]} {0.zone} {0.attributes!r}'.format(m) }}",
+        "{{ '%s' % [m] }}",
+        "{{ m | tojson }}",
+        "{{ m | pprint }}",
+    ],
+)
+def test_no_path_leads_to_text_that_is_no_word(line):
+    template = for_each(line)
+    alone = template.text(facts(member()))
+    marks = "\n\r\t\0 ;{}#$\"'\\`,=<&|*%\x85\u2028é"
+    for text in (*(f"a{mark}b" for mark in marks), "a\n", "x:"):
+        bad = [
+            member(f"web/{text}"),
+            member("web/2", address=f"{text}:80"),
+            member("web/3", address=f"[fd00::1%{text}]:80"),
+            member("web/4", zone=text),
+            member("web/5", attributes={"role": text}),
+            member("web/6", attributes={text: "main"}),
+        ]
+        assert template.text(facts(member(), *bad)) == alone
+        assert template.left_out.keys() == {each.id for each in bad}
+
+
+@pytest.mark.parametrize("name", ["_member", "attributes._member", "get.__self__._member"])
+def test_the_sandbox_hides_the_row(name):
+    with pytest.raises(RenderError, match="unsafe"):
+        for_each(f"{{{{ m.{name}.zone }}}}").text(facts(member()))
+
+
+def test_text_that_is_not_read_does_no_harm():
+    odd = member("web/a b", zone="a;", attributes={"note": "two words"})
+    assert for_each("{{ m.address }}").text(facts(odd)) == b"10.0.0.1:80\n"
+
+
+@pytest.mark.parametrize("address", [None, "", "unix:80", "http://a:1", "a:0", "a:99999"])
+def test_a_member_without_a_usable_address_is_left_out(address):
+    template = for_each("{{ loop.length }} {{ m.address }}")
+    assert template.text(facts(member(), member("web/2", address))) == b"1 10.0.0.1:80\n"
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["m.zone", "m.port + 1", "m.ip", "m.attributes.role.upper()", "m.attributes.get('role')"],
+)
+def test_a_missing_field_leaves_out_only_its_member(value):
+    template, bare = for_each(f"{{{{ {value} }}}}"), member("web/2", "b", None, attributes={})
+    assert template.text(facts(member(), bare)) == template.text(facts(member()))
+
+
+def test_a_missing_field_can_be_tested_or_have_a_default():
+    bare = facts(member(address="fd00::1", zone=None, attributes={}))
+    line = "{{ m.port or 80 }} {{ m.zone is none }} {{ m.attributes.role | default('x') }}"
+    assert for_each(line).text(bare) == b"80 True x\n"
+    shown = json.loads(for_each("{{ m | tojson }}").text(bare))
+    assert (shown["address"], shown["ip"], shown["zone"]) == ("[fd00::1]", "fd00::1", None)
+
+
+def test_serving_has_the_members_that_pick_routes_to():
+    marks = with_marks({}, Marks(grace_ms=1, down="failing", error="HTTP status 500"))
+    failing = [member(name, state="down", attributes=marks) for name in ("web/0", "web/2")]
+    others = member(), member("web/9", state="draining"), member("db")
+    template = for_each("{{ m.id }}{{ m.attributes | length }}")
+    assert template.text(facts(*others, failing[0])) == b"web/11\n"
+    assert template.text(facts(*others, *failing)) == b"web/00\nweb/11\nweb/20\n"
+    assert for_each("{{ m.state }}", "members('web')").text(facts(*others)) == b"up\ndraining\n"
+    assert for_each("{{ m.id }}", "members()").text(facts(*others)) == b"db\n"
+
+
+@pytest.mark.parametrize("members", [[], [member(address=None)], [member(state="down")]])
+def test_an_empty_list_must_be_allowed(members):
+    source = "servers {{ serving('web') | join(attribute='address') }}"
+    with pytest.raises(RenderError, match=r"serving\('web'\) is empty.*--allow-empty"):
+        FileTemplate(source, "t").text(facts(*members))
+    assert FileTemplate(source, "t", allow_empty=True).text(facts(*members)) == b"servers "
+
+
+@pytest.mark.parametrize(
+    ("source", "why"),
+    [
+        ("\n{{ config['gone'] }}", "t, line 2: there is no key 'gone'"),
+        ("{{ config.gone | tojson }}", "there is no key 'gone'"),
+        ("{{ config.get('gone') }}", "there is no key 'gone'"),
+        ("{{ config.raw }}", "not text"),
+        ("{{ serving('wbe') }}", "no ring named 'wbe'"),
+        ("{{ serving('web')[0].adress }}", "adress"),
+        ("\n\n{% for %}", "t, line 3"),
+        ("{% include 'other' %}", "line 1"),
+        ("\n", "the text is empty"),
+    ],
+)
+def test_errors_say_what_and_where(source, why):
+    with pytest.raises(RenderError, match=why):
+        FileTemplate(source, "t").text(facts(member(), raw=b"\xff"))
+
+
+def test_only_changes_of_what_was_read_matter():
+    template = for_each("{{ config.a }} {{ config.get('b', 2) }}")
+    assert template.text(facts(member(), a="x y")) == b"x y 2\n"
+    changes = [Change("config", key, None, None) for key in ("a", "b", "c", "ring/web/prefix")]
+    changes += [Change("member", key, None, None) for key in ("web/7", "db")]
+    matter = [each.key for each in changes if template.depends_on(each)]
+    assert matter == ["a", "b", "ring/web/prefix", "web/7"]
+    listing = for_each("{{ m }}", "config")
+    assert listing.text(facts(b="", a="")) == b"a\nb\n" and listing.depends_on(changes[2])

@@ -1,0 +1,65 @@
+"""Mutants of the files in ``dashboard/render/``."""
+
+from tests.mutants.tree import one
+
+MEMBERS = "dashboard/render/members.py"
+SOURCES = "dashboard/render/sources.py"
+TEMPLATE = "dashboard/render/template.py"
+OF_TEMPLATE = "dashboard/render/test_template.py::test_"
+OF_FOLLOWING = "dashboard/render/test_following.py::test_"
+NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
+TEXT = "a member's text stays text"
+
+MUTANTS = (
+    one("render-word-begins", TEXT, MEMBERS, "_WORD.fullmatch(", "_WORD.match(", NO_PATH),
+    one("render-any-host", TEXT, MEMBERS, "why_no_host(host) or ", "", NO_PATH),
+    one(
+        "render-any-name",
+        TEXT,
+        MEMBERS,
+        """self._word("attribute's name", name)""",
+        "name",
+        NO_PATH,
+    ),
+    one("render-row-shown", TEXT, MEMBERS, "repr(dict(self))", "repr(self._member)", NO_PATH),
+    one(
+        "render-no-sandbox",
+        TEXT,
+        TEMPLATE,
+        "jinja2.sandbox import ",
+        "jinja2 import Environment as ",
+        OF_TEMPLATE + "the_sandbox_hides_the_row",
+    ),
+    one(
+        "render-one-freezes-all",
+        "one bad member does not freeze the file",
+        MEMBERS,
+        "(why, exc=error)",
+        "(why)",
+        OF_TEMPLATE + "a_missing_field_leaves_out_only_its_member",
+    ),
+    one(
+        "render-empty-list",
+        "an empty list replaces no file",
+        TEMPLATE,
+        "if not listed:",
+        "if not members:",
+        OF_TEMPLATE + "an_empty_list_must_be_allowed",
+    ),
+    one(
+        "render-unconfirmed",
+        "an old state replaces no file",
+        SOURCES,
+        '"linearizable"',
+        '"local"',
+        OF_FOLLOWING + "a_state_that_no_voter_confirms_is_not_used",
+    ),
+    one(
+        "render-part-of-a-ring",
+        "a part of a ring replaces no file",
+        SOURCES,
+        '"default" not in self._readable',
+        "False",
+        OF_FOLLOWING + "a_limited_reader_gets_a_whole_ring_or_none",
+    ),
+)
