@@ -200,7 +200,7 @@ groups:
           summary: Listener {{ $labels.listener }} has other results or another state than the voters
           description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
       - alert: TrexListenerLosesPackets
-        expr: rate(trex_nack_sent_total[2m]) * 60 >= 20
+        expr: rate(trex_nack_sent_total[5m]) * 60 >= 20
         for: 10m
         labels:
           severity: info
