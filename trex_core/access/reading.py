@@ -76,6 +76,7 @@ from trex_paxos.core.wire.messages import (
     LeaseQuery,
     LevelQuery,
     Levels,
+    ListenerQuery,
     Query,
     Renew,
     RevokeRequest,
@@ -121,7 +122,7 @@ def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRe
             _check(grant, "key", REVOKED_KEY)
         case Await(table="lease" | "claim") | AwaitEnd() | Renew() | LeaseQuery():
             pass
-        case Submit() | SessionQuery() | StatusRequest() | LevelQuery():
+        case Submit() | SessionQuery() | StatusRequest() | LevelQuery() | ListenerQuery():
             pass
         case _:
             raise _outside(grant, "this, which names no key")

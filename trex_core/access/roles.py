@@ -18,6 +18,7 @@ from trex_paxos.core.wire.messages import (
     LeaseQuery,
     LevelQuery,
     LevelRequest,
+    ListenerQuery,
     Query,
     Renew,
     RevokeRequest,
@@ -76,7 +77,7 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
             return _no_writer(grant, voters)
         case StatusRequest() | LevelQuery() | Query() | Await() | AwaitEnd() | AppliedWait():
             return _lacks(grant, "read anything", _READERS)
-        case LeaseQuery():
+        case LeaseQuery() | ListenerQuery():
             return _lacks(grant, "read anything", _READERS)
         case RevokeRequest():
             return _lacks(grant, "revoke certificates", _ADMINS if request.serials else _READERS)

@@ -14,8 +14,10 @@ bounded for any input, and the cost of a report does not depend on the number of
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter, deque
 from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
@@ -30,6 +32,7 @@ from trex_paxos.core.wire.messages import (
     LeaseHolder,
     ListenerDigest,
     ListenerReport,
+    ListenerRow,
     ListenerSeen,
 )
 
@@ -375,6 +378,9 @@ class Roster:
     def __init__(self) -> None:
         self._entries: dict[tuple[str, int], _KnownListener] = {}
         """Ordered by the time of the latest report, oldest first."""
+        self._left: dict[tuple[str, int], _KnownListener] = {}
+        """The listeners that have recently said that they leave. A client that waits must tell
+        them from forgotten listeners, which may still run."""
         self._newcomers_ms: deque[int] = deque(maxlen=LISTENERS_MAX // _NEW_COUNTS)
         """The times of the new listeners' first reports."""
         self._turns: dict[bool, deque[_KnownListener]] = {False: deque(), True: deque()}
@@ -400,12 +406,14 @@ class Roster:
         if report.leaving:
             if entry is not None:
                 entry.gone = True
+                self._note_left(entry, report, now_ms)
             return True
         if entry is None:
             if len(self._entries) >= LISTENERS_MAX and not self._evict_silent(now_ms):
                 self._ignored_ms = now_ms
                 return False
             entry = _KnownListener()
+            self._left.pop(key, None)
             self._newcomers_ms.append(now_ms)
             for is_detail, turns in self._turns.items():
                 turns.append(entry)
@@ -415,6 +423,11 @@ class Roster:
         self._levels[report.level_known, report.service_level_known] += 1
         entry.take(report, now_ms, self._mean_ms(now_ms))
         return True
+
+    def _note_left(self, entry: _KnownListener, report: ListenerReport, now_ms: int) -> None:
+        if len(self._left) < LISTENERS_MAX:
+            entry.take(report, now_ms, entry.interval_ms)
+            self._left[report.name, report.instance] = entry
 
     def _remove(self, key: tuple[str, int]) -> _KnownListener:
         entry = self._entries.pop(key)
@@ -479,6 +492,25 @@ class Roster:
         """All listeners, the one with the oldest report first."""
         self._survey(now_ms)
         return tuple(entry.seen(now_ms) for entry in self._entries.values())
+
+    def rows(
+        self, after: tuple[str, int], prefixes: tuple[str, ...], rows_max: int, now_ms: int
+    ) -> tuple[ListenerRow, ...]:
+        """The next listeners after the name and instance ``after`` whose names begin with one of
+        ``prefixes``, including those that have recently left. Reports do not change this order, so
+        a reader of successive pages misses no listener."""
+        self._survey(now_ms)
+        mean_ms = self._mean_ms(now_ms)
+        keys = chain(self._entries, self._left)
+        wanted = [key for key in keys if key > after and key[0].startswith(prefixes)]
+        heapq.heapify(wanted)
+        rows: list[ListenerRow] = []
+        while wanted and len(rows) < rows_max:
+            key = heapq.heappop(wanted)
+            entry = self._entries.get(key) or self._left[key]
+            age_ms = max(0, now_ms - entry.heard_ms)
+            rows.append(ListenerRow(age_ms, entry.report, entry.silent(now_ms, mean_ms)))
+        return tuple(rows)
 
     def relays(self, now_ms: int) -> tuple[str, ...]:
         """The addresses of the listeners that serve others, are up to date and not silent. Of many
@@ -586,4 +618,6 @@ class Roster:
                 silent += 1
         for key in forgotten:
             self._remove(key).gone = True
+        since_ms = now_ms - FORGET_MS_MIN
+        self._left = {key: each for key, each in self._left.items() if each.heard_ms >= since_ms}
         self._counts = ListenerDigest(0, behind, silent, lag_max)

@@ -1357,6 +1357,17 @@ class LeaseQuery(msgspec.Struct, frozen=True, array_like=True, tag=94):
     lease: int
 
 
+class ListenerQuery(msgspec.Struct, frozen=True, array_like=True, tag=95):
+    """Ask for the listeners that follow the name and instance ``after``.
+
+    Any voter with ``Status.lists_listeners`` replies at once (body: the encoded
+    :class:`ListenerPage`). An older voter closes the connection.
+    """
+
+    id: int
+    after: tuple[str, Number] = ("", 0)
+
+
 ClientRequest: TypeAlias = (
     Submit
     | Query
@@ -1373,7 +1384,37 @@ ClientRequest: TypeAlias = (
     | AppliedWait
     | RevokeRequest
     | LeaseQuery
+    | ListenerQuery
 )
+
+
+class ListenerRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A listener's last report, received ``age_ms`` ago. The report may say ``leaving``."""
+
+    age_ms: Number
+    report: ListenerReport
+    is_silent: bool
+
+
+class ListenerPage(msgspec.Struct, frozen=True, array_like=True):
+    """A part of one voter's roster, sorted by name and instance (``stream.census``)."""
+
+    rows: tuple[ListenerRow, ...]
+    is_last: bool
+    listened_ms: Number
+    """For how long the voter has been running and in touch with a majority, without a gap."""
+    has_gap: bool
+    """True if there was such a gap since the voter started."""
+    has_heard_all: bool
+    """True if each running listener has had the time to report within ``listened_ms``."""
+    is_full: bool
+    """True if the roster may have had no space for a listener."""
+    is_limited: bool
+    """True if the caller may read only some names, whether or not that hides a listener."""
+
+
+LISTENER_ROWS_MAX: Final = 1000
+"""Maximum number of listeners in one :class:`ListenerPage`."""
 
 
 class ListenerLevel(msgspec.Struct, frozen=True, array_like=True):
@@ -1560,6 +1601,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """True if the voter, while it leads, marks silent members and ends their grace time."""
     member_troubles: tuple[MemberTrouble, ...] | None = None
     """The troubles of rings of ordinary members, the worst first. None from older versions."""
+    lists_listeners: bool = False
+    """True if the voter answers a :class:`ListenerQuery`."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -29,6 +29,8 @@ from trex_paxos.core.wire.messages import (
     LevelQuery,
     LevelRequest,
     Levels,
+    ListenerPage,
+    ListenerQuery,
     Seat,
     SnapshotNow,
     Status,
@@ -230,6 +232,13 @@ class Admin:
         """The feature levels of the cluster and of the listeners, as ``voter`` sees them."""
         reply = await self._ask_voter(voter, LevelQuery(1), deadline_s)
         return msgspec.msgpack.decode(answer_of(reply).body, type=Levels)
+
+    async def listeners(
+        self, voter: int, after: tuple[str, int], deadline_s: float
+    ) -> ListenerPage:
+        """The page of ``voter``'s listeners that follows the name and instance ``after``."""
+        reply = await self._ask_voter(voter, ListenerQuery(1, after), deadline_s)
+        return msgspec.msgpack.decode(answer_of(reply).body, type=ListenerPage)
 
     async def behind(
         self,

@@ -12,6 +12,7 @@ from trex_paxos.core.wire.messages import (
     ClientRequest,
     LeaseQuery,
     LevelQuery,
+    ListenerQuery,
     Query,
     SessionQuery,
     StatusRequest,
@@ -27,7 +28,15 @@ from trex_paxos.voters.driver.errors import (
     late_at_leader,
 )
 
-_READS: Final = (AppliedWait, LeaseQuery, LevelQuery, Query, SessionQuery, StatusRequest)
+_READS: Final = (
+    AppliedWait,
+    LeaseQuery,
+    LevelQuery,
+    ListenerQuery,
+    Query,
+    SessionQuery,
+    StatusRequest,
+)
 """Requests that change nothing."""
 
 

@@ -46,6 +46,7 @@ from trex_paxos.core.wire.messages import (
     LeaseHolder,
     LeaseQuery,
     Levels,
+    ListenerPage,
     Outcome,
     OutcomeStatus,
     Query,
@@ -210,6 +211,28 @@ async def lease_left_ms(driver: Driver, lease: int, deadline_s: float) -> int | 
     Raises Unavailable, NoQuorum, and Rejected below feature level 4.
     """
     return await driver._lease_left_ms(lease, deadline_s)  # noqa: SLF001 - as above
+
+
+async def newest_slot(driver: Driver) -> int:
+    """As :meth:`Driver.settled_slot`, but a certificate that may only read is enough."""
+    reply = await driver._ask(lambda number: LeaseQuery(number, 0), None)  # noqa: SLF001 - as above
+    return answer_of(reply).slot
+
+
+async def listener_pages(driver: Driver, voter: int) -> list[ListenerPage]:
+    """All listeners that ``voter`` knows. The voter must have ``Status.lists_listeners``. Raises
+    Unavailable if the pages have not come within the driver's deadline."""
+    ends = loop_time() + driver.deadline_s
+    pages = []
+    after = ("", 0)
+    while True:
+        left_s = max(0.0, ends - loop_time())
+        page = await driver._admin.listeners(voter, after, left_s)  # noqa: SLF001 - as above
+        pages.append(page)
+        if page.is_last:
+            return pages
+        last = page.rows[-1].report
+        after = (last.name, last.instance)
 
 
 def _seconds(deadline_s: object) -> float:

@@ -24,6 +24,7 @@ from trex_paxos.core.wire.messages import (
     LeaseQuery,
     LevelQuery,
     LevelRequest,
+    ListenerQuery,
     Query,
     RefusalReason,
     Renew,
@@ -41,6 +42,7 @@ from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.leadership import Leadership, Reply, answer_query
+from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.read_queue import READS_MAX, Read
 from trex_paxos.voters.server.replica import Replica
@@ -78,6 +80,7 @@ class RequestDispatcher:
         handovers: HandOvers,
         reconfiguration: Reconfiguration,
         levels: LevelRaiser,
+        listener_pages: ListenerPages,
         listener_waits: ListenerWaits,
         status: Callable[[ClientConnection, StatusRequest], Status],
         refuse: Refuse,
@@ -98,6 +101,7 @@ class RequestDispatcher:
         self._handovers = handovers
         self._reconfiguration = reconfiguration
         self._levels = levels
+        self._listener_pages = listener_pages
         self._listener_waits = listener_waits
         self._status = status
         self._refuse = refuse
@@ -128,9 +132,8 @@ class RequestDispatcher:
                     self.snapshot_requests.append(self._reply_to(client, request.id))
                 case VoterRequest():
                     self._reconfiguration.take(client, request)
-                case LevelQuery():
-                    body = encode_body(levels_within(client.holder.grant, self._levels.view()))
-                    client.reply(Answer(request.id, self._replica.applied, body))
+                case LevelQuery() | ListenerQuery():
+                    self._list_listeners(client, request)
                 case LevelRequest():
                     self._levels.take(client, request)
                 case AppliedWait():
@@ -142,6 +145,15 @@ class RequestDispatcher:
             if used_up():
                 return True
         return False
+
+    def _list_listeners(
+        self, client: ClientConnection, request: LevelQuery | ListenerQuery
+    ) -> None:
+        if isinstance(request, LevelQuery):
+            body = encode_body(levels_within(client.holder.grant, self._levels.view()))
+        else:
+            body = encode_body(self._listener_pages.page(client.holder.grant, request))
+        client.reply(Answer(request.id, self._replica.applied, body))
 
     def retry_reads(self, state: State, leadership: Leadership | None) -> bool:
         """Handle ``deferred_reads`` again, after the election has ended. Returns True if this

@@ -354,6 +354,7 @@ class StatusReporter:
             down_ports=self.down_ports,
             ending_certificates=self.certificates.ending,
             keeps_members=True,
+            lists_listeners=True,
             member_troubles=self._replica.member_watch.report().troubles,
         )
 

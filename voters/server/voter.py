@@ -108,6 +108,7 @@ from trex_paxos.voters.server.checks import (
     SeatCheck,
 )
 from trex_paxos.voters.server.leadership import STEP_BYTES_MAX, TOO_MANY_READS, Leadership
+from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.role_log import RoleLog
@@ -211,6 +212,7 @@ class Voter(OwnClients):
         self._leadership: Leadership | None = None
         self._roles = RoleLog(self._me, state, self._report)
         self._roster = Roster()
+        self._listener_pages = ListenerPages(self._roster)
         self._applied_waits = ListenerWaits(self._roster, self._turns.schedule)
         self._admin = Administration(
             cluster,
@@ -306,6 +308,7 @@ class Voter(OwnClients):
             handovers=self._admin.handovers,
             reconfiguration=self._admin.reconfiguration,
             levels=self._admin.levels,
+            listener_pages=self._listener_pages,
             listener_waits=self._applied_waits,
             status=self._status_for,
             refuse=self._refuse,
@@ -942,6 +945,7 @@ class Voter(OwnClients):
         self._report.overload = self._clients.overload.latest
         self._archive.pair.confirm(self._report.age.confirmed)
         self._report.is_archive_down = self._archive.is_down
+        self._listener_pages.each_second(self._report.age.confirmed)
         self._stream.note_down_ports(self._turns.now_s)
         self._stream.note_faults(self._turns.now_s, self.replica.level)
         self._report.measure()

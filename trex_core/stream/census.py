@@ -1,0 +1,161 @@
+"""Whether all listeners have a slot, judged from the rosters of several voters.
+
+No list says which listeners should exist, so "all" needs care:
+
+- N1. Every process counts that any voter knows, even if another process has the same name.
+- N2. A listener that was seen once counts until it says that it leaves, even if voters forget it.
+- N3. A listener has the slot only if it has said so since the census began, and is not silent.
+- N4. One voter must have listened for so long that it would know a listener that has recently
+  fallen silent. In a new cluster, a majority that has listened from the start is enough.
+- N5. Nothing is said about all listeners if some may be left out, or if none is known.
+
+Pure: callers pass the time, in milliseconds of any monotonic clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+from trex_paxos.core.stream.freshness import NEVER, OLD_MS
+from trex_paxos.core.stream.roster import FORGET_MS_MIN
+from trex_paxos.core.wire.messages import ListenerPage, ListenerReport
+
+
+class Listening:
+    """For how long a voter has listened without a gap (N4). A voter that was paused or cut off
+    has missed reports, just as a voter that was restarted."""
+
+    def __init__(self) -> None:
+        self.has_gap = False
+        self._first_ms = 0
+        self._last_ms: int | None = None
+
+    def in_touch(self, at_ms: int) -> None:
+        """Note that the voter was running, and in touch with a majority, at ``at_ms``."""
+        if self._last_ms is None:
+            self._first_ms = at_ms
+        elif at_ms - self._last_ms > OLD_MS:
+            self._first_ms = at_ms
+            self.has_gap = True
+        self._last_ms = at_ms
+
+    def length_ms(self, now_ms: int) -> int:
+        """The time that the voter has listened since the last gap; 0 during a gap."""
+        if self._last_ms is None or now_ms - self._last_ms > OLD_MS:
+            return 0
+        return self._last_ms - self._first_ms
+
+
+class Doubt(Enum):
+    """A reason why there may be listeners that a census lacks."""
+
+    NO_LIST = auto()
+    NOT_HEARD_ALL = auto()
+    SHORT_MEMORY = auto()
+    FULL = auto()
+    HIDDEN = auto()
+    NOBODY = auto()
+
+
+class VoterList(NamedTuple):
+    """All pages of one voter's roster, which were asked for from ``asked_ms`` on."""
+
+    asked_ms: int
+    pages: Sequence[ListenerPage]
+    is_first_run: bool = False
+    """True if the cluster began with this voter, and the voter was never restarted."""
+
+    @property
+    def has_heard_all(self) -> bool:
+        """True if each running listener has had the time to report to this voter."""
+        return all(page.has_heard_all for page in self.pages)
+
+    @property
+    def has_long_memory(self) -> bool:
+        """True if the voter has listened for as long as a silent listener is remembered."""
+        return all(page.listened_ms >= FORGET_MS_MIN for page in self.pages)
+
+    @property
+    def has_missed_nothing(self) -> bool:
+        """True if the voter has listened ever since its first start."""
+        return self.is_first_run and not any(page.has_gap for page in self.pages)
+
+
+class Counted(NamedTuple):
+    """A listener's last report, which a voter received at ``heard_ms`` or slightly later."""
+
+    report: ListenerReport
+    heard_ms: int
+    is_silent: bool
+
+    def ring_age_ms(self, now_ms: int) -> int | None:
+        """The greatest age that the listener's ring can have now; None if the report has no age."""
+        if self.report.age_ms is None or self.report.age_ms == NEVER:
+            return None
+        return self.report.age_ms + now_ms - self.heard_ms
+
+
+class Census:
+    """The listeners that voters have listed since ``began_ms``."""
+
+    def __init__(self, began_ms: int) -> None:
+        self._began_ms = began_ms
+        self._known: dict[tuple[str, int], Counted] = {}
+        self.doubts = [Doubt.NO_LIST]
+
+    def take(self, lists: Sequence[VoterList], voters: int) -> None:
+        """Add the ``lists`` of those of the cluster's ``voters`` that have just answered."""
+        rows = [
+            Counted(row.report, each.asked_ms - row.age_ms, row.is_silent)
+            for each in lists
+            for page in each.pages
+            for row in page.rows
+        ]
+        rows.sort(key=lambda row: row.heard_ms)
+        newest = {(row.report.name, row.report.instance): row for row in rows}  # N1
+        earlier = {key: row._replace(is_silent=True) for key, row in self._known.items()}
+        merged = earlier | newest  # N2
+        self._known = {key: row for key, row in merged.items() if not row.report.leaving}
+        self.doubts = _doubts(lists, voters)
+        if lists and not self._known:  # N5
+            self.doubts.append(Doubt.NOBODY)
+
+    def listeners(self) -> list[Counted]:
+        """All listeners, sorted by name."""
+        return [self._known[key] for key in sorted(self._known)]
+
+    def has_slot(self, listener: Counted, slot: int) -> bool | None:
+        """Whether ``listener`` has reported ``slot``. None if so, but not recently (N3)."""
+        if listener.report.applied < slot:
+            return False
+        if listener.is_silent or listener.heard_ms < self._began_ms:
+            return None
+        return True
+
+    def known_have(self, slot: int) -> bool:
+        """True if each known listener has ``slot``. There may be others: see ``doubts``."""
+        return all(self.has_slot(each, slot) for each in self._known.values())
+
+    def all_have(self, slot: int) -> bool:
+        """True if all listeners of the cluster have ``slot``."""
+        return not self.doubts and self.known_have(slot)
+
+
+def _doubts(lists: Sequence[VoterList], voters: int) -> list[Doubt]:
+    if not lists:
+        return [Doubt.NO_LIST]
+    doubts = []
+    informed = [each for each in lists if each.has_heard_all]
+    is_known_from_start = 2 * sum(each.has_missed_nothing for each in informed) > voters
+    if not informed:  # N4
+        doubts.append(Doubt.NOT_HEARD_ALL)
+    elif not is_known_from_start and not any(each.has_long_memory for each in informed):
+        doubts.append(Doubt.SHORT_MEMORY)
+    pages = [page for each in lists for page in each.pages]
+    if any(page.is_full for page in pages):  # N5
+        doubts.append(Doubt.FULL)
+    if any(page.is_limited for page in pages):
+        doubts.append(Doubt.HIDDEN)
+    return doubts
