@@ -899,7 +899,7 @@ def _listeners(evidence: Evidence) -> Iterator[Finding]:
         level = "warn"
     elif most.silent:
         level = "note"
-    yield Finding("listeners", level, "cluster", words, "`trex-dash`, key 2, lists them.")
+    yield Finding("listeners", level, "cluster", words, "`trex listeners` lists them.")
 
 
 def _versions(evidence: Evidence) -> Iterator[Finding]:

@@ -62,4 +62,4 @@ def in_statuses(statuses: Iterable[Status]) -> Iterator[Finding]:
         total = max((each.total for each in same), default=0)
         if total > len(names):
             words = f"has {plural(total, 'listener')} {text.state}"
-            yield Finding("listeners", "warn", "cluster", words, "`trex-dash` shows them.")
+            yield Finding("listeners", "warn", "cluster", words, "`trex listeners` shows them.")

@@ -30,6 +30,7 @@ COMMANDS: Final = {
     "deploy-files": "deploy_files",
     "status": "cluster",
     "doctor": "cluster",
+    "listeners": "listeners",
     "txn": "txn",
     "call": "service.cli.call",
     "lock": "locks",
@@ -65,7 +66,7 @@ SECTIONS: Final = {
     "Read and write": ("config", "txn", "watch", "render", "sql", "members", "ring"),
     "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
     "Services": ("call", "service", "shards"),
-    "Operate": ("status", "doctor", "leader", "voters", "snapshot", "upgrade"),
+    "Operate": ("status", "doctor", "leader", "voters", "listeners", "snapshot", "upgrade"),
     "Access": ("cert", "keys", "user"),
     "Research": ("import",),
 }

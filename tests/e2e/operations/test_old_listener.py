@@ -12,6 +12,7 @@ import re
 import anyio
 import pytest
 
+from tests import command
 from tests.core.metadata.members.controlled import joining, kept
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
@@ -94,10 +95,27 @@ async def test_a_listener_of_0_5_0_follows_a_new_cluster(tmp_path, release, mode
                 query, rows = await step(cluster, client)
                 slot = (await client.put("step", step.__name__)).slot
                 assert await stored_rows(cluster, query, slot) == rows, step.__name__
+        waited = command.trex(
+            "listeners", "--slot", slot, "--json", *PATIENT, env=cluster.environment
+        )
+        assert waited.returncode == 0, waited.stderr
+        (row,) = json.loads(waited.stdout)
+        assert (row["name"], row["version"], row["age_s"]) == ("l", "0.5.0", None)
+        assert row["slot"] >= slot
         status = json.loads((tmp_path / "l" / "status.json").read_text())
         assert "age_s" not in status, "the listener is not the old one"
         assert status["stream"].startswith(mode)
         assert not status["counters"].get("dropped_body")
+
+
+@pytest.mark.full
+async def test_trex_listeners_says_that_a_voter_of_0_5_0_is_too_old(tmp_path, release):
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        await start(cluster, "voter-1", release)
+        for options in ((), ("--wait", "0")):
+            code, said = trex(cluster, "listeners", *options, *PATIENT)
+            assert code == 4
+            assert "voter 1 is too old" in said
 
 
 async def until_said(cluster, words, *command):
