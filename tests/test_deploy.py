@@ -42,6 +42,17 @@ def test_each_metric_that_is_asked_for_is_there(expression):
         assert known or _PROCESS.fullmatch(name), name
 
 
+def test_each_window_holds_four_scrapes_at_the_default_of_one_a_minute():
+    """A rate needs two samples, also when a scrape is late or fails."""
+    queries = expressions()
+    for page in (DEPLOY.parent / "docs").rglob("*.md"):
+        queries += re.findall(r"trex_\w+(?:\{.*?\})?\[\d\w+\]", page.read_text())
+    windows = [(each, *found) for each in queries for found in re.findall(r"\[(\d+)(\w)", each)]
+    assert windows
+    for query, number, unit in windows:
+        assert int(number) * {"s": 1, "m": 60, "h": 3600, "d": 86_400}[unit] >= 4 * 60, query
+
+
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool (prometheus) is not installed")
 def test_alerts_are_raised_when_they_should_be():
     for command in (("check", "rules", "alerts.yml"), ("test", "rules", "alerts_test.yml")):
