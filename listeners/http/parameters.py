@@ -101,6 +101,20 @@ class OfRing(ReadParameters, frozen=True, kw_only=True):
         return "" if self.ring == DEFAULT_RING else self.ring
 
 
+class OfMembers(ReadParameters, frozen=True, kw_only=True):
+    """The parameters for listing members."""
+
+    ring: Annotated[
+        Annotated[str, Meta(min_length=1)] | msgspec.UnsetType,
+        Meta(description="Only the members of this ring (default: those of all rings)."),
+    ] = msgspec.UNSET
+
+    @property
+    def only(self) -> OfRing | None:
+        """The ring that the list is limited to, if any."""
+        return None if self.ring is msgspec.UNSET else OfRing(ring=self.ring)
+
+
 class OfRingKey(OfRing, frozen=True, kw_only=True):
     """The parameters for finding a key on a ring."""
 

@@ -18,10 +18,11 @@ from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
+from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.metadata.partitions.view import route_of, why_no_route
-from trex_paxos.core.metadata.rings import ring_name_of, settings_in
+from trex_paxos.core.metadata.rings import members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
 from trex_paxos.listeners.http import responses
@@ -31,6 +32,7 @@ from trex_paxos.listeners.http.parameters import (
     OfGroupKey,
     OfKey,
     OfMember,
+    OfMembers,
     OfPick,
     OfPrefix,
     OfRing,
@@ -46,6 +48,7 @@ from trex_paxos.runtime.http.read_access import ReadAccess
 _TAG: Final = re.compile(f'"{SLOT_IN_TAG}"')
 
 Content: TypeAlias = msgspec.Struct | Iterator[bytes]
+Needs: TypeAlias = Callable[[Listener, Any], tuple[str, str] | None]
 
 
 class Resource(NamedTuple):
@@ -55,8 +58,9 @@ class Resource(NamedTuple):
     document.
 
     ``needs`` gives the name or prefix that a caller must be able to read, and a description for the
-    error message. By default the caller must be able to read everything. With None, any caller may
-    ask, and ``touches`` and ``content`` leave out what the caller may not read.
+    error message. By default the caller must be able to read everything. If ``needs`` is None or
+    gives None, any caller may ask, and ``touches`` and ``content`` leave out what the caller may
+    not read.
     """
 
     path: str
@@ -64,7 +68,7 @@ class Resource(NamedTuple):
     answer: Any
     touches: Callable[[Listener, Any, ReadAccess], Touches]
     content: Callable[[Listener, Any, ReadAccess], Content]
-    needs: Callable[[Listener, Any], tuple[str, str]] | None = lambda *_: ("", "the whole state")
+    needs: Needs | None = lambda *_: ("", "the whole state")
 
 
 def _config_key(listener: Listener, about: OfKey, _access: ReadAccess) -> Content:
@@ -90,11 +94,21 @@ def _member(listener: Listener, about: OfMember, _access: ReadAccess) -> Content
     return responses.member_answer(found, listener.applied)
 
 
-def _members(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
-    """Read all members."""
-    state = listener.state
-    rows = (responses.member(state.members[each]) for each in access.names(state.ids))
+def _members(listener: Listener, about: OfMembers, access: ReadAccess) -> Content:
+    """Read all members, or those of one ring."""
+    rows = map(responses.member, _members_asked(listener, about, access))
     return responses.listed(listener.applied, "members", rows)
+
+
+def _members_asked(listener: Listener, about: OfMembers, access: ReadAccess) -> Iterator[Member]:
+    state = listener.state
+    if about.only is None:
+        return (state.members[each] for each in access.names(state.ids))
+    return members_of(state, _known_ring(listener, about.only))
+
+
+def _members_need(listener: Listener, about: OfMembers) -> tuple[str, str] | None:
+    return None if about.only is None else ring_needs(listener, about.only)
 
 
 def _rings(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
@@ -112,13 +126,28 @@ def _ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Content:
     return responses.listed(listener.applied, "ranges", map(responses.ring_range, ranges))
 
 
+def _ring_members(listener: Listener, about: OfRing, _access: ReadAccess) -> Content:
+    """Read the settings and members of one ring: all that a client needs to route by itself."""
+    state, name = listener.state, _known_ring(listener, about)
+    ring = responses.ring(about.ring, _prefix_of(listener, name), settings_in(state, name))
+    serving = {each.id for each in serving_among(members_of(state, name)).members}
+    rows = (
+        responses.ring_member(each, serves=each.id in serving) for each in members_of(state, name)
+    )
+    return responses.listed(listener.applied, "members", rows, **msgspec.structs.asdict(ring))
+
+
 def ring_asked(listener: Listener, about: OfRing) -> Ring:
     """The ring that a request names. Raises :class:`RefusedError` (404) if there is no such
     ring."""
-    found = listener.rings.get(about.name)
-    if found is None:
+    return listener.rings[_known_ring(listener, about)]
+
+
+def _known_ring(listener: Listener, about: OfRing) -> str:
+    """As :func:`ring_asked`, but gives only the name, and so computes no tokens."""
+    if about.name and about.name not in listener.state.rings:
         raise _missing(f"ring {about.ring!r}. GET /v1/rings lists the rings", listener)
-    return found
+    return about.name
 
 
 def _prefix_of(listener: Listener, ring: str) -> str:
@@ -147,9 +176,8 @@ def _owner(listener: Listener, about: OfRingKey, _access: ReadAccess) -> Content
 
 def _pick(listener: Listener, about: OfPick, _access: ReadAccess) -> Content:
     """Find the member to send a request to: the first one clockwise from the key that serves."""
-    ring_asked(listener, about)  # refuses an unknown ring
     view = listener.last_known()  # with `read=stale`, the listener need not be ready
-    picks = view.picks(about.key, about.count, about.name)
+    picks = view.picks(about.key, about.count, _known_ring(listener, about))
     return responses.pick_answer(about.key, picks, view.applied)
 
 
@@ -163,10 +191,9 @@ def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Conten
     return responses.RouteAnswer(slot, **msgspec.structs.asdict(found))
 
 
-def _targets(listener: Listener, _about: ReadParameters, access: ReadAccess) -> Content:
+def _targets(listener: Listener, about: OfMembers, access: ReadAccess) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
-    state = listener.state
-    members = (state.members[each] for each in access.names(state.ids))
+    members = _members_asked(listener, about, access)
     return responses.pieces(b"[", responses.targets(members), b"]")
 
 
@@ -176,8 +203,18 @@ def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touc
     )
 
 
-def _of_members(_listener: Listener, _about: ReadParameters, access: ReadAccess) -> Touches:
-    return access.cut(lambda change: change.kind == "member")
+def _of_members(listener: Listener, about: OfMembers, access: ReadAccess) -> Touches:
+    if about.only is None:
+        return access.cut(lambda change: change.kind == "member")
+    name = about.only.name
+
+    def touches(change: Change) -> bool:
+        row = change.old or change.new
+        if isinstance(row, Member):
+            return _was_in_ring(listener, row, name)
+        return change.kind == "config" and change.key == key_of(name, PREFIX)
+
+    return touches
 
 
 def _ring_set_by(change: Change) -> str | None:
@@ -203,23 +240,40 @@ def _of_rings(listener: Listener, _about: ReadParameters, access: ReadAccess) ->
     return touches
 
 
-def _of_ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
-    name = about.name
+def _was_in_ring(listener: Listener, row: Member, name: str) -> bool:
+    """True if ``row``, which may be of an earlier slot, is of a member of the ring ``name``."""
+    state = listener.state
+    now = ring_name_of(state.rings, row.id)
+    # the member may have been in the default ring before the named ring existed
+    if now and not name:
+        return row.joined_slot < state.config[key_of(now, PREFIX)].created
+    return now == name
+
+
+def _of_settings_and(
+    part_of: Callable[[Row | None], object], listener: Listener, name: str
+) -> Touches:
+    """Matches the changes of the ring's settings, and of that part of one of its members."""
 
     def touches(change: Change) -> bool:
         row = change.old or change.new
         if not isinstance(row, Member):
             return _ring_set_by(change) == name
-        if _place(change.old) == _place(change.new):
-            return False
-        state = listener.state
-        now = ring_name_of(state.rings, row.id)
-        # the member may have been in the default ring before the named ring existed
-        if now and not name:
-            return row.joined_slot < state.config[key_of(now, PREFIX)].created
-        return now == name
+        return _was_in_ring(listener, row, name) and part_of(change.old) != part_of(change.new)
 
     return touches
+
+
+def _of_ring(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
+    return _of_settings_and(_place, listener, about.name)
+
+
+def _of_ring_members(listener: Listener, about: OfRing, _access: ReadAccess) -> Touches:
+    def shown(row: Row | None) -> object:
+        # `serves` changes only together with the `state` or `why` of some member.
+        return responses.ring_member(row, serves=False) if isinstance(row, Member) else None
+
+    return _of_settings_and(shown, listener, about.name)
 
 
 def _of_owners(listener: Listener, about: OfRingKey, access: ReadAccess) -> Touches:
@@ -304,9 +358,19 @@ RESOURCES: Final = (
         _member,
         lambda _listener, about: (about.id, f"the member {about.id!r}"),
     ),
-    Resource("/v1/members", ReadParameters, responses.MembersAnswer, _of_members, _members, None),
+    Resource(
+        "/v1/members", OfMembers, responses.MembersAnswer, _of_members, _members, _members_need
+    ),
     Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
     Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
+    Resource(
+        "/v1/ring/members",
+        OfRing,
+        responses.RingMembersAnswer,
+        _of_ring_members,
+        _ring_members,
+        ring_needs,
+    ),
     Resource("/v1/ring/pick", OfPick, responses.PickAnswer, _of_routing, _pick, ring_needs),
     Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_owners, _owner, ring_needs),
     Resource(
@@ -319,11 +383,11 @@ RESOURCES: Final = (
     ),
     Resource(
         "/v1/prometheus/targets",
-        ReadParameters,
+        OfMembers,
         tuple[responses.Targets, ...],
         _of_members,
         _targets,
-        None,
+        _members_need,
     ),
 )
 
@@ -362,8 +426,8 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
 def _check(
     resource: Resource, listener: Listener, about: ReadParameters, access: ReadAccess
 ) -> None:
-    if resource.needs is not None:
-        access.need(*resource.needs(listener, about))
+    if resource.needs is not None and (needed := resource.needs(listener, about)):
+        access.need(*needed)
 
 
 def answer(request: Request, slot: int, content: Content) -> Response:

@@ -23,6 +23,8 @@ from trex_paxos.core.metadata.commands import (
     NodeMember,
     Row,
 )
+from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.marks import own_attributes
 from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 from trex_paxos.core.metadata.owners import Owner
@@ -139,6 +141,30 @@ class RingsAnswer(msgspec.Struct, frozen=True):
 
     as_of: AsOf
     rings: tuple[RingRow, ...]
+
+
+class RingMember(msgspec.Struct, frozen=True, kw_only=True):
+    """A member, for a client that routes by itself. The member gets requests if it `serves`.
+
+    `tokens` is null if they are derived from the id and weight. `why` is `stopped`, `silent`,
+    `failing`, `drained`, `set down` or null. `attributes` lacks the marks that TRex keeps there."""
+
+    id: str
+    address: str | None
+    zone: str | None
+    weight: int
+    tokens: tuple[Token, ...] | None
+    state: str
+    why: str | None
+    serves: bool
+    attributes: dict[str, str]
+
+
+class RingMembersAnswer(RingRow, frozen=True):
+    """The settings of one ring, and its members in any state, by id."""
+
+    as_of: AsOf
+    members: tuple[RingMember, ...]
 
 
 class OwnerAnswer(msgspec.Struct, frozen=True):
@@ -335,12 +361,32 @@ def member_answer(row: Member, as_of: int) -> MemberAnswer:
 
 def _member_fields(row: Member) -> dict[str, Any]:
     fields = msgspec.structs.asdict(row)
-    fields["tokens"] = None if row.tokens is None else tuple(map(str, row.tokens))
+    fields["tokens"] = _explicit_tokens(row)
     fields["lease"] = row.lease or None
     fields["node"] = UNSET
     if row.node is not None:
         fields["node"] = NodeFacts(status=status_of(row), **msgspec.structs.asdict(row.node))
     return fields
+
+
+def _explicit_tokens(row: Member) -> tuple[str, ...] | None:
+    return None if row.tokens is None else tuple(map(str, row.tokens))
+
+
+def ring_member(row: Member, *, serves: bool) -> RingMember:
+    """The JSON form of a member for routing. The marks are left out, because the errors of many
+    failing checks would make the list several times as long."""
+    return RingMember(
+        id=row.id,
+        address=row.address,
+        zone=row.zone,
+        weight=row.weight,
+        tokens=_explicit_tokens(row),
+        state=row.state,
+        why=condition_of(row).why,
+        serves=serves,
+        attributes=own_attributes(row.attributes),
+    )
 
 
 def ring(name: str, prefix: str, settings: RingSettings) -> RingRow:
@@ -437,7 +483,8 @@ def targets(members: Iterable[Member]) -> Iterator[Targets]:
     """The members that have an address, with their attributes as labels."""
     for each in members:
         if each.address:
-            labels = labels_of(each.attributes)
+            # Marks change at each restart, and a changed label would begin new time series.
+            labels = labels_of(own_attributes(each.attributes))
             meta = {"id": each.id, "zone": each.zone or "", "state": each.state}
             labels |= {f"__meta_trex_{name}": value for name, value in meta.items()}
             yield Targets((each.address,), labels)
@@ -463,6 +510,7 @@ def pieces(head: bytes, rows: Iterable[object], tail: bytes) -> Iterator[bytes]:
     yield bytes(piece + tail)
 
 
-def listed(as_of: int, name: str, rows: Iterable[object]) -> Iterator[bytes]:
-    """``{"as_of": …, name: [rows]}``, a piece at a time."""
-    return pieces(b'{"as_of":%d,"%s":[' % (as_of, name.encode()), rows, b"]}")
+def listed(as_of: int, name: str, rows: Iterable[object], /, **fields: object) -> Iterator[bytes]:
+    """``{"as_of": …, **fields, name: [rows]}``, a piece at a time."""
+    without_rows = encode({"as_of": as_of, **fields, name: []})
+    return pieces(without_rows.removesuffix(b"]}"), rows, b"]}")

@@ -297,6 +297,7 @@ ZONE_READS: dict[str, Way] = {
     "http same idem. key": lambda c, t: _posted(
         c, {"then": [{"members": {"prefix": t.zone}}]}, headers={"Idempotency-Key": t.zone}
     ),
+    "http ring members": lambda c, t: c.http("GET", f"ring/members?ring={t.zone}"),
     "http ring pick": lambda c, t: c.http("GET", f"ring/pick?ring={t.zone}&key=key"),
     "http ring owner": lambda c, t: c.http("GET", f"ring/owner?ring={t.zone}&key=key"),
     "grpc count": _counted,

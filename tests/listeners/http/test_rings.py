@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from tests.core.metadata.members.controlled import joining, kept, marking
 from tests.listeners.http.served import FORBIDDEN, backbone, here, limited  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
 from tests.listeners.workload import engine, put
@@ -26,6 +27,8 @@ PATHS = {
     "jobs": "/v1/ring/owner?ring=jobs&key=k",
     "list": "/v1/rings",
 }
+LISTS = ("/v1/ring/members?ring=", "/v1/members?ring=", "/v1/prometheus/targets?ring=")
+BY_RING = ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring=", "/v1/ring/pick?key=k&ring=", *LISTS)
 
 
 @pytest.fixture
@@ -66,7 +69,7 @@ async def test_each_ring_has_its_own_ranges_and_owners(rings):
 
 
 async def test_an_unknown_ring_is_never_answered_with_the_default_one(rings):
-    for path in ("/v1/ring?ring=", "/v1/ring/owner?key=k&ring=", "/v1/ring/pick?key=k&ring="):
+    for path in BY_RING:
         missing = await rings.web.ask(path + "cash")
         assert missing.error == (404, "not_found") and b"no ring 'cash'" in missing.body
         assert (await rings.web.ask(path)).error == (400, "invalid")
@@ -92,6 +95,77 @@ async def test_a_tag_holds_until_its_own_ring_changes(rings, values, changed):
     assert {name: answer.status for name, answer in found.items()} == {
         name: 200 if name in changed else 304 for name in PATHS
     }
+
+
+async def test_members_and_targets_are_listed_by_ring(rings):
+    ask, everybody = rings.web.ask, ["a", "cache/1", "cache/2", "j1", "old/1"]
+    await rings.add(*(engine(MemberUpdate(name, address=name)) for name in everybody))
+    for query, ids in (
+        ("", everybody),
+        ("ring=default", ["a", "old/1"]),
+        ("ring=cache", ["cache/1", "cache/2"]),
+    ):
+        assert [each["id"] for each in (await ask(f"/v1/members?{query}")).json["members"]] == ids
+        targets = (await ask(f"/v1/prometheus/targets?{query}")).json
+        assert [each["targets"][0] for each in targets] == ids
+
+
+async def test_a_wait_for_members_ends_when_one_goes_down_and_no_marks_are_shown(rings):
+    slot = await rings.add(
+        engine(MemberLeave("j1")),
+        engine(joining("j2", kept(), own={"rack": "7"})),
+        engine(MemberUpdate("j2", address="h:1", tokens=(2**64 - 1,))),
+    )
+    (target,) = (await rings.web.ask("/v1/prometheus/targets?ring=jobs")).json
+    assert [label for label in target["labels"] if not label.startswith("__")] == ["rack"]
+
+    waiting = asyncio.create_task(rings.web.ask(f"/v1/ring/members?ring=jobs&after={slot}&wait=5m"))
+    await rings.add(engine(MemberUpdate("a", state="down")))
+    await rings.web.ask("/v1/rings")  # the waiting request has had its turns
+    slot = await rings.add(engine(marking("j2", kept(down="stopped"))))
+    assert (await waiting).json == {
+        "as_of": slot, "name": "jobs", "prefix": "j",
+        "replication_factor": 3, "spread": "zone", "tokens_per_weight": 384,
+        "members": [
+            {"id": "j2", "address": "h:1", "zone": None, "weight": 1,
+             "tokens": ["18446744073709551615"],
+             "state": "down", "why": "stopped", "serves": False, "attributes": {}},
+        ],
+    }  # fmt: skip
+
+
+async def test_a_list_of_members_counts_as_changed_exactly_if_its_content_has(rings):
+    async def content(path):
+        answer = await rings.web.ask(path)
+        return answer.json | {"as_of": None}
+
+    paths = [path + ring for path in LISTS[:2] for ring in ("default", "cache")]
+    for values in (
+        [engine(joining("cache/3", kept()))],
+        [engine(marking("cache/3", kept(down="failing")))],
+        [engine(marking("cache/3", kept(down="failing", error="another text")))],
+        [engine(marking("cache/3", kept(down="stopped")))],
+        [engine(MemberUpdate("cache/1", attributes={"load": "1"}))],
+        [engine(MemberUpdate("a", address="h:1"))],
+        [engine(MemberJoin("b", state="joining"))],
+        [engine(MemberLeave("j1")), put("cache/1", "a key"), put("ring/jobs/spread", "none")],
+        [put("ring/cache/tokens_per_weight", "5")],
+        [put("ring/tokens_per_weight", "5")],
+        [engine(MemberLeave("old/1")), put("ring/new/prefix", "old/")],
+    ):
+        tag = f'"{rings.listener.applied}"'
+        before = {path: await content(path) for path in paths}
+        await rings.add(*values)
+        for path in paths:
+            status = 304 if await content(path) == before[path] else 200
+            assert (await rings.web.ask(path, if_none_match=tag)).status == status, (path, values)
+
+
+async def test_a_wait_for_members_ends_when_their_ring_is_deleted(rings):
+    slot = await rings.add(put("ring/new/prefix", "new/"))
+    await rings.add(engine(ConfigDelete("ring/new/prefix")))
+    for path in LISTS:
+        assert (await rings.web.ask(f"{path}new&after={slot}&wait=5m")).status == 404
 
 
 async def test_a_tag_holds_until_an_owner_of_its_key_changes(rings):
@@ -188,13 +262,10 @@ async def test_a_limit_on_reading_shows_only_rings_within_it(backbone, tmp_path)
         assert [row["name"] for row in (await ask("/v1/rings")).json["rings"]] == ["own"]
         found = (await ask("/v1/ring/owner?ring=own&key=k")).json
         assert found["owner"] == found["owners"][0]["id"] == "app/nodes/1"
-        assert (await ask("/v1/ring?ring=own")).status == 200
+        for path in BY_RING:
+            assert (await ask(path + "own")).status == 200
         for name in ("default", "wider", "missing"):
-            for path in (
-                "/v1/ring?ring=",
-                "/v1/ring/owner?key=k&ring=",
-                "/v1/ring/pick?key=k&ring=",
-            ):
+            for path in BY_RING:
                 assert (await ask(path + name)).error == FORBIDDEN
         hidden = ("ring/spread", "ring/wider/spread")
         assert await status_after(*(put(key, "none") for key in hidden)) == 304

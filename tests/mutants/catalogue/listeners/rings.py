@@ -7,6 +7,22 @@ LIMIT = "listeners/http/test_rings.py::test_a_limit_on_reading_shows_only_rings_
 
 MUTANTS = (
     one(
+        "listener-rings-routing-open",
+        "only a caller that may read a ring gets its members and settings",
+        RESOURCES,
+        "_ring_members,\n        ring_needs,",
+        "_ring_members,\n        None,",
+        LIMIT,
+    ),
+    one(
+        "listener-rings-lists-open",
+        "naming a ring does not lift the limit on a list of members",
+        RESOURCES,
+        "None if about.only is None else ring_needs(listener, about.only)",
+        "None",
+        LIMIT,
+    ),
+    one(
         "listener-rings-all-listed",
         "the list of rings is cut to a limit on reading",
         RESOURCES,
