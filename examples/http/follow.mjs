@@ -1,42 +1,36 @@
-// Follows the members of a cluster and their ring, in plain JavaScript (Node 18 or later):
+// Follows one ring and routes a key, in plain JavaScript (Node 18 or later):
 //
 //   node follow.mjs unix:/run/trex/http.sock KEY
-//   node follow.mjs http://127.0.0.1:8270 KEY
+//   node follow.mjs http://127.0.0.1:8270 KEY "" RING
 //   node follow.mjs https://HOST:PORT KEY CREDENTIALS RING
 //
-// Prints a line for each change: its slot, the members that joined, changed or left, the number of
-// members, and the current owner of KEY. It continues through restarts of the listener and of the
-// voters. If the listener does not know each step since the last line, one line named "reset" has
-// the difference.
+// Prints a line whenever the ring has changed: the slot, the members that joined or changed, those
+// that left, the number of members, and the id and address of the member that serves KEY. A burst
+// of changes may give one line. It continues through restarts of the listener and of the voters.
 
 import { isDeepStrictEqual } from "node:util";
-import { Listener, Ring } from "./trex.mjs";
+import { Listener } from "./trex.mjs";
 
-const [address, key = "some key", credentials, ring = "default"] = process.argv.slice(2);
-if (!address) {
+const [url, key = "some key", credentials, name = "default"] = process.argv.slice(2);
+if (!url) {
   console.error("usage: node follow.mjs unix:PATH|URL [KEY [CREDENTIALS [RING]]]");
   process.exit(2);
 }
-const listener = new Listener(address, credentials);
 
-const members = new Map();
-for await (const { name, slot, changes } of listener.events("kind=member")) {
-  const rows = new Map(changes.map((change) => [change.key, change.new]));
-  if (name === "reset") {
-    // The changes are the whole state: members that it lacks have left, and some have not changed.
-    for (const [id, known] of members) {
-      if (!rows.has(id)) rows.set(id, null);
-      else if (isDeepStrictEqual(rows.get(id), known)) rows.delete(id);
-    }
+async function follow() {
+  let known = new Map();
+  for await (const ring of new Listener(url, credentials).follow(name)) {
+    const { slot, members } = ring;
+    const differs = (id) => !isDeepStrictEqual(members.get(id), known.get(id));
+    const came = [...members.keys()].filter(differs);
+    const left = [...known.keys()].filter((id) => !members.has(id));
+    const { id: owner = null, address = null } = ring.pick(key) ?? {};
+    console.log(JSON.stringify({ slot, came, left, members: members.size, owner, address }));
+    known = members;
   }
-  const [came, left] = [[], []];
-  for (const [id, row] of rows) {
-    if (row) members.set(id, row);
-    else members.delete(id);
-    (row ? came : left).push(id);
-  }
-  const path = `/v1/ring?ring=${encodeURIComponent(ring)}&at_least=${slot}`;
-  const { ranges } = await listener.ask("GET", path);
-  const [owner = null] = new Ring(ranges).replicas(key);
-  console.log(JSON.stringify({ slot, name, came, left, members: members.size, owner }));
 }
+
+await follow().catch((error) => {
+  console.error(error.message);
+  process.exit(1);
+});

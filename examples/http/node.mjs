@@ -7,7 +7,7 @@
 // loses its lease, and whenever the ring changes. TTL_MS sets the time of the lease.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { Listener, Ring } from "./trex.mjs";
+import { Listener } from "./trex.mjs";
 
 const [address, credentials, name, id] = process.argv.slice(2);
 if (!id) {
@@ -57,16 +57,8 @@ async function stayMember() {
 }
 
 async function followRing() {
-  let [slot, shown] = [0, ""];
-  for (;;) {
-    // The answer comes as soon as the ring has changed after `slot`, and else after 30 s.
-    const path = `/v1/ring?ring=${encodeURIComponent(name)}&after=${slot}`;
-    const { as_of, ranges } = await listener.ask("GET", path);
-    const members = [...new Set(ranges.flatMap((range) => range.replicas))].sort();
-    const [owner = null] = new Ring(ranges).replicas("user:42");
-    const line = JSON.stringify({ members, owner });
-    if (line !== shown) console.log(line);
-    [slot, shown] = [as_of, line];
+  for await (const ring of listener.follow(name)) {
+    print({ members: [...ring.members.keys()], owner: ring.pick("user:42")?.id ?? null });
   }
 }
 

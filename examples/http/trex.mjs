@@ -1,10 +1,12 @@
 // A client of a listener's HTTP service, in plain JavaScript (Node 18 or later).
 
-import { createHash, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
+import { Ring } from "./ring.mjs";
 
 const SILENCE_MS = 60_000; // a stream has a comment every 15 s, and other requests wait for 30 s
 const PAUSE_MS = 250;
@@ -59,6 +61,26 @@ export class Listener {
     }
   }
 
+  /**
+   * The ring `name` as it is now, and again whenever it has changed, without end. While the
+   * listener is away, route by the last ring.
+   */
+  async *follow(name = "default") {
+    let slot = 0;
+    let known, ring;
+    for (;;) {
+      // The answer comes as soon as the ring has changed after `slot`, and else after 30 s.
+      const path = `/v1/ring/members?ring=${encodeURIComponent(name)}&after=${slot}`;
+      const answer = await this.ask("GET", path);
+      const { as_of, ...content } = answer;
+      slot = as_of;
+      if (isDeepStrictEqual(content, known)) continue;
+      known = content;
+      ring = new Ring(answer, ring);
+      yield ring;
+    }
+  }
+
   /** All events after slot `since`, without end. It reconnects and resumes after a failure. */
   async *events(query, since = 0) {
     for (let last = String(since); ; await sleep(PAUSE_MS)) {
@@ -87,25 +109,5 @@ async function* blocks(response) {
       yield Object.fromEntries(lines.map((line) => line.split(/: (.*)/s, 2)));
       text = text.slice(end + 2);
     }
-  }
-}
-
-/** The ring, to look up keys locally. */
-export class Ring {
-  constructor(ranges) {
-    this.ranges = ranges.map(({ end, replicas }) => ({ end: BigInt(end), replicas }));
-  }
-
-  /** The members that hold `key`, the owner first. */
-  replicas(key) {
-    const digest = createHash("blake2b512").update("trex key\0").update(key).digest();
-    const token = digest.readBigUInt64BE();
-    let [low, high] = [0, this.ranges.length - 1];
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if (this.ranges[middle].end < token) low = middle + 1;
-      else high = middle;
-    }
-    return this.ranges[low].replicas;
   }
 }

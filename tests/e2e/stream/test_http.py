@@ -26,6 +26,11 @@ ROOT = Path(__file__).parents[3]
 DEADLINE_S = 60
 
 
+def example(name: str, folder: Path, *arguments: str) -> Child:
+    program = ROOT / "examples" / "http" / f"{name}.mjs"
+    return Child(name, [NODE, program, *arguments], folder / f"{name}.log", {})
+
+
 def printed(client: Child) -> list[dict]:
     return [json.loads(line) for line in client.output.splitlines() if line.startswith("{")]
 
@@ -45,8 +50,8 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
             listener.wait_for_line("listener.http.ready", DEADLINE_S)
 
         listen()
-        program = ROOT / "examples" / "http" / "follow.mjs"
-        node = Child("node", [NODE, program, f"unix:{socket}", "a key"], tmp_path / "node.log", {})
+        node = example("changes", tmp_path, f"unix:{socket}")
+        router = example("follow", tmp_path, f"unix:{socket}", "a key")
         try:
             with trex_paxos.connect_blocking(
                 here.config_path, here.credentials(), deadline_s=DEADLINE_S
@@ -60,9 +65,11 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
 
                 join(5)
                 node.wait_for_line('"m4"', DEADLINE_S)
+                router.wait_for_line('"members":5,', DEADLINE_S)
                 here.children["web"].kill()
                 join(5)  # while nobody listens
                 listen()
+                router.wait_for_line('"members":10,', DEADLINE_S)
                 join(5)
                 node.wait_for_line('"m14"', DEADLINE_S)
                 kill_all([here.voter(voter) for voter in here.voter_ids])
@@ -70,12 +77,18 @@ def test_javascript_follows_the_ring_through_restarts_of_everybody(tmp_path):
                 join(5)
                 client.leave("m0")
                 last = node.wait_for_line(r'"left":\["m0"\]|"reset".*"members":19', DEADLINE_S)
-                owner = client.owner("a key").replicas[0]
+                node.kill()
+                client.put("ring/tokens_per_weight", "64")
+                owner, stand_in, _ = client.owner("a key").replicas
+                client.update(stand_in, address="host:1")
+                client.update(owner, state="down")
+                router.wait_for_line(f'"owner":"{stand_in}","address":"host:1"', DEADLINE_S)
         finally:
             node.kill()
+            router.kill()
     events = printed(node)
     assert json.loads(last.string) == events[-1]
-    assert (events[-1]["members"], events[-1]["owner"]) == (len(slots) - 1, owner)
+    assert events[-1]["members"] == printed(router)[-1]["members"] == len(slots) - 1
     at = [event["slot"] for event in events]
     resets = [event["slot"] for event in events if event["name"] == "reset"]
     assert at == sorted(set(at)), "in order, and none twice"
@@ -95,18 +108,14 @@ def test_javascript_reports_who_came_and_left_within_a_reset(tmp_path):
 
     class TwoResets(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            body = json.dumps({"ranges": [{"end": str(1 << 64), "replicas": []}]})
-            if "changes" in self.path:
-                body = reset(1, stays=1, changes=1, leaves=1) + reset(9, stays=1, changes=2, new=1)
+            body = reset(1, stays=1, changes=1, leaves=1) + reset(9, stays=1, changes=2, new=1)
             self.send_response(200)
             self.end_headers()
             self.wfile.write(body.encode())
 
     with ThreadingHTTPServer(("127.0.0.1", 0), TwoResets) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        program = ROOT / "examples" / "http" / "follow.mjs"
-        address = f"http://127.0.0.1:{server.server_port}"
-        node = Child("node", [NODE, program, address], tmp_path / "node.log", {})
+        node = example("changes", tmp_path, f"http://127.0.0.1:{server.server_port}")
         try:
             line = json.loads(node.wait_for_line('"slot":9', DEADLINE_S).string)
         finally:
