@@ -118,6 +118,8 @@ class MemberRecord:
             return  # an operator has removed the member, or its grace time is over
         if was in ("up", "failing") and now == "silent":  # T3
             _remember(self._losses, old.id, at_ms)
+        elif was == "up" and now == "stopped":  # T3: an earlier loss is not why it is missing now
+            self._losses.pop(old.id, None)
         if was == "up" and now in ("silent", "failing", "stopped"):  # T4
             _remember(self._departures, old.id, at_ms)
 

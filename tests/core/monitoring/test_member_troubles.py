@@ -94,6 +94,13 @@ def test_lost_members_of_released_programs_are_reported_for_ten_minutes():
     assert fleet.troubles() == []
 
 
+def test_a_clean_stop_after_a_return_is_no_loss():
+    fleet = Fleet()
+    fleet.do(*[LeaseExpire(fleet.register(name)) for name in "abcd"])
+    fleet.do(*[LeaseRevoke(fleet.register(name)) for name in "abcd"])
+    assert fleet.troubles() == []
+
+
 def test_a_rolling_restart_drains_and_a_scale_in_are_no_trouble():
     fleet = kept("abc")
     leases = {name: fleet.register(name) for name in "xyz"}
