@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Final, TypeAlias
 
 from jinja2 import Undefined, UndefinedError
@@ -36,7 +37,7 @@ class Absent(Undefined):
             return UndefinedError(why)
 
         super().__init__(why, exc=error)  # type: ignore[arg-type]
-        self._leave_out = lambda: leave_out(why)
+        self._leave_out = partial(leave_out, why)
 
     def __str__(self) -> str:
         self._leave_out()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -39,6 +40,7 @@ class _Reads:
         self.keys: set[str] = set()
         self.lists_keys = False
         self.prefixes: set[str] = set()
+        self.serving_rings: set[str] = set()
 
 
 class _Keys(Mapping[str, object]):
@@ -107,17 +109,30 @@ class FileTemplate:
             try:
                 text = self._run(facts)
                 if len(self.left_out) == known:
+                    self._refuse_filtered_out(facts, text)
                     return text
             except Exception as error:  # a template can raise anything
                 if len(self.left_out) == known:
                     raise RenderError(f"{self._place_of(error)}: {error}") from error
 
-    def _run(self, facts: Facts) -> bytes:
+    def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
+        """A list is also empty if the template's own filter, say for a zone, leaves no member."""
+        for ring in sorted(self._reads.serving_rings):
+            without = None
+            with suppress(Exception):  # a template that fails without members has used them
+                without = self._run(facts, emptied_ring=ring)
+            if without == text:
+                self._refuse_empty(f"what the template takes from serving({ring!r})")
+
+    def _run(self, facts: Facts, emptied_ring: str | None = None) -> bytes:
         def members(ring: str = "") -> list[TemplateMember]:
             return self._listed(self._ring(facts, ring), f"members({ring!r})")
 
         def serving(ring: str = "") -> list[TemplateMember]:
+            if ring == emptied_ring:
+                return []
             found = serving_among(self._ring(facts, ring)).members
+            self._reads.serving_rings.add(ring)
             return self._listed(found, f"serving({ring!r})")
 
         config = _Keys(facts.config, self._reads)

@@ -128,6 +128,13 @@ def test_errors_say_what_and_where(source, why):
         FileTemplate(source, "t").text(facts(member(), raw=b"\xff"))
 
 
+def test_a_list_that_the_template_filters_to_nothing_is_empty():
+    source = "servers {% for m in serving('web') if m.zone == 'a' %}{{ m.id }}{% endfor %}"
+    assert FileTemplate(source, "t").text(facts(member())) == b"servers web/1"
+    with pytest.raises(RenderError, match="--allow-empty"):
+        FileTemplate(source, "t").text(facts(member(zone="b")))
+
+
 def test_only_changes_of_what_was_read_matter():
     template = for_each("{{ config.a }} {{ config.get('b', 2) }}")
     assert template.text(facts(member(), a="x y")) == b"x y 2\n"
