@@ -29,7 +29,10 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.event_log import LogLine, inserted, shortened
 from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.member_moves import MemberMoved
+from trex_paxos.dashboard.health.past import PastAwaited, PastRead, with_past
 from trex_paxos.dashboard.health.rules import LEARNER
 from trex_paxos.dashboard.health.service_view import ServiceView, with_page
 
@@ -39,8 +42,6 @@ SLOTS_MAX: Final = 128
 """Maximum number of recent slots kept."""
 SECONDS_MAX: Final = 600
 """Seconds of history kept for rates and latencies."""
-LOG_MAX: Final = 2_000
-"""Maximum number of lines in the event log."""
 OVERDUE_INTERVALS: Final = 2
 """A listener's report is overdue after this many mean reporting intervals."""
 LISTENERS_MAX: Final = 4_096
@@ -49,8 +50,6 @@ FSYNCS_MAX: Final = 120
 """Seconds of history kept for a voter's sync times."""
 BOOTS_MAX: Final = 8
 """Maximum number of recent restarts kept for a voter."""
-CHARS_MAX: Final = 200
-"""Untrusted texts are truncated to this many characters."""
 
 LEADER_SILENT_MS: Final = 600
 """A leader is silent after this time without a heartbeat.
@@ -75,9 +74,9 @@ FORGET_MS: Final = 600_000
 """A listener that has not been heard from for longer than this is forgotten."""
 LEFT_MS: Final = 120_000
 """For this time after a listener has left, other nodes' reports about that listener are ignored."""
-TOPIC_LINES_MAX: Final[dict[str, int]] = {"voter": 120, "listener": 20, "member": 60}
-"""Maximum lines a minute in the event log for each kind of subject, so that a flood does not push
-out the other lines."""
+VOTER_LINES_MAX: Final = 120
+"""Maximum lines a minute about voters in the event log, so that a flood does not push out the other
+lines."""
 SNAPSHOT_LINE_MS: Final = 60_000
 """Minimum time between two log lines about snapshots, which are frequent under load."""
 PAST_WHY: Final = "seen in the slots it proposed"
@@ -181,15 +180,6 @@ class Jumped(msgspec.Struct, frozen=True, tag=True):
     to_slot: int
 
 
-class MemberMoved(msgspec.Struct, frozen=True, tag=True):
-    """A member joined, changed or left in ``slot``. ``words`` describes the change."""
-
-    at_ms: int
-    slot: int
-    member: str
-    words: str
-
-
 class PastLed(msgspec.Struct, frozen=True, tag=True):
     """A leadership from before watching began, read once at the start from the table ``ballots``.
 
@@ -252,6 +242,8 @@ Event: TypeAlias = (
     | Jumped
     | MemberMoved
     | PastLed
+    | PastAwaited
+    | PastRead
     | Clock
     | Trouble
     | RingsJudged
@@ -331,19 +323,6 @@ class Second(msgspec.Struct, frozen=True):
     p99_us: int
 
 
-class LogLine(msgspec.Struct, frozen=True):
-    """A line of the event log.
-
-    ``level`` is "info", "good", "warn" or "bad". ``subject`` is what the line is about: "voter 3",
-    "listener cache-17", "member …" or "dashboard".
-    """
-
-    at_ms: int
-    level: str
-    subject: str
-    words: str
-
-
 class ListenerView(msgspec.Struct, frozen=True):
     """The last known state of a listener, reported by itself (``direct``) or in a voter's
     heartbeat.
@@ -404,8 +383,8 @@ class View(msgspec.Struct, frozen=True):
     """The newest snapshot that any voter reported."""
     snapshot_ms: int | None = None
     """When a snapshot was last logged."""
-    lines: Map[str, tuple[int, int]] = Map()
-    """For each kind of subject: the current minute, and the number of log lines in that minute."""
+    voter_lines: tuple[int, int] = (0, 0)
+    """The current minute, and the number of log lines about voters in that minute."""
     resumed_ms: int = 0
     """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
@@ -478,11 +457,15 @@ def reduce(view: View, event: Event) -> View:  # noqa: C901 - one case for each 
         case Jumped():
             about = f"{fmt.count(event.from_slot + 1)} to {fmt.count(event.to_slot)}"
             text = f"took slots {about} from a snapshot: their details are not known here"
-            return _log(view, event.at_ms, "info", "dashboard", text)
+            is_start = not event.from_slot
+            return _log(view, event.at_ms, "info", "dashboard", text, is_provisional=is_start)
         case MemberMoved():
-            who = f"member {_cut(event.member)}"
-            text = f"{_cut(event.words)} (slot {fmt.count(event.slot)})"
-            return _log(view, event.at_ms, "info", who, text)
+            return _add_line(view, event.line(earliest_ms=view.since_ms))
+        case PastAwaited():
+            return _add_line(view, event.line())
+        case PastRead():
+            leaders = ((span.ballot, span.from_ms) for span in view.spans if span.role == "leader")
+            return _with(view, log=with_past(view.log, event, leaders, view.since_ms))
         case PastLed():
             return _past_led(view, event)
         case Trouble():
@@ -493,11 +476,7 @@ def reduce(view: View, event: Event) -> View:  # noqa: C901 - one case for each 
             return _with(view, groups=event.groups, group_findings=event.findings)
         case Did():
             level = "good" if event.good else "bad"
-            return _log(view, event.at_ms, level, "dashboard", _cut(event.words))
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= CHARS_MAX else text[: CHARS_MAX - 1] + "…"
+            return _log(view, event.at_ms, level, "dashboard", shortened(event.words))
 
 
 def _opened(view: View, event: Opened) -> View:
@@ -535,14 +514,15 @@ def _followed(view: View, event: Followed) -> View:
     if before is None or before.ready == event.ready:
         return view
     if event.ready:
-        return _log(view, event.at_ms, "good", "dashboard", "its listener has caught up")
+        text = "its listener has caught up"
+        return _log(view, event.at_ms, "good", "dashboard", text, is_provisional=True)
     lag = fmt.plural(max(0, event.tip - event.applied), "slot")
     text = f"its listener is {lag} behind"
-    return _log(view, event.at_ms, "warn", "dashboard", text)
+    return _log(view, event.at_ms, "warn", "dashboard", text, is_provisional=True)
 
 
 def _trouble(view: View, event: Trouble) -> View:
-    text = _cut(event.text)
+    text = shortened(event.text)
     if text == view.trouble:
         return view
     view = _with(view, trouble=text)
@@ -554,26 +534,24 @@ def _trouble(view: View, event: Trouble) -> View:
 # --- the event log ----------------------------------------------------------------------------
 
 
-def _log(view: View, at_ms: int, level: str, subject: str, text: str) -> View:
-    """Insert a line into the view's log of events, in order of time. Some kinds of ``subject`` have
-    a quota for each minute: one notice replaces the first line beyond the quota, and further lines
-    are dropped."""
-    kind, _, _ = subject.partition(" ")
-    lines = view.lines
-    if (most := TOPIC_LINES_MAX.get(kind)) is not None:
-        minute, had = lines.get(kind, (0, 0))
+def _log(
+    view: View, at_ms: int, level: str, subject: str, text: str, *, is_provisional: bool = False
+) -> View:
+    return _add_line(view, LogLine(at_ms, level, subject, text, is_provisional=is_provisional))
+
+
+def _add_line(view: View, line: LogLine) -> View:
+    """Add a line to the event log. Lines about voters have a quota for each minute: one notice
+    replaces the first line beyond the quota, and further lines are dropped."""
+    if line.subject.startswith("voter "):
+        minute, had = view.voter_lines
         had = had + 1 if minute == view.now_ms // 60_000 else 1
-        lines = lines.set(kind, (view.now_ms // 60_000, had))
-        if had > most + 1:
-            return _with(view, lines=lines)
-        if had > most:
-            level, subject = "info", "dashboard"
-            text = f"too many {kind} events to list. See their own tab"
-    at = len(view.log)
-    while at and view.log[at - 1].at_ms > at_ms:
-        at -= 1
-    log = (*view.log[:at], LogLine(at_ms, level, subject, text), *view.log[at:])
-    return _with(view, log=log[-LOG_MAX:], lines=lines)
+        view = _with(view, voter_lines=(view.now_ms // 60_000, had))
+        if had > VOTER_LINES_MAX + 1:
+            return view
+        if had > VOTER_LINES_MAX:
+            line = LogLine(line.at_ms, "info", "dashboard", "too many voter events to list")
+    return _with(view, log=inserted(view.log, [line]))
 
 
 # --- voters -----------------------------------------------------------------------------------
@@ -753,7 +731,9 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
     elif digest.has_room and not before.has_room:
         view = _log(view, at_ms, "good", name, "its disk has free space again: it accepts writes")
     if before.version != digest.version:
-        text = f"now runs version {_cut(digest.version)}, before that {_cut(before.version)}"
+        text = (
+            f"now runs version {shortened(digest.version)}, before that {shortened(before.version)}"
+        )
         view = _log(view, at_ms, "info", name, text)
     if digest.snapshot_slot > view.snapshot_slot:
         logged_ms = view.snapshot_ms
@@ -850,7 +830,7 @@ def _changed(
     from_ms = at_ms - max(0, change.age_ms)
     view = _drop_past(view, voter, from_ms)
     was = _lasting(view, voter)  # often "down": the transition fills in the silent period
-    span = Span(voter, change.role, change.ballot, from_ms, None, _cut(change.why))
+    span = Span(voter, change.role, change.ballot, from_ms, None, shortened(change.why))
     if change.role == "leader":
         view = _superseded(view, change.ballot, from_ms)
         if change.ballot < view.led:
@@ -894,7 +874,10 @@ def _log_change(
         if was is not None and was.role == "leader" and not past:
             level, text = "warn", f"leads no longer{reason}"
     view = _set(view, _with(known, polled=polled, stood=stood))
-    return _log(view, max(span.from_ms, view.since_ms), level, name, text) if text else view
+    at_ms = max(span.from_ms, view.since_ms)
+    is_election = change.role == "leader" and not past
+    line = LogLine(at_ms, level, name, text, is_provisional=past, is_election=is_election)
+    return _add_line(view, line) if text else view
 
 
 def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
@@ -1101,28 +1084,29 @@ def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool
         too_many = len(view.listeners) >= LISTENERS_MAX
         if left_ms is not None or too_many or heard_ms < view.now_ms - FORGET_MS:
             return view
-    name = f"listener {_cut(report.name)}"
+    name = f"listener {shortened(report.name)}"
     if report.leaving:
         view = _with(view, left=_cleared_if_full(view.left).set(key, heard_ms))
         if known is None:
             return view
         view = _with(view, listeners=view.listeners.delete(key))
-        return _log(view, heard_ms, "info", name, "was stopped")
+        return _add_line(view, LogLine(heard_ms, "info", name, "was stopped", "stopped"))
     lags = listener_lags(view, report)
     if known is not None:
         if known.lags and not lags and report.age_ms is None:
             lags = report.behind_ms > 0 and report.applied < report.tip
         if lags != known.lags:
             text = _lag_words(report) if lags else "has caught up"
-            view = _log(view, heard_ms, "warn" if lags else "good", name, text)
+            level, summary = ("warn", "fell behind") if lags else ("good", "caught up")
+            view = _add_line(view, LogLine(heard_ms, level, name, text, summary))
         elif known.silent:
             text = f"is back after {fmt.age(heard_ms - known.heard_ms)}"
-            view = _log(view, heard_ms, "good", name, text)
+            view = _add_line(view, LogLine(heard_ms, "good", name, text, "came back"))
         if report.resets > known.report.resets:
             text = "was too far behind and started again from a snapshot"
-            view = _log(view, heard_ms, "warn", name, text)
+            view = _add_line(view, LogLine(heard_ms, "warn", name, text, "skipped to a snapshot"))
     elif lags:
-        view = _log(view, heard_ms, "warn", name, _lag_words(report))
+        view = _add_line(view, LogLine(heard_ms, "warn", name, _lag_words(report), "fell behind"))
     counted, asks = _repair_rate(known, report)
     heard = ListenerView(report, heard_ms, direct, lags, counted=counted, asks_per_min=asks)
     return _with(view, listeners=view.listeners.set(key, heard))
@@ -1169,7 +1153,8 @@ def _swept(view: View) -> View:
             view = _with(view, listeners=listeners)
         for name, silent_ms in sorted(forgotten):
             text = f"not heard from for {fmt.age(silent_ms)}"
-            view = _log(view, now_ms, "warn", f"listener {_cut(name)}", text)
+            subject = f"listener {shortened(name)}"
+            view = _add_line(view, LogLine(now_ms, "warn", subject, text, "fell silent"))
     over = [key for key, left_ms in view.left.items() if now_ms - left_ms > LEFT_MS]
     if over:
         left = view.left

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Final, Protocol
@@ -23,15 +23,13 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.metadata.commands import Change, Member
-from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import (
-    Ballot,
     ListenerReport,
     StreamTip,
     decode_value,
 )
+from trex_paxos.dashboard.health.past import PastAwaited
 from trex_paxos.dashboard.health.view import (
     SLOTS_MAX,
     Clock,
@@ -39,24 +37,24 @@ from trex_paxos.dashboard.health.view import (
     Fixed,
     Followed,
     Jumped,
-    MemberMoved,
     Opened,
-    PastLed,
     Reported,
     SlotSeen,
     Tipped,
     Trouble,
 )
+from trex_paxos.dashboard.tui.member_watch import MemberWatch
+from trex_paxos.dashboard.tui.past_events import read_events, read_leaders
 from trex_paxos.dashboard.tui.recording import (
     EventFrame,
     Header,
+    Recorded,
     Recorder,
     ReportFrame,
     RunFrame,
     SnapshotFrame,
     TipFrame,
 )
-from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges, Subscription
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.receiver import Keep
@@ -74,12 +72,8 @@ Above this number, every second event of each kind is dropped.
 """
 PENDING_BYTES_MAX: Final = 8 << 20
 """Maximum bytes of slots kept so that their details can be added to the queued events."""
-MOVES_MAX: Final = 50
-"""Maximum number of member changes listed in one batch. A larger batch becomes one line."""
 FOLLOWED_MS: Final = 1_000
 """The interval at which the progress of the dashboard's own listener is reported."""
-PAST_MAX: Final = 500
-"""Maximum number of past leaderships read from the listener's DuckDB file."""
 OTHER_CLUSTER: Final = (
     "another cluster now answers at the voters' addresses, as after a restore. Quit, and start "
     "trex-dash with the new cluster file and the new credentials"
@@ -127,7 +121,7 @@ class EventInbox:
         self._runs: deque[FixedRun] = deque()
         """The most recently delivered runs: enough for the details of SLOTS_MAX slots."""
         self._slots = self._bytes = 0
-        self._changes: Subscription | None = None
+        self.members: Final = MemberWatch()
         self._troubles: dict[str, str] = {}
 
     def add(self, event: Event) -> None:
@@ -159,6 +153,7 @@ class EventInbox:
         if not self._first:
             self._first = run.first
         self._last = run.last
+        self.members.delivered(run)
         runs = self._runs
         runs.append(run)
         self._slots += len(run.values)
@@ -178,7 +173,7 @@ class EventInbox:
     def look(self, listener: Listener) -> None:
         """Queue events for the slots delivered so far and for the member changes in them."""
         self._close_slots()
-        for moved in self._moves(listener):
+        for moved in self.members.take(listener, self._now_ms()):
             self.add(moved)
 
     def take(self) -> tuple[Event, ...]:
@@ -211,34 +206,6 @@ class EventInbox:
         if self._first:
             self.add(Fixed(self._now_ms(), self._first, self._last, ()))
             self._first = 0
-
-    def _moves(self, listener: Listener) -> Iterable[MemberMoved]:
-        """The member changes since the last call. Tracking starts once the listener has caught up.
-        More than MOVES_MAX changes become one event with their number."""
-        if self._changes is None:
-            if listener.ready:
-                self._changes = listener.changes()
-            return ()
-        now_ms = self._now_ms()
-        moves: list[MemberMoved] = []
-        count = slot = 0
-        while (delivery := self._changes.take()) is not None:
-            match delivery:
-                case SlotChanges(slot=slot, changes=changes) | Reset(to_slot=slot, changes=changes):
-                    lapsed = any(each.kind == "lease" and each.new is None for each in changes)
-                    for change in changes:
-                        if change.kind == "member" and (words := _moved(change, lapsed=lapsed)):
-                            count += 1
-                            if count <= MOVES_MAX:
-                                moves.append(MemberMoved(now_ms, slot, change.key, words))
-                case Lagged(from_slot=first, to_slot=slot):
-                    words = f"what happened to members in slots {first:,} to {slot:,} was not seen"
-                    moves.append(MemberMoved(now_ms, slot, "", words))
-                case Progress():
-                    pass
-        if count > MOVES_MAX:
-            return (MemberMoved(now_ms, slot, "", f"{count:,} members changed"),)
-        return moves
 
 
 def _thinned(events: Sequence[Event]) -> list[Event]:
@@ -273,64 +240,6 @@ def _seen(slot: int, data: bytes) -> SlotSeen:
     value = decode_value(data)
     kind, key = describe_value(value)
     return SlotSeen(slot, kind, key or "", len(value.command), value.ballot)
-
-
-def _moved(change: Change, *, lapsed: bool) -> str:
-    """Describe how a member changed. ``lapsed`` is True if a lease ended in the same slot.
-
-    Returns "" for a data store's node that has only taken an internal step, such as starting a new
-    epoch.
-    """
-    old, new = change.old, change.new
-    if not isinstance(new, Member):
-        return "left: its lease ended" if lapsed else "left"
-    if not isinstance(old, Member):
-        zone = f" in zone {new.zone}" if new.zone else ""
-        if new.node and new.state == "joining":
-            return f"is joining{zone} as a node of a store, weight {new.weight}"
-        return f"joined{zone}, {new.state}, weight {new.weight}"
-    if new.node and status_of(old) != status_of(new):
-        return _new_status(new, lapsed=lapsed)
-    words = [
-        f"{name} {_or_none(before)} → {_or_none(after)}"
-        for name, before, after in (
-            ("state", old.state, new.state),
-            ("zone", old.zone, new.zone),
-            ("weight", old.weight, new.weight),
-            ("address", old.address, new.address),
-        )
-        if before != after
-    ]
-    words += [
-        what
-        for what, before, after in (
-            ("attributes changed", old.attributes, new.attributes),
-            ("tokens changed", old.tokens, new.tokens),
-            ("on another lease", old.lease, new.lease),
-        )
-        if before != after
-    ]
-    if not words and not new.node:
-        return "written again"
-    return ", ".join(words)
-
-
-def _new_status(node: Member, *, lapsed: bool) -> str:
-    match status_of(node):
-        case "down" if lapsed:
-            return "went down: its lease ended. It keeps its ranges"
-        case "down":
-            return "went down. It keeps its ranges"
-        case "returning":
-            return "is returning: it copies its ranges again"
-        case "current":
-            return "is current: it has all writes of its ranges"
-        case "joining":  # only after a jump over slots
-            return "is joining again"
-
-
-def _or_none(value: object) -> str:
-    return "none" if value is None else str(value)
 
 
 # --- running the listener ---------------------------------------------------------------------
@@ -494,29 +403,28 @@ class _Live:
             self._inbox.trouble("recorder", self._recorder.trouble)
         return (*self._inbox.take(), Clock(self._clock.now_ms()))
 
-    def _note(self, event: Followed | PastLed) -> None:
+    def _note(self, event: Recorded) -> None:
         self._inbox.add(event)
         if self._recorder is not None:
             self._recorder.add(EventFrame(self._clock.passed_ms(), event))
 
     async def load_past(self) -> None:
-        """Once the listener has caught up, read the past leaderships from its DuckDB file, and
-        queue them as events. A failure is ignored."""
+        """Once the listener has caught up, read what happened until then, and queue the events."""
+        listener, clock = self.listener, self._clock
         try:
-            await self.listener.wait_ready(float("inf"))
-            result = await self.listener.sql(
-                "SELECT ballot, first_slot, last_slot, epoch_ms(first_time), epoch_ms(last_time)"
-                f" FROM ballots WHERE epoch_ms(first_time) < {self._clock.start_ms}"
-                f" ORDER BY first_slot DESC LIMIT {PAST_MAX}",
-                at_least=self.listener.applied,
-                deadline_s=60.0,
-            )
-        except Exception:  # noqa: BLE001 - it may be whatever stopped the listener
-            return  # `following` reports the failure; the dashboard works without past leaders
-        now_ms = self._clock.now_ms()
-        for ballot, first, last, from_ms, to_ms in reversed(result.rows):
-            era, round_, voter = map(int, ballot.split("."))
-            self._note(PastLed(now_ms, Ballot(era, round_, voter), first, last, from_ms, to_ms))
+            await listener.wait_ready(float("inf"))
+            self._inbox.members.begin(listener)  # so each slot is either past or seen live
+            last, ready_ms = listener.applied, clock.now_ms()
+            self._note(_followed(ready_ms, listener))
+            self._note(PastAwaited(ready_ms))
+            leaders = await read_leaders(listener, clock.start_ms)
+            past = await read_events(listener, leaders, last, ready_ms)
+        except Exception as error:  # noqa: BLE001 - it may be whatever stopped the listener
+            self._note(PastAwaited(clock.now_ms(), str(error) or type(error).__name__))
+            return
+        for leader in leaders:
+            self._note(msgspec.structs.replace(leader, at_ms=clock.now_ms()))
+        self._note(msgspec.structs.replace(past, at_ms=clock.now_ms()))
 
 
 def _followed(now_ms: int, listener: Listener) -> Followed:

@@ -29,6 +29,7 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.wire.messages import ListenerReport, StreamTip
+from trex_paxos.dashboard.health.past import PastAwaited, PastRead
 from trex_paxos.dashboard.health.view import Followed, PastLed
 from trex_paxos.runtime.files import open_stream
 
@@ -106,11 +107,14 @@ class ReportFrame(msgspec.Struct, frozen=True, array_like=True, tag=4):
     report: ListenerReport
 
 
+Recorded: TypeAlias = Followed | PastLed | PastAwaited | PastRead
+
+
 class EventFrame(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """An event that cannot be derived from the other frames."""
 
     at_ms: int
-    event: Followed | PastLed
+    event: Recorded
 
 
 class EndFrame(msgspec.Struct, frozen=True, array_like=True, tag=6):

@@ -32,6 +32,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     StreamRun,
 )
+from trex_paxos.dashboard.health.past import PastAwaited
 from trex_paxos.dashboard.health.view import (
     Clock,
     Did,
@@ -330,6 +331,10 @@ class _Replay:
             case ReportFrame(report=report):
                 tape.put(at_ms, (0, report))
             case EventFrame(event=event):
+                if isinstance(event, PastAwaited):  # the recorded past ends here
+                    await tape.settle(at_ms)
+                    self._inbox.members.begin(self.listener)
+                    self._inbox.look(self.listener)
                 # Use the frame's time, as for all other frames. That time is later than the event's
                 # own, and a multiple of GRID_MS may lie between the two.
                 tape.put(at_ms, msgspec.structs.replace(event, at_ms=at_ms))

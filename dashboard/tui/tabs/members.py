@@ -41,6 +41,7 @@ from trex_paxos.dashboard.tui.placement import (
     token_text,
 )
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
+from trex_paxos.dashboard.tui.tabs.gone_strip import GoneStrip
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane
 from trex_paxos.dashboard.tui.tabs.ring_findings import (
     SIGNS,
@@ -178,6 +179,9 @@ each return and each plan waits for, why an automatic removal is held back, who 
 than its own, and what the loss of a zone would cost, for the zone where it costs most. A member
 that is no node counts as current while it is up. `e` lists all of these lines.
 
+*Gone in the last hour* counts the members of all rings that have left and are not back. `l` lists
+them, with the time and the reason.
+
 ## Moves in progress
 What every draining member has to hand over, and what every joining member will take once it is
 up: from whom, to whom, how much of the ring (a part that two members must copy counts twice; to
@@ -203,6 +207,7 @@ selected. A click on the band selects the first owner there.
         Binding("slash", "filter", "Filter", key_display="/", tooltip="Only ids that begin so"),
         Binding("k", "key", "Key", tooltip="Who owns a key"),
         Binding("p", "picture", "Picture", tooltip="With or without the picture of the ring"),
+        Binding("l", "gone", "Gone", show=False, tooltip="List the members that have gone"),
         Binding("escape", "back", "Back", show=False, tooltip="All ids again, no key"),
     ]
 
@@ -215,6 +220,7 @@ selected. A click on the band selects the first owner there.
         self._summary: Final = Lines(classes="summary")
         self._detail: Final = Lines(classes="detail")
         self._findings: Final = FindingsStrip()
+        self._gone: Final = GoneStrip()
         self._key: Final = FilterInput("a key: who owns it?")
         self._left: Final = Vertical(
             self._picture, self._legend, self._moves, classes="members-left"
@@ -243,6 +249,7 @@ selected. A click on the band selects the first owner there.
                 yield self._table
                 yield self._key
                 yield self._detail
+        yield self._gone
         yield self._findings
 
     # --- what is shown
@@ -251,9 +258,10 @@ selected. A click on the band selects the first owner there.
         """Stop the worker thread."""
         self._thread.close()
 
-    def has_content(self, view: View, feed: Feed) -> bool:  # noqa: ARG002
-        """True if there is a member or a named ring."""
-        return bool(last_state(feed.listener).members or last_state(feed.listener).rings)
+    def has_content(self, view: View, feed: Feed) -> bool:
+        """True if there is a member or a named ring, or if a member has gone."""
+        state = last_state(feed.listener)
+        return bool(state.members or state.rings) or any(line.is_gone for line in view.log)
 
     def show(self, view: View, feed: Feed) -> None:
         """Draw the members and the ring of the newest state, as soon as the layout is computed."""
@@ -265,6 +273,10 @@ selected. A click on the band selects the first owner there.
             self._draw_summary()
         self._work()
         self._findings.follow(self._placement, self._state, view.now_ms)
+        height = len(self._gone.picture)
+        self._gone.show(view, self._state.members)
+        if len(self._gone.picture) != height:  # the legend depends on the picture's size
+            self.call_after_refresh(self._draw)
         if self._columns is not COLUMNS:  # the durations in the table keep growing
             self._fill_table()
             self._draw_findings()
@@ -524,7 +536,7 @@ selected. A click on the band selects the first owner there.
             if self._filter.value:
                 return [("no id begins so: escape shows all again", "dim")]
             members = placement.members if self._state.rings else self._state.members
-            return [] if members else [("no member has joined yet", "dim")]
+            return [] if members or self._gone.display else [("no member has joined yet", "dim")]
         held = placement.of(member.id)
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
@@ -625,6 +637,10 @@ selected. A click on the band selects the first owner there.
         """Open the input line for looking up a key's owners."""
         self._key.ask()
         self._draw_detail()
+
+    def action_gone(self) -> None:
+        """List the members that have just gone."""
+        self._gone.open()
 
     def action_picture(self) -> None:
         """Show or hide the picture."""

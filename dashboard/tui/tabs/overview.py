@@ -164,7 +164,9 @@ less time, home and end the oldest and now. The line below says who, when and wh
 **Rates.** Slots committed a second, and how long from proposal to commit (p99 drawn), by the
 second.
 
-**Events.** The newest at the bottom. ↑ ↓ go through them, end follows again.
+**Events.** The newest at the bottom. ↑ ↓ go through them, end follows again. `▸` stands for many
+like events, at the time of the last one: Enter lists them. Above the line *opened* is what the
+history says of members and leaders, and that line says how far back the history reaches.
 """
 
     def compose(self) -> ComposeResult:

@@ -5,15 +5,18 @@ The widget follows new events until the operator selects an event, and then stay
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
 from textual import events
 from textual.binding import Binding, BindingType
 
-from trex_paxos.dashboard.fmt import moment, visible
-from trex_paxos.dashboard.health.view import LogLine, View
-from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, cut, wrap
+from trex_paxos.dashboard.fmt import as_markdown, count, moment, visible
+from trex_paxos.dashboard.health.event_log import LogLine, folded
+from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.tui.widgets.explain import Words
+from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, cut, spread, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 
 SIGNS: Final = {"info": "·", "good": "✓", "warn": "!", "bad": "✗"}
@@ -22,17 +25,46 @@ TIME_COLUMNS: Final = 12
 """The width of a line's prefix: a gap, the time of day and the symbol."""
 WRAP_LINES_MAX: Final = 4
 """Maximum number of screen lines for one event."""
+ELECTION_MS: Final = 3_600_000
+"""The events of this time after a change of leader do not push that change out of sight."""
+LISTED_MAX: Final = 500
+"""Maximum number of events in a dialog."""
 
 
-def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
+def _day(at_ms: int) -> str:
+    return time.strftime("%Y-%m-%d", time.localtime(at_ms / 1000))
+
+
+def _other_day(at_ms: int, now_ms: int) -> str:
+    """The date of ``at_ms`` and a space, unless that is today or ``now_ms`` is 0."""
+    return f"({_day(at_ms)}) " if now_ms and _day(at_ms) != _day(now_ms) else ""
+
+
+def explain_events(title: str, log: Sequence[LogLine], now_ms: int) -> str:
+    """The events of ``log`` in Markdown, the newest first."""
+    lines = []
+    for event in reversed(log[-LISTED_MAX:]):
+        _, _, name = event.subject.partition(" ")
+        zone = f" in {event.zone}" if event.zone not in event.words else ""
+        text = f"{_other_day(event.at_ms, now_ms)}{name}{zone}: {event.words}"
+        lines.append(f"**{moment(event.at_ms)}** {as_markdown(text)}")
+    if len(log) > LISTED_MAX:
+        lines.append(f"and {count(len(log) - LISTED_MAX)} earlier events")
+    # One paragraph with line breaks: a list would take a widget for each event.
+    return f"# {as_markdown(title)}\n\n" + "\\\n".join(lines)
+
+
+def event_lines(event: LogLine, width: int, *, chosen: bool, now_ms: int = 0) -> Picture:
     """The lines of one event: the time, level, subject and text. The first line of text is
-    highlighted if ``chosen``."""
+    highlighted if ``chosen``. An event of another day than ``now_ms`` has its date."""
     style = STYLES.get(event.level, "note")
     columns = max(10, width - TIME_COLUMNS - 1)
     subject = visible(event.subject).replace("\n", "\\n")
     text = visible(event.words).replace("\n", " ")
     words = text if text.startswith(subject) else f"{subject}: {text}"
-    first, *rest = wrap(words, columns, WRAP_LINES_MAX)
+    if event.parts:
+        words = f"▸ {words}"
+    first, *rest = wrap(_other_day(event.at_ms, now_ms) + words, columns, WRAP_LINES_MAX)
     mark = " cursor" if chosen else ""
     head: Line = (
         (f" {moment(event.at_ms)} ", "dim"),
@@ -43,25 +75,37 @@ def event_lines(event: LogLine, width: int, *, chosen: bool) -> Picture:
 
 
 def log_picture(
-    log: Sequence[LogLine], last: int, width: int, height: int, *, chosen: bool
+    log: Sequence[LogLine], last: int, width: int, height: int, *, chosen: bool, now_ms: int = 0
 ) -> Picture:
     """The ``height`` lines that end with the event at index ``last``, which is marked if
     ``chosen``. Newer events fill any lines that are left."""
     lines: list[Line] = []
     at = last
     while at >= 0 and len(lines) < height:
-        lines[:0] = event_lines(log[at], width, chosen=chosen and at == last)
+        lines[:0] = event_lines(log[at], width, chosen=chosen and at == last, now_ms=now_ms)
         at -= 1
     if len(lines) > height:
         lines = lines[len(lines) - height :]
     at = last + 1
     while at < len(log) and len(lines) < height:
-        more = event_lines(log[at], width, chosen=False)
+        more = event_lines(log[at], width, chosen=False, now_ms=now_ms)
         lines += more[: height - len(lines)]
         at += 1
     if not log:
         lines = [((cut("  nothing happened yet since this was opened", width), "dim"),)]
     return tuple(lines) + ((),) * (height - len(lines))
+
+
+def with_election(picture: Picture, log: Sequence[LogLine], width: int, now_ms: int) -> Picture:
+    """``picture`` of the end of ``log``. If newer events have pushed a recent change of leader out
+    of the picture, that change takes the first line."""
+    election = next((line for line in reversed(log) if line.is_election), None)
+    if election is None or log[-1].at_ms - election.at_ms > ELECTION_MS or len(picture) < 2:
+        return picture
+    first, *_ = event_lines(election, width, chosen=False, now_ms=now_ms)
+    if first in picture:
+        return picture
+    return (spread(first, (("↑ more", "dim"),), width), *picture[1:])
 
 
 class EventLog(Lines, can_focus=True):
@@ -74,38 +118,47 @@ class EventLog(Lines, can_focus=True):
         Binding("pagedown", "page(1)", "A page newer", show=False),
         Binding("home", "oldest", "The oldest", show=False),
         Binding("end", "newest", "The newest, and follow", show=False),
+        Binding("enter,e", "open", "Open"),
     ]
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
+        self._view = View()
         self._log: Sequence[LogLine] = ()
+        """The view's log, with one line for many like events."""
         self._chosen: LogLine | None = None
         """The event at the bottom; None: the newest."""
         self._drawn: tuple[object, ...] = ()
 
     def show(self, view: View) -> None:
         """Draw the log of ``view``, if the log has changed."""
-        self._log = view.log
+        if view.log is not self._view.log:
+            self._log = folded(view.log)
+        self._view = view
         self.draw()
 
     def draw(self) -> None:
         """Draw the log. Cheap if nothing changed."""
-        size = self.size
-        state = (id(self._log), id(self._chosen), size, self.has_focus)
+        size, now_ms = self.size, self._view.now_ms
+        state = (id(self._log), id(self._chosen), size, self.has_focus, _day(now_ms))
         if not size.width or state == self._drawn:
             return
         self._drawn = state
         self._held = self._log  # keep a reference, so that the id is not reused
-        chosen = self._chosen is not None and self.has_focus
-        self.put(log_picture(self._log, self._last, size.width, size.height, chosen=chosen))
+        picture = log_picture(self._log, self._last, *size, chosen=self.has_focus, now_ms=now_ms)
+        if self._chosen is None and not self.has_focus:
+            picture = with_election(picture, self._log, size.width, now_ms)
+        self.put(picture)
 
     @property
     def _last(self) -> int:
         """The index of the event at the bottom; 0 if the chosen event is no longer kept."""
         if self._chosen is None:
             return len(self._log) - 1
+        # The chosen line may since have become part of a line that stands for more events.
+        chosen = self._chosen.parts[-1] if self._chosen.parts else self._chosen
         for at in range(len(self._log) - 1, -1, -1):
-            if self._log[at] is self._chosen:
+            if any(line is chosen for line in self._log[at].parts or [self._log[at]]):
                 return at
         return 0
 
@@ -115,6 +168,20 @@ class EventLog(Lines, can_focus=True):
             return None
         kind, _, name = self._log[self._last].subject.partition(" ")
         return Subject(kind, name) if name and kind in ("voter", "member") else None
+
+    async def action_open(self) -> None:
+        """List the events that the selected line stands for, or all events of the selected member.
+        Explain any other line."""
+        line = self._log[self._last] if self._log else None
+        if line is not None and line.parts:
+            text = explain_events(line.words, line.parts, self._view.now_ms)
+        elif line is not None and line.subject.startswith("member "):
+            own = [each for each in self._view.log if each.subject == line.subject]
+            text = explain_events(line.subject, own, self._view.now_ms)
+        else:
+            await self.run_action("app.explain")
+            return
+        self.app.push_screen(Words(lambda: text))
 
     def action_move(self, by: int) -> None:
         """Scroll by ``by`` events."""

@@ -21,7 +21,7 @@ from tests.dashboard.tui.staging import after, settled, staged
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.health.view import MemberMoved
+from trex_paxos.dashboard.health.member_moves import MemberMoved
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client.blocking import connect_blocking
 

@@ -23,11 +23,12 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard.health import view as views
+from trex_paxos.dashboard.health.event_log import LOG_MAX, folded
+from trex_paxos.dashboard.health.member_moves import MemberMoved
 from trex_paxos.dashboard.health.view import (
     FORGET_MS,
     LEADER_SILENT_MS,
     LISTENERS_MAX,
-    LOG_MAX,
     PAST_WHY,
     SECONDS_MAX,
     SLOTS_MAX,
@@ -39,7 +40,6 @@ from trex_paxos.dashboard.health.view import (
     Fixed,
     Followed,
     Jumped,
-    MemberMoved,
     Opened,
     PastLed,
     Reported,
@@ -555,9 +555,8 @@ def test_hundreds_that_fall_behind_at_once_do_not_drive_the_voters_out_of_the_lo
     for each in range(3_000):
         told = msgspec.structs.replace(REPORT, name=f"c{each}", tip=90_000)
         world.tell(Reported(world.now_ms + each, told))
-    assert len(said(world.view, "listener")) == views.TOPIC_LINES_MAX["listener"]
+    assert folded(world.view.log)[-1].words == "3,000 listeners fell behind (in 3.0 s)"
     assert "leads under ballot 0.17.3: a quorum promised" in said(world.view)
-    assert any("their own tab" in each for each in said(world.view, "dashboard"))
 
 
 def test_no_more_listeners_are_kept_than_there_is_room_for():

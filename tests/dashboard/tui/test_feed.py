@@ -22,6 +22,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import (
     LEVEL,
+    LeaseExpire,
     LeaseGrant,
     LeaseRevoke,
     MemberJoin,
@@ -37,6 +38,8 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
+from trex_paxos.dashboard.health.member_moves import MemberMoved
+from trex_paxos.dashboard.health.past import PastRead
 from trex_paxos.dashboard.health.view import (
     SLOTS_MAX,
     Clock,
@@ -45,7 +48,6 @@ from trex_paxos.dashboard.health.view import (
     Fixed,
     Followed,
     Jumped,
-    MemberMoved,
     Opened,
     PastLed,
     Reported,
@@ -53,6 +55,7 @@ from trex_paxos.dashboard.health.view import (
     Trouble,
 )
 from trex_paxos.dashboard.tui import feed as feeds
+from trex_paxos.dashboard.tui import member_watch, past_events
 from trex_paxos.dashboard.tui import recording as recordings
 from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, last_state, open_feed
 from trex_paxos.dashboard.tui.main import default_name
@@ -205,7 +208,8 @@ async def test_of_many_slots_only_the_newest_are_told_in_detail(backbone, tmp_pa
     ]
 
 
-async def test_members_come_change_and_go_in_words(backbone, tmp_path):
+async def test_members_come_change_and_go_in_words(backbone, tmp_path, monkeypatch):
+    monkeypatch.setattr(member_watch, "MOVES_MAX", 100)
     stream(backbone, engine(MemberJoin("old")))
     async with following(backbone, tmp_path) as feed:
         await feed.listener.wait_ready(DEADLINE_S)
@@ -218,13 +222,62 @@ async def test_members_come_change_and_go_in_words(backbone, tmp_path):
         moved = of(feed.take(), MemberMoved)
         assert [(each.member, each.slot - lease, each.words) for each in moved] == [
             ("m", 1, "joined in zone z1, up, weight 3"),
-            ("m", 2, "state up → draining, weight 3 → 2"),
-            ("m", 3, "left: its lease ended"),
+            ("m", 2, "began draining, weight 3 → 2"),
+            ("m", 3, "left: lease revoked"),
         ]
         last = stream(backbone, *(engine(MemberJoin(f"n{n}")) for n in range(127)))
         await feed.listener.wait_applied(last, DEADLINE_S)
-        (many,) = of(feed.take(), MemberMoved)
-        assert (many.member, many.slot, many.words) == ("", last, "127 members changed")
+        *listed, rest = of(feed.take(), MemberMoved)
+        assert (len(listed), rest.member, rest.slot) == (100, "", last)
+        assert rest.words.endswith("27 more")
+
+
+async def past_of(feed: Feed) -> PastRead:
+    (past,) = of(await until(feed, lambda seen: bool(of(seen, PastRead))), PastRead)
+    return past
+
+
+async def test_what_happened_to_members_before_is_told_and_recorded(backbone, tmp_path):
+    lease = stream(backbone, engine(LeaseGrant(1000)))
+    stream(backbone, engine(MemberJoin("m", zone="z1", tokens=(1, 2), lease=lease)))
+    expiry = engine(LeaseExpire(lease))
+    stream(backbone, expiry)
+    path = tmp_path / "run.trexrec"
+    async with following(backbone, tmp_path / "live", path) as feed:
+        past = await past_of(feed)
+    assert past.from_slot == 1
+    assert [(one.words, one.zone, one.slot_ms) for one in past.moves] == [
+        ("joined in zone z1, up, weight 1", "z1", expiry.time_ms),
+        ("left: lease expired", "z1", expiry.time_ms),
+    ]
+    async with open_replay(path, directory=tmp_path / "again", speed=0, at_ms=10**9) as feed:
+        assert (await past_of(feed)).moves == past.moves
+
+
+@pytest.mark.parametrize(("limit", "value"), [("CHANGES_MAX", 2), ("CHANGES_BYTES_MAX", 350)])
+async def test_a_long_past_is_cut_and_says_where(backbone, tmp_path, monkeypatch, limit, value):
+    monkeypatch.setattr(past_events, limit, value)
+    last = stream(backbone, *(engine(MemberJoin(name)) for name in "abcde"))
+    async with following(backbone, tmp_path) as feed:
+        past = await past_of(feed)
+    assert (past.from_slot, [one.member for one in past.moves]) == (last - 1, ["d", "e"])
+
+
+async def test_the_past_ends_where_the_log_of_the_voters_ends(backbone, tmp_path):
+    stream(backbone, engine(MemberJoin("forgotten")))
+    cut_snapshot(backbone)
+    last = stream(backbone, engine(MemberJoin("known")))
+    async with following(backbone, tmp_path) as feed:
+        past = await past_of(feed)
+    assert (past.from_slot, [one.member for one in past.moves]) == (last, ["known"])
+
+
+async def test_the_past_of_nodes_reads_as_it_did_live(tmp_path):
+    recording = RUNS / "nodes.trexrec.gz"
+    async with open_replay(recording, directory=tmp_path, speed=0, at_ms=19_000) as feed:
+        live = [msgspec.structs.replace(one, at_ms=0) for one in of(feed.take(), MemberMoved)]
+        past = await past_events.read_events(feed.listener, (), feed.listener.applied, at_ms=0)
+    assert set(live) == {one for one in past.moves if one.slot >= live[0].slot}
 
 
 async def test_who_led_before_is_told_once(backbone, tmp_path):
@@ -658,7 +711,7 @@ async def test_recorded_real_runs_play_whole(name, tmp_path):
     match name:
         case "failover":
             assert (leaderships, boots) == (2, 2)
-            assert "left: its lease ended" in words
+            assert "left: lease expired" in words
         case "quorum":
             assert (leaderships, boots) == (3, 2)
         case _:

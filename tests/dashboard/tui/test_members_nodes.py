@@ -15,9 +15,9 @@ from trex_paxos.core.metadata.nodes import faults, health, notes
 from trex_paxos.core.metadata.nodes.steps import request
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, plan_of, plan_text
 from trex_paxos.core.metadata.rings.ring import Move
+from trex_paxos.dashboard.health.member_moves import Cause, moved
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.app import DashApp
-from trex_paxos.dashboard.tui.feed import _moved
 from trex_paxos.dashboard.tui.placement import place, share
 from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
@@ -279,8 +279,8 @@ def test_a_step_of_a_node_that_keeps_its_status_is_no_event():
     feed = store("abc")
     (epoch,) = feed.command(Txn((), (NodeUpdate("s/a0", "new_epoch"),))).changes
     (stop,) = feed.command(Txn((), (NodeUpdate("s/a0", "down"),))).changes
-    assert _moved(epoch, lapsed=False) == ""
-    assert _moved(stop, lapsed=False) == "went down. It keeps its ranges"
+    assert moved(0, Cause(1), epoch.old, epoch.new) is None
+    assert moved(0, Cause(2), stop.old, stop.new).words == "went down. It keeps its ranges"
 
 
 async def test_a_recorded_return_is_shown_and_each_status_is_one_event(tmp_path):
@@ -295,6 +295,6 @@ async def test_a_recorded_return_is_shown_and_each_status_is_one_event(tmp_path)
     assert [each.partition(" (slot")[0] for each in logged] == [
         "is joining in zone a as a node of a store, weight 1",
         "is current: it has all writes of its ranges",
-        "went down: its lease ended. It keeps its ranges",
+        "went down: lease expired. It keeps its ranges",
         "is returning: it copies its ranges again",
     ]

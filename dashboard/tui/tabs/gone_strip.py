@@ -1,0 +1,52 @@
+"""The lines of the tab Members that say who has just gone, when and why."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Final
+
+from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.event_log import LogLine, departures, folded
+from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.tui.widgets.eventlog import event_lines, explain_events
+from trex_paxos.dashboard.tui.widgets.explain import Words
+from trex_paxos.dashboard.tui.widgets.lines import Line, Lines
+
+GONE_MS: Final = 3_600_000
+"""A member that has gone is shown for an hour."""
+SCREEN_LINES_PER_EVENT: Final = 14
+"""The strip shows one event for this many lines of the screen."""
+
+
+class GoneStrip(Lines):
+    """The members of all rings that have gone and are not back. Hidden while there are none."""
+
+    DEFAULT_CSS = "GoneStrip { height: auto; display: none; background: $surface; }"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._gone: Sequence[LogLine] = ()
+        self._now_ms = 0
+
+    def show(self, view: View, members: Container[str]) -> None:
+        """Draw the departures in the log of ``view``, except those of the present ``members``."""
+        self._gone = departures(view.log, members, since_ms=view.now_ms - GONE_MS)
+        self._now_ms = view.now_ms
+        self.display = bool(self._gone)
+        width, height = self.app.size
+        # A zone that has died matters more than one member that was stopped afterwards.
+        events = sorted(folded(self._gone), key=lambda one: (one.level != "info", len(one.parts)))
+        shown = events[-max(1, height // SCREEN_LINES_PER_EVENT) :]
+        lines: list[Line] = [((self._title, "strong"), ("  l lists them", "dim"))]
+        for event in sorted(shown, key=lambda one: one.at_ms):
+            lines += event_lines(event, width, chosen=False, now_ms=view.now_ms)
+        self.put(lines)
+
+    @property
+    def _title(self) -> str:
+        return f"Gone in the last hour: {plural(len(self._gone), 'member')}"
+
+    def open(self) -> None:
+        """List each member that has gone in a dialog."""
+        text = explain_events(self._title, self._gone, self._now_ms)
+        self.app.push_screen(Words(lambda: text))
