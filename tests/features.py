@@ -39,6 +39,7 @@ FEATURES = {
     "revocation": "e2e/security/test_security.py::test_a_revoked_certificate_is_turned_away_within_seconds",
     "renewal and rotation": "e2e/security/test_security.py::test_keys_rotate_under_load_and_nothing_stops",
     "status, doctor, cert show": "e2e/security/test_security.py::test_no_secret_is_in_any_log_or_listing",
+    "trex render": "dashboard/render/test_following.py::test_a_reload_that_was_owed_at_a_kill_is_made_up_for",
     "trex-dash": "e2e/test_dash.py::test_a_cluster_is_watched_recorded_and_replayed",
     "trex dev, and etcd's API": "e2e/test_dev.py::test_two_run_at_once_and_their_commands_work_as_printed",
     "an embedded voter": "e2e/test_embedded_voter.py::test_a_machine_is_replicated_from_threads_and_survives_a_restart",

@@ -21,6 +21,7 @@ import typer
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.voters.client import Client
+    from trex_paxos.voters.client.watch.addresses import PortAddress
 
 REFUSED: Final = 1
 USAGE: Final = 2
@@ -88,6 +89,17 @@ Local = Annotated[
         "--local",
         envvar="TREX_LOCAL",
         help="Ask any one voter. Its answer may be older than the newest write.",
+    ),
+]
+ViaPorts = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--via",
+        envvar="TREX_VIA",
+        metavar="ADDRESS",
+        help="Follow a listener's HTTP port, with any certificate: https://HOST:PORT, "
+        "http://127.0.0.1:PORT or unix:PATH. Repeat it to fail over. `trex watch` can also follow "
+        "an etcd port.",
     ),
 ]
 FromFile = Annotated[
@@ -245,6 +257,19 @@ class Call(NamedTuple):
         from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder
 
         return credentials_folder(base, self.credentials, ADMIN)
+
+    def ports(self, via: list[str]) -> tuple[tuple[PortAddress, ...], Path | None]:
+        """The addresses of ``--via``, and the folder of the credentials if one of them has TLS."""
+        from trex_paxos.core.cluster import ConfigError
+        from trex_paxos.voters.client.watch.addresses import addresses_of
+
+        try:
+            addresses = addresses_of(via)
+        except ConfigError as error:
+            end(USAGE, f"--via: {error}")
+        if not any(each.is_tls for each in addresses):
+            return addresses, None
+        return addresses, self.credentials or self.credentials_folder(self.read_cluster()[1])
 
     def show(self, rows: Rows, empty: str = "nothing there") -> None:
         """Print rows as a table, or as JSON with ``--json``. In place of a table without rows,

@@ -152,6 +152,7 @@ class PortSource:
     @asynccontextmanager
     async def following(self, deadline_s: float) -> AsyncIterator[None]:
         """See :class:`Source`."""
+        until_s = anyio.current_time() + deadline_s
         self._address, readable = await self._find_port(deadline_s)
         question = WatchQuestion(
             (self._address,),
@@ -159,7 +160,7 @@ class PortSource:
             since=0,
             kind=None,
             progress=False,
-            deadline_s=deadline_s,
+            deadline_s=max(PAUSE_S, until_s - anyio.current_time()),
             outage_s=PAUSE_S,
         )
         async with PrefixWatch(PortFollower(question, self._credentials)) as watch:

@@ -15,6 +15,7 @@ from trex_paxos.dashboard.cli.common import (
     REFUSED,
     USAGE,
     Call,
+    ViaPorts,
     end,
     on_cluster,
 )
@@ -58,14 +59,7 @@ def render(
             "also after a restart.",
         ),
     ] = None,
-    via: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--via", envvar="TREX_VIA", metavar="ADDRESS",
-            help="Follow a listener's HTTP port, with any certificate: https://HOST:PORT, "
-            "http://127.0.0.1:PORT or unix:PATH. Repeat it to fail over.",
-        ),
-    ] = None,
+    via: ViaPorts = None,
     allow_empty: Annotated[
         bool,
         typer.Option(
@@ -134,20 +128,12 @@ def _read(template: Path) -> str:
 def _source(
     call: Call, via: list[str] | None, to: Path, *, once: bool
 ) -> AbstractAsyncContextManager[Source]:
-    from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.render.sources import PortSource, own_listener
-    from trex_paxos.voters.client.watch.addresses import addresses_of
 
     if not via:
         cluster, base = call.read_cluster()
         return own_listener(cluster, call.credentials_folder(base), to.absolute(), reports=not once)
-    try:
-        addresses = addresses_of(via)
-    except ConfigError as error:
-        end(USAGE, f"--via: {error}")
-    folder = None
-    if any(each.is_tls for each in addresses):
-        folder = call.credentials or call.credentials_folder(call.read_cluster()[1])
+    addresses, folder = call.ports(via)
     return nullcontext(PortSource(addresses, folder))
 
 

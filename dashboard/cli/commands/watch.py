@@ -13,6 +13,7 @@ from trex_paxos.dashboard.cli.common import (
     REFUSED,
     USAGE,
     Call,
+    ViaPorts,
     end,
     on_cluster,
     say,
@@ -52,14 +53,7 @@ def watch(
             "--count", envvar="TREX_COUNT", min=0, help="Stop after this many changes (0: never)."
         ),
     ] = 0,
-    via: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--via", envvar="TREX_VIA", metavar="ADDRESS",
-            help="Follow a listener's HTTP or etcd port, with any certificate: https://HOST:PORT, "
-            "http://127.0.0.1:PORT or unix:PATH. Repeat it to fail over.",
-        ),
-    ] = None,
+    via: ViaPorts = None,
 ) -> None:  # fmt: skip
     """Print each change when it is committed, until Ctrl-C (--json: one object a line).
 
@@ -89,8 +83,6 @@ def watch(
 async def _watch_port(
     call: Call, via: list[str], since: int | None, kind: str | None, prefix: str, count: int
 ) -> None:
-    from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.voters.client.watch.addresses import addresses_of
     from trex_paxos.voters.client.watch.follower import (
         OUTAGE_S,
         SLOT_MAX,
@@ -99,13 +91,7 @@ async def _watch_port(
     )
     from trex_paxos.voters.client.watch.watches import PrefixWatch
 
-    try:
-        addresses = addresses_of(via)
-    except ConfigError as error:
-        end(USAGE, f"--via: {error}")
-    folder = None
-    if any(each.is_tls for each in addresses):
-        folder = call.credentials or call.credentials_folder(call.read_cluster()[1])
+    addresses, folder = call.ports(via)
     waits = call.deadline_s, call.deadline_s if call.has_deadline else OUTAGE_S
     since = since and min(since, SLOT_MAX)
     question = WatchQuestion(addresses, prefix, since, kind, False, *waits)

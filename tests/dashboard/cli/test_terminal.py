@@ -119,6 +119,7 @@ service rehearse X:X --from X.backup
 service rehearse tests.service.groups:Diaries --from X.backup
 init X.new --voters 1 --seed X.json
 deploy-files X.deploy
+render X.j2 --to X.conf --once --allow-empty
 cert issue X --role reader
 cert issue w --role writer --prefix X
 cert show
@@ -166,7 +167,7 @@ def in_a_process(*words: str) -> str:
 
 
 def on_terminal(*words: str) -> str:
-    if words[0] in ("lock", "elect") or words[:2] == ("partitions", "run"):
+    if words[0] in ("lock", "elect", "render") or words[:2] == ("partitions", "run"):
         return in_a_process(*words)
     screen = io.TextIOWrapper(io.BytesIO(), "utf-8", newline="", write_through=True)
     screen.isatty = lambda: True
@@ -179,6 +180,7 @@ def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
     (tmp_path / f"{X}.json").write_text(json.dumps({f"{X}3": X, f"{X}4": {}}))
+    (tmp_path / f"{X}.j2").write_text("{{ members() }}")
     (tmp_path / "txn.json").write_text('{"then": [{"list": {}}, {"members": {}}]}')
     with LocalCluster(tmp_path / "c", voters=1, name=json.dumps(X)[1:-1]) as cluster:
         for name, value in {**cluster.environment, "TREX_DEADLINE": "60", "TERM": "xterm"}.items():
