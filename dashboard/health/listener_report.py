@@ -17,8 +17,8 @@ DOUBTS: Final = {
     Doubt.NO_LIST: "No voter has listed its listeners.",
     Doubt.NOT_HEARD_ALL: "Listeners may be missing: no voter has been running, and in touch with a "
     "majority, for long enough to hear them all. Check `trex status`, and try again.",
-    Doubt.SHORT_MEMORY: "A silent listener may be missing: each voter that answered has started, "
-    f"or was cut off, within the last {age(FORGET_MS_MIN)}. Try again after that time.",
+    Doubt.SHORT_MEMORY: "A silent listener may be missing: each voter that answered had started, "
+    f"or was cut off, less than {age(FORGET_MS_MIN)} before this command. Try again later.",
     Doubt.FULL: f"Listeners may be missing: a voter keeps track of only {LISTENERS_MAX:,}. Use "
     "the listeners' own metrics.",
     Doubt.HIDDEN: "Listeners may be hidden: your certificate may read only some names. To see "

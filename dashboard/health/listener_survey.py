@@ -77,6 +77,8 @@ class Survey:
 
     def _is_decided(self, slot: int) -> bool:
         lasting = {Doubt.HIDDEN, Doubt.FULL}
+        if not self.failures:  # otherwise a voter with a longer memory may still answer
+            lasting.add(Doubt.SHORT_MEMORY)
         return lasting.issuperset(self.census.doubts) and self.census.known_have(slot)
 
 

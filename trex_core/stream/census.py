@@ -5,8 +5,8 @@ No list says which listeners should exist, so "all" needs care:
 - N1. Every process counts that any voter knows, even if another process has the same name.
 - N2. A listener that was seen once counts until it says that it leaves, even if voters forget it.
 - N3. A listener has the slot only if it has said so since the census began, and is not silent.
-- N4. One voter must have listened for so long that it would know a listener that has recently
-  fallen silent. In a new cluster, a majority that has listened from the start is enough.
+- N4. One voter must have listened for so long that it would know a listener that fell silent
+  shortly before the census began. In a new cluster, a majority that has always listened is enough.
 - N5. Nothing is said about all listeners if some may be left out, or if none is known.
 
 Pure: callers pass the time, in milliseconds of any monotonic clock.
@@ -72,10 +72,9 @@ class VoterList(NamedTuple):
         """True if each running listener has had the time to report to this voter."""
         return all(page.has_heard_all for page in self.pages)
 
-    @property
-    def has_long_memory(self) -> bool:
-        """True if the voter has listened for as long as a silent listener is remembered."""
-        return all(page.listened_ms >= FORGET_MS_MIN for page in self.pages)
+    def has_listened_since(self, since_ms: int) -> bool:
+        """True if the voter has listened without a gap since ``since_ms``."""
+        return all(self.asked_ms - page.listened_ms <= since_ms for page in self.pages)
 
     @property
     def has_missed_nothing(self) -> bool:
@@ -118,7 +117,7 @@ class Census:
         earlier = {key: row._replace(is_silent=True) for key, row in self._known.items()}
         merged = earlier | newest  # N2
         self._known = {key: row for key, row in merged.items() if not row.report.leaving}
-        self.doubts = _doubts(lists, voters)
+        self.doubts = _doubts(lists, voters, since_ms=self._began_ms - FORGET_MS_MIN)
         if lists and not self._known:  # N5
             self.doubts.append(Doubt.NOBODY)
 
@@ -143,15 +142,17 @@ class Census:
         return not self.doubts and self.known_have(slot)
 
 
-def _doubts(lists: Sequence[VoterList], voters: int) -> list[Doubt]:
+def _doubts(lists: Sequence[VoterList], voters: int, since_ms: int) -> list[Doubt]:
     if not lists:
         return [Doubt.NO_LIST]
     doubts = []
-    informed = [each for each in lists if each.has_heard_all]
-    is_known_from_start = 2 * sum(each.has_missed_nothing for each in informed) > voters
-    if not informed:  # N4
+    witnesses = [each for each in lists if each.has_listened_since(since_ms)]
+    founders = [each for each in lists if each.has_missed_nothing]
+    if 2 * len(founders) > voters:
+        witnesses += founders
+    if not any(each.has_heard_all for each in witnesses or lists):  # N4
         doubts.append(Doubt.NOT_HEARD_ALL)
-    elif not is_known_from_start and not any(each.has_long_memory for each in informed):
+    elif not witnesses:
         doubts.append(Doubt.SHORT_MEMORY)
     pages = [page for each in lists for page in each.pages]
     if any(page.is_full for page in pages):  # N5

@@ -19,7 +19,7 @@ FIRST = ("", 0)
 SURE = ListenerPage(
     rows=(),
     is_last=True,
-    listened_ms=FORGOTTEN_MS,
+    listened_ms=2 * FORGOTTEN_MS,
     has_gap=False,
     has_heard_all=True,
     is_full=False,
@@ -85,6 +85,8 @@ PAUSED = listed(row("a"), listened_ms=SILENT_MS, has_gap=True, is_first_run=True
         ([YOUNG, YOUNG, FOUNDER], [Doubt.SHORT_MEMORY]),
         ([FOUNDER, PAUSED], [Doubt.SHORT_MEMORY]),
         ([VoterList(1000, [SURE, *YOUNG.pages])], [Doubt.SHORT_MEMORY]),
+        ([listed(row("a"), at_ms=2 * FORGOTTEN_MS)], [Doubt.SHORT_MEMORY]),  # waiting is no cure
+        ([YOUNG, listed(has_heard_all=False)], [Doubt.NOT_HEARD_ALL]),
         ([FOUNDER, FOUNDER], []),
         ([YOUNG, listed()], []),
         ([YOUNG, listed(is_full=True)], [Doubt.FULL]),

@@ -85,7 +85,7 @@ async def test_no_listener_is_no_yes(fleet):
 async def test_a_restarted_voter_cannot_know(fleet):
     await fleet.here.stop(1)
     await fleet.here.start(1)
-    ran = await fleet.run("--wait", 0)
+    ran = await fleet.run("--wait", SOON_S)
     assert (ran.code, "A silent listener may be missing" in ran.err) == (4, True)
 
 
