@@ -25,8 +25,8 @@ TIME_COLUMNS: Final = 12
 """The width of a line's prefix: a gap, the time of day and the symbol."""
 WRAP_LINES_MAX: Final = 4
 """Maximum number of screen lines for one event."""
-ELECTION_MS: Final = 3_600_000
-"""The events of this time after a change of leader do not push that change out of sight."""
+HEADLINE_MS: Final = 3_600_000
+"""The events of this time after a headline do not push the headline out of sight."""
 LISTED_MAX: Final = 500
 """Maximum number of events in a dialog."""
 
@@ -96,16 +96,25 @@ def log_picture(
     return tuple(lines) + ((),) * (height - len(lines))
 
 
-def with_election(picture: Picture, log: Sequence[LogLine], width: int, now_ms: int) -> Picture:
-    """``picture`` of the end of ``log``. If newer events have pushed a recent change of leader out
-    of the picture, that change takes the first line."""
-    election = next((line for line in reversed(log) if line.is_election), None)
-    if election is None or log[-1].at_ms - election.at_ms > ELECTION_MS or len(picture) < 2:
-        return picture
-    first, *_ = event_lines(election, width, chosen=False, now_ms=now_ms)
-    if first in picture:
-        return picture
-    return (spread(first, (("↑ more", "dim"),), width), *picture[1:])
+def _headlines(log: Sequence[LogLine]) -> list[LogLine]:
+    """The last change of leader and the largest burst of faults, of the recent events."""
+    recent = [line for line in log if log[-1].at_ms - line.at_ms <= HEADLINE_MS]
+    elections = [line for line in recent if line.is_election]
+    faults = [line for line in recent if line.parts and line.level == "warn"]
+    faults.sort(key=lambda line: len(line.parts))
+    return [*elections[-1:], *faults[-1:]]
+
+
+def with_headlines(picture: Picture, log: Sequence[LogLine], width: int, now_ms: int) -> Picture:
+    """``picture`` of the end of ``log``. Headlines that newer events have pushed out of the picture
+    take its first lines, but at most half of all lines."""
+    headlines = sorted(_headlines(log)[: len(picture) // 2], key=lambda line: line.at_ms)
+    pinned: list[Line] = []
+    for headline in headlines:
+        first, *_ = event_lines(headline, width, chosen=False, now_ms=now_ms)
+        if first not in picture[len(pinned) :]:
+            pinned.append(spread(first, (("pinned ", "dim"),), width))
+    return (*pinned, *picture[len(pinned) :])
 
 
 class EventLog(Lines, can_focus=True):
@@ -147,7 +156,7 @@ class EventLog(Lines, can_focus=True):
         self._held = self._log  # keep a reference, so that the id is not reused
         picture = log_picture(self._log, self._last, *size, chosen=self.has_focus, now_ms=now_ms)
         if self._chosen is None and not self.has_focus:
-            picture = with_election(picture, self._log, size.width, now_ms)
+            picture = with_headlines(picture, self._log, size.width, now_ms)
         self.put(picture)
 
     @property
