@@ -105,7 +105,7 @@ class TemplateMember(_Guarded):
             case "address" | "host" | "ip" | "port":
                 parts = _address_parts(member.address or "")
                 if not parts:
-                    self._leave_out("it has no address of the form HOST:PORT or HOST")
+                    self._leave_out("its address is not the HOST:PORT or HOST of one machine")
                 return parts.get(name) or Absent(f"its address has no {name}", self._leave_out)
             case _:
                 raise KeyError(name)
@@ -121,7 +121,8 @@ def _address_parts(text: str) -> dict[str, object]:
     """The fields that come from an address; none if ``text`` is neither HOST:PORT nor HOST."""
     host, port = split_port(text) or (kept(text), None)
     is_socket = host.lower() == "unix"  # nginx reads unix:80 as the path of a socket
-    if why_no_host(host) or is_socket:
+    is_wildcard = host in ("0.0.0.0", "::")  # a proxy would call its own machine
+    if why_no_host(host) or is_socket or is_wildcard:
         return {}
     address = f"[{host}]" if is_ipv6(host) else host
     return {

@@ -67,7 +67,9 @@ def test_text_that_is_not_read_does_no_harm():
     assert for_each("{{ m.address }}").text(facts(odd)) == b"10.0.0.1:80\n"
 
 
-@pytest.mark.parametrize("address", [None, "", "unix:80", "http://a:1", "a:0", "a:99999"])
+@pytest.mark.parametrize(
+    "address", [None, "", "unix:80", "0.0.0.0:80", "[0::0]:80", "http://a:1", "a:0", "a:99999"]
+)
 def test_a_member_without_a_usable_address_is_left_out(address):
     template = for_each("{{ loop.length }} {{ m.address }}")
     assert template.text(facts(member(), member("web/2", address))) == b"1 10.0.0.1:80\n"
