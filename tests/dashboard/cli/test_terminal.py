@@ -101,6 +101,8 @@ voters
 voters add X
 voters remove 9
 voters replace 9
+listeners
+listeners --wait 0
 shards --group X.json
 shards init
 shards balance
@@ -132,6 +134,7 @@ user list --users X.users
 user remove X --users X.users
 keys show
 keys rotate
+members drain X
 members leave X
 members leave X X
 """.strip().splitlines()
