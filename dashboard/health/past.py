@@ -59,14 +59,12 @@ def _leader_lines(leaders: Iterable[tuple[Ballot, int]], opened_ms: int) -> Iter
     for ballot, from_ms in sorted(leaders):
         if ballot == before or from_ms >= opened_ms:
             continue
-        name = f"voter {ballot.voter}"
+        name, leads = f"voter {ballot.voter}", f"leads under ballot {ballot}"
         if before is None:  # the election may lie before the history
-            yield LogLine(from_ms, "info", name, f"led under ballot {ballot}")
+            yield LogLine(from_ms, "info", name, leads)
         else:
-            how = f"became leader after voter {before.voter}"
-            if before.voter == ballot.voter:
-                how = "was elected again"
-            yield LogLine(from_ms, "good", name, f"{how}, under ballot {ballot}", is_election=True)
+            how = "elected again" if before.voter == ballot.voter else f"after voter {before.voter}"
+            yield LogLine(from_ms, "good", name, f"{leads}, {how}", is_election=True)
         before = ballot
 
 
