@@ -135,10 +135,10 @@ async def test_a_limited_reader_gets_a_whole_ring_or_none(ports):
         async with source.following(60):
             return FileTemplate(text, "t").text(source.facts())
 
-    assert await text_for("web/") == b"a:1"
     for text in (SERVERS, "{{ members() }}"):
         with pytest.raises(RenderError, match="may not read all"):
             await text_for("ring/", "web/1", text=text)
+    assert await text_for("web/") == b"a:1"
 
 
 async def test_an_etcd_port_is_refused(ports):

@@ -81,7 +81,10 @@ def test_a_member_without_a_usable_address_is_left_out(address):
 )
 def test_a_missing_field_leaves_out_only_its_member(value):
     template, bare = for_each(f"{{{{ {value} }}}}"), member("web/2", "b", None, attributes={})
-    assert template.text(facts(member(), bare)) == template.text(facts(member()))
+    try:
+        assert template.text(facts(member(), bare)) == template.text(facts(member()))
+    except RenderError as error:
+        pytest.fail(f"one member freezes the file: {error}")
 
 
 def test_a_missing_field_can_be_tested_or_have_a_default():
@@ -109,6 +112,8 @@ def test_an_empty_list_must_be_allowed(members):
     with pytest.raises(RenderError, match=r"serving\('web'\) is empty.*--allow-empty"):
         FileTemplate(source, "t").text(facts(*members))
     assert FileTemplate(source, "t", allow_empty=True).text(facts(*members)) == b"servers "
+    with pytest.raises(RenderError, match="--allow-empty"):
+        FileTemplate(source.replace("serving", "members"), "t").text(facts(member(address=None)))
 
 
 @pytest.mark.parametrize(
