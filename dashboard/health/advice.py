@@ -46,6 +46,7 @@ from trex_paxos.dashboard.health.view import (
     VoterView,
     awaited_ms,
     behind_slots,
+    lag_slots,
     silent_after_ms,
 )
 
@@ -377,7 +378,10 @@ def _in_short(found: Iterable[Finding]) -> str:
     grouped: dict[tuple[str, str], list[str]] = {}
     for each in found:
         kind, _, name = each.subject.partition(" ")
-        if each.code in ("ring", "group") or kind in ("client", "caller"):
+        if each.code in ("ring", "group", member_troubles.DOWN_CODE) or kind in (
+            "client",
+            "caller",
+        ):
             kind = each.subject
         grouped.setdefault((kind, each.short or each.words), []).append(name)
     parts = []
@@ -438,8 +442,10 @@ def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]
     causes = {(each.subject, each.code) for each in found}
     found += (each for each in topics.findings(facts) if (each.subject, each.code) not in causes)
     found += _about_listeners(view)
-    found += view.rings
-    found += member_troubles.findings(facts.reports.values())
+    troubles = list(member_troubles.findings(facts.reports.values()))
+    told = {(each.subject, each.short) for each in troubles}
+    found += (each for each in view.rings if (each.subject, each.short) not in told)
+    found += troubles
     found += view.group_findings
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return tuple(found)
@@ -674,11 +680,11 @@ def _about_listeners(view: View) -> Iterator[Finding]:
         "Check that its process runs and that its machine is reachable. No commit waits for it.",
     )
     yield from _listeners(
-        sorted(behind, key=lambda each: each.report.applied - each.report.tip),
+        sorted(behind, key=lambda each: -lag_slots(view, each)),
         "listener_behind",
         "behind",
         lambda each: (
-            f"is {fmt.plural(max(0, each.report.tip - each.report.applied), 'slot')} behind, for "
+            f"is {fmt.plural(lag_slots(view, each), 'slot')} behind, for "
             f"{fmt.age(each.report.behind_ms)}"
         ),
         "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "

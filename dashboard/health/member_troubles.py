@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble
 from trex_paxos.core.wire.messages import MemberTrouble, Status, VoterDigest
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
@@ -14,6 +16,8 @@ from trex_paxos.dashboard.health.finding import Finding, Level
 CHECK: Final = "members"
 CODE: Final = "ring"
 """With this code, the verdict treats a finding as it treats those on a store's ring."""
+DOWN_CODE: Final = "members_down"
+"""The verdict names a finding with this code, but stays "healthy": other members stand in."""
 _RECENTLY: Final = f"in the last {age(RECENT_MS)}"
 
 
@@ -69,6 +73,25 @@ def some_of(names: Sequence[str], total: int) -> str:
     return one_line(", ".join(names)) + more
 
 
+def _subject(ring: str) -> str:
+    return f"ring {ring}" if ring else "default ring"
+
+
+def suspects(ring: str, members: Collection[Member]) -> Iterator[Finding]:
+    """A finding if any of the ``members`` of ``ring`` are silent or failing, however few."""
+    if down := sum(map(is_suspect, members)):
+        share = f"{count(down)} of {plural(len(members), 'member')}"
+        yield Finding(
+            check=CHECK,
+            level="warn",
+            subject=_subject(one_line(ring)),
+            words=f"has {share} silent or failing",
+            advice="The tab Members says which, since when and why.",
+            code=DOWN_CODE,
+            short=f"{share} silent or failing",
+        )
+
+
 def _finding(trouble: MemberTrouble) -> Finding:
     ring = one_line(trouble.ring)
     parts = {
@@ -81,7 +104,7 @@ def _finding(trouble: MemberTrouble) -> Finding:
     return Finding(
         check=CHECK,
         level=text.level,
-        subject=f"ring {ring}" if ring else "default ring",
+        subject=_subject(ring),
         words=text.words.format_map(parts),
         advice=text.advice.format_map(parts),
         code=CODE,

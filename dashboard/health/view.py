@@ -208,7 +208,7 @@ class Trouble(msgspec.Struct, frozen=True, tag=True):
 
 
 class RingsJudged(msgspec.Struct, frozen=True, tag=True):
-    """The event with the ``findings`` on the data stores' rings that are not healthy now."""
+    """The event with the ``findings`` on the rings that are not healthy now."""
 
     at_ms: int
     findings: tuple[Finding, ...]
@@ -373,8 +373,8 @@ class View(msgspec.Struct, frozen=True):
     trouble: str = ""
     led: Ballot = NO_BALLOT
     """The highest ballot known to have led."""
-    counted: int | None = None
-    """Slots up to this one are counted in ``seconds``, or were committed before watching began."""
+    counted: int = 0
+    """Slots up to this one are counted in ``seconds``, or were committed while nobody watched."""
     left: Map[tuple[str, int], int] = Map()
     """The listeners that announced their shutdown, and when."""
     swept_s: int = 0
@@ -390,7 +390,7 @@ class View(msgspec.Struct, frozen=True):
     paused_ms: int = 0
     service: ServiceView | None = None
     rings: tuple[Finding, ...] = ()
-    """The findings about the data stores' rings that are not healthy."""
+    """The findings about the rings that are not healthy."""
     groups: tuple[GroupInfo, ...] = ()
     group_findings: tuple[Finding, ...] = ()
 
@@ -624,6 +624,8 @@ def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
         view = _fall_silent(view, known, at_ms)
         known = view.voter(event.voter) or known
     first = known.tip is None
+    if first or _is_out_of_touch(view):
+        view = _with(view, counted=max(view.counted, tip.tip_slot))
     if not first and digest.boot > known.boot:
         view = _restarted(view, known, digest, at_ms)
         known = view.voter(event.voter) or known
@@ -666,8 +668,6 @@ def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
             stuck_ms=stuck_ms,
         ),
     )
-    if view.counted is None:
-        view = _with(view, counted=tip.tip_slot)
     view = _merge_transitions(view, known, digest, at_ms)
     view = _settled(view, event.voter, tip, at_ms)
     view = _seated(view, tip, at_ms)
@@ -961,18 +961,26 @@ def _past_led(view: View, event: PastLed) -> View:
 # --- slots and time ---------------------------------------------------------------------------
 
 
+def _is_out_of_touch(view: View) -> bool:
+    """True at the start, after a cut and after a pause. The slots that arrive then may be old, and
+    say nothing about the rate of commits."""
+    if view.paused_ms and view.now_ms - view.resumed_ms < PAUSED_MS:
+        return True
+    return all(each.tip is None or each.silent for each in view.voters)
+
+
 def _fixed(view: View, event: Fixed) -> View:
     last = view.slots[-1].slot if view.slots else 0
     fresh = {each.slot: each for each in event.newest if each.slot > last}
     newest = [fresh[slot] for slot in sorted(fresh)]
     slots = (*view.slots, *newest)[-SLOTS_MAX:] if newest else view.slots
-    counted = event.first - 1 if view.counted is None else view.counted
-    commits = max(0, event.last - max(counted, event.first - 1))
+    uncounted = max(0, event.last - max(view.counted, event.first - 1))
+    commits = 0 if _is_out_of_touch(view) else uncounted
     view = _with(
         view,
         slots=slots,
         fixed_ms=max(event.at_ms, view.fixed_ms or 0),
-        counted=max(counted, event.last),
+        counted=max(view.counted, event.last),
     )
     return _count(view, event.at_ms // 1_000, commits)
 

@@ -91,7 +91,7 @@ KEYS: Final = """
 | 1 to 8 | the tabs (or click), also the empty ones |
 | tab, arrows | move; what is selected is what Explain explains |
 | e, Enter | explain what is selected, or the cluster |
-| g | explain a ballot, slot or voter by name |
+| g | explain a time of day (03:12), a ballot, a slot or a voter |
 | ctrl+p | every command by name |
 | h, s | hand over leadership, take a snapshot (with --admin) |
 | space, +, - | in a replay: pause, faster, slower |
@@ -367,7 +367,7 @@ class DashApp(App[None]):
         self.push_screen(Words(lambda: words))
 
     def action_go_to(self) -> None:
-        """Ask for the name of a ballot, slot or voter, and show the explanation."""
+        """Ask for a time of day, ballot, slot or voter, and show the explanation."""
 
         def found(subject: Subject | None) -> None:
             if subject is not None:
@@ -417,7 +417,7 @@ class DashApp(App[None]):
             yield SystemCommand(pane.TITLE, "To this tab", partial(self.action_tab, at))
         yield SystemCommand("Explain", "What is selected, or the cluster", self.action_explain)
         yield SystemCommand("Explain the cluster", "All findings", partial(self.explain, None))
-        yield SystemCommand("Go to", "Explain a ballot, slot or voter by name", self.action_go_to)
+        yield SystemCommand("Go to", "Explain a time, ballot, slot or voter", self.action_go_to)
         yield SystemCommand("Help", "The keys and the signs", self.action_help)
         dark = self.current_theme.dark
         yield SystemCommand(

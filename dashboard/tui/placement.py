@@ -134,6 +134,8 @@ class ShownRing(msgspec.Struct, frozen=True):
     """True if this is the ring of a data store."""
     has_absences: bool = False
     """True if an ordinary member is down or drained since a known time."""
+    longest: Mapping[str, int] = Map()
+    """The length of the longest "id", "zone" and "address"."""
 
     def of(self, member: str) -> Holding:
         """How much of the ring ``member`` holds, as first replica and as any replica."""
@@ -251,6 +253,11 @@ def _placed(
         not_up={name: shown_state(each) for name, each in members.items() if each.state != "up"},
         has_nodes=any(member.node for member in members.values()),
         has_absences=any(condition_of(member).since_ms for member in members.values()),
+        longest={
+            "id": max(map(len, members), default=0),
+            "zone": max((len(each.zone or "") for each in members.values()), default=0),
+            "address": max((len(each.address or "") for each in members.values()), default=0),
+        },
     )
 
 

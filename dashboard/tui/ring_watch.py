@@ -1,4 +1,4 @@
-"""Judges the data stores' rings for the dashboard's first line, in a separate thread."""
+"""Judges the rings for the dashboard's first line, in a separate thread."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, settings_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.member_troubles import DOWN_CODE, suspects
 from trex_paxos.dashboard.health.ring_verdict import RingJudge
 from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -36,7 +37,7 @@ class RingWatch:
         """True if the rings in ``state`` should be judged now. The caller must then call
         :meth:`judge`."""
         is_same = state.members is self._state.members and state.config is self._state.config
-        if is_same or not (state.nodes or self._found) or time.monotonic() < self._next_s:
+        if is_same or not (state.members or self._found) or time.monotonic() < self._next_s:
             return False
         self._state, self._next_s = state, float("inf")
         return True
@@ -44,11 +45,16 @@ class RingWatch:
     async def judge(self) -> None:
         """Judge the health of the rings in the state that :meth:`takes` has accepted."""
         began_s = time.monotonic()
-        if not self._found:  # the line must not stay "healthy" while a large ring is laid out
+        # The line must not stay "healthy" while a large ring is laid out.
+        if not self._has_unhealthy_store:
             await self._publish(only_counts=True)
-        if self._found:
+        if self._has_unhealthy_store:
             await self._publish(only_counts=False)
         self._next_s = time.monotonic() + pause_after(time.monotonic() - began_s)
+
+    @property
+    def _has_unhealthy_store(self) -> bool:
+        return any(each.code != DOWN_CODE for each in self._found)
 
     async def _publish(self, *, only_counts: bool) -> None:
         work = partial(self._findings, self._state, only_counts=only_counts)
@@ -65,4 +71,6 @@ class RingWatch:
                 verdict = self._judge.verdict(*ring, state.config, only_counts=only_counts)
                 if verdict.state != "healthy":
                     found.append(verdict.finding)
+            else:
+                found += suspects(name, list(members_of(state, name)))
         return tuple(found)

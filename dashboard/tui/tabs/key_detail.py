@@ -27,8 +27,9 @@ from trex_paxos.dashboard.tui.key_history import (
     read_written,
 )
 from trex_paxos.dashboard.tui.key_values import SHOWN_MAX, ValueLines, key_lines, value_lines
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, wrap
-from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
+from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable
 from trex_paxos.listeners.listener import Listener
 
 REST_S: Final = 0.1

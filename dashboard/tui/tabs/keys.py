@@ -21,9 +21,10 @@ from trex_paxos.dashboard.tui.key_history import PREVIEW_CHARS
 from trex_paxos.dashboard.tui.key_tree import KeySearch, KeyTree, TreeRow
 from trex_paxos.dashboard.tui.tabs.key_detail import KeyDetail
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
+from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable
 from trex_paxos.listeners.listener import Listener
 
 COLUMNS: Final = (

@@ -34,15 +34,10 @@ from trex_paxos.dashboard.health.view import (
 )
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, look, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.dashboard.tui.widgets.rows import (
-    GUTTER,
-    Cell,
-    Column,
-    RowTable,
-    line_of,
-)
+from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, RowTable, line_of, short_name
 from trex_paxos.dashboard.tui.widgets.table import cursor_style
 
 Key: TypeAlias = tuple[str, int]
@@ -71,20 +66,23 @@ class Standing(msgspec.Struct, frozen=True, gc=False):
     stale: bool
 
 
+OVERDUE: Final = Standing(3, "~", "~", "overdue", "note", True)
+"""A listener that was at the tip, but whose report of the newer slots is late."""
 LEGEND: Final = (
     ("·", "ok", "at tip"),
     ("◦", "dim", "starting"),
+    ("~", "note", "overdue"),
     ("+", "note", "behind"),
     ("#", "warn", "over 3 s"),
     ("@", "bad", "over 10 s"),
     ("×", "bad", "silent"),
-    ("-", "dim", "left"),
 )
 """The characters of the map, the mildest first: (mark, tone, meaning)."""
 
 
-def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
-    """The state of ``listener`` at ``now_ms``: silent after ``limit_ms`` without a report."""
+def standing(listener: ListenerView, now_ms: int, limit_ms: int, tip_slot: int = 0) -> Standing:
+    """The state of ``listener`` at ``now_ms``: silent after ``limit_ms`` without a report.
+    ``tip_slot`` is the cluster's newest slot."""
     report = listener.report
     unheard_ms = now_ms - listener.heard_ms
     stale = is_overdue(listener, now_ms, limit_ms)
@@ -94,8 +92,15 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int) -> Standing:
         return Standing(6, "×", "✗", f"silent {age(unheard_ms)}", "bad", True)
     if not report.ready and report.uptime_s < STARTING_S:
         return Standing(2, "◦", "◦", "starting", "dim", stale)
-    if report.age_ms is not None:
-        return _standing_by_age(listener, stale=stale)
+    by_report = _standing_by_lag if report.age_ms is None else _standing_by_age
+    reported = by_report(listener, stale=stale)
+    if stale and reported.tone == "ok" and report.applied < tip_slot:
+        return OVERDUE
+    return reported
+
+
+def _standing_by_lag(listener: ListenerView, *, stale: bool) -> Standing:
+    report = listener.report
     behind_ms = report.behind_ms
     if behind_ms > BEHIND_BAD_MS:
         return Standing(5, "@", "✗", f"behind {age(behind_ms)}", "bad", stale)
@@ -120,7 +125,7 @@ def _standing_by_age(listener: ListenerView, *, stale: bool) -> Standing:
 
 COLUMNS: Final = (
     Column("state", "state", 15),
-    Column("name", "name", 12, grows=18),
+    Column("name", "name", 12, grows=18, is_name=True),
     Column("lag", "lag", 7, right=True),
     Column("applied", "applied", 9, rank=1, right=True, grows=4),
     Column("heard", "heard", 9, right=True),
@@ -187,6 +192,8 @@ class HeatMap(ScrollView, can_focus=True):
         self._cursor = 0
         self._across = 1
         self._pitch = 1
+        self.was_moved = False
+        """True once the cursor has left the place where it began."""
 
     def show(self, keys: Sequence[Key], standings: Mapping[Key, Standing]) -> None:
         """Show one mark for each listener in ``keys``, as given in ``standings``. Only lines that
@@ -239,7 +246,7 @@ class HeatMap(ScrollView, can_focus=True):
         if not 0 <= at < len(self._keys) or at == self._cursor:
             return
         self._redraw(self._cursor // self._across)
-        self._cursor = at
+        self._cursor, self.was_moved = at, True
         line = at // self._across
         self._redraw(line)
         top, height = self.scroll_offset.y, max(1, self.size.height)
@@ -319,6 +326,7 @@ commit: what it misses, it repairs by itself. This tab shows what each one last 
 | `! 3.2 s old` | no majority of the voters has confirmed its ring for three seconds |
 | `✗ 12 s old` | over ten seconds: look at its network and load |
 | `! behind 3.2 s` | a listener of 0.5.0 or older, which reports no age, has lacked slots so long |
+| `~ overdue` | its next report is late, and the cluster has newer slots |
 | `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
 | `◦ starting` | in its first seconds, not yet ready |
 
@@ -346,7 +354,7 @@ give each listener its own name. `here` marks this dashboard, which is a listene
 
 ## The map
 One character for each listener, in order of name, so that each keeps its place:
-`·` at tip, `◦` starting, `+` behind, `#` over 3 s, `@` over 10 s, `×` silent, `-` left.
+`·` at tip, `◦` starting, `~` overdue, `+` behind, `#` over 3 s, `@` over 10 s, `×` silent.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -413,9 +421,10 @@ One character for each listener, in order of name, so that each keeps its place:
     def _draw(self) -> None:
         view = self._view
         limit_ms = listener_silent_ms(view)
-        now_ms = view.now_ms
+        now_ms, tip_slot = view.now_ms, view.tip_slot
         everyone = {
-            key: standing(listener, now_ms, limit_ms) for key, listener in view.listeners.items()
+            key: standing(listener, now_ms, limit_ms, tip_slot)
+            for key, listener in view.listeners.items()
         }
         # A silent listener does not count: a killed process returns under the same name.
         live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
@@ -440,7 +449,8 @@ One character for each listener, in order of name, so that each keeps its place:
         self._draw_detail()
 
     def _swap(self, *, mapped: bool) -> None:
-        selected = self._selected
+        # The map also comes by itself, as more listeners are heard. Nobody has chosen a row then.
+        selected = None if self._chosen is None and mapped else self._selected
         focused = self._table.has_focus or self._map.has_focus
         self._mapped = mapped
         self._map.display = mapped
@@ -449,7 +459,7 @@ One character for each listener, in order of name, so that each keeps its place:
             self._map.show(sorted(self._standings), self._standings)
             if selected is not None:
                 self._map.select(selected)
-        elif selected is not None:
+        elif selected is not None and self._map.was_moved:  # or else the worst come into sight
             order = ordered(self._view.listeners, self._standings, self._order)
             self._table.show(order, self._cells)
             self._table.select(selected)
@@ -498,22 +508,21 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _draw_summary(self, everyone: Mapping[Key, Standing], versions: Mapping[str, int]) -> None:
         width = max(20, self.size.width)
-        self._summary.put(
-            (
-                ((cut(self._counts(everyone), width), "strong"),),
-                ((cut(self._oddities(versions), width), ""),),
-            )
-        )
+        counts, *rest = wrap(self._counts(everyone), width, 2)
+        second = "   ".join([*rest, self._oddities(versions)])
+        self._summary.put((((counts, "strong"),), ((cut(second, width), ""),)))
 
     def _counts(self, everyone: Mapping[Key, Standing]) -> str:
         if not everyone:
             return "no listener was heard of yet" + self._voter_totals(0)
-        ranks = Counter(each.rank for each in everyone.values())
+        ranks = Counter(each.rank for each in everyone.values() if each is not OVERDUE)
         text = f"{plural(len(everyone), 'listener')}: {count(ranks[1])} at tip"
         text += f", {count(ranks[3] + ranks[4] + ranks[5])} behind"
         if ranks[4] + ranks[5]:
             text += f" ({count(ranks[4] + ranks[5])} over {BEHIND_MS // 1000} s)"
         text += f", {count(ranks[6])} silent"
+        if overdue := len(everyone) - ranks.total():
+            text += f", {count(overdue)} overdue"
         if ranks[2]:
             text += f", {count(ranks[2])} starting"
         text += self._voter_totals(len(everyone))
@@ -569,7 +578,7 @@ One character for each listener, in order of name, so that each keeps its place:
                 lines.append((("no name begins so: escape shows all again", "dim"),))
         else:
             lines.append(self._headline(key, listener, how))
-            words = _numbers(key, listener)
+            words = _numbers(key, listener, lag_slots(self._view, listener))
             if key[0] in self._twice:
                 words += "; ! another process uses this name too"
             lines += [((text, ""),) for text in wrap(words, width, 3)]
@@ -579,7 +588,7 @@ One character for each listener, in order of name, so that each keeps its place:
         heard = self._heard(listener).removesuffix(" via")
         words = "heard itself" if listener.direct else "heard through a voter"
         words += " just now" if heard == "now" else f" {heard} ago"
-        name = cut(line_of(key[0]), max(20, self.size.width) // 2)
+        name = short_name(line_of(key[0]), max(20, self.size.width) // 2)
         return (
             (f"{GUTTER} {name}", "strong"),
             (f"  {how.sign} {how.word}", how.tone),
@@ -613,11 +622,11 @@ One character for each listener, in order of name, so that each keeps its place:
         (self._map if self._mapped else self._table).focus()
 
 
-def _numbers(key: Key, listener: ListenerView) -> str:
+def _numbers(key: Key, listener: ListenerView, lag: int) -> str:
     report = listener.report
     stored = "no store" if report.stored < 0 else f"stored {count(report.stored)}"
     return (
-        f"applied {count(report.applied)} of {count(report.tip)}, {stored}; "
+        f"applied {count(report.applied)} of {count(report.applied + lag)}, {stored}; "
         f"{plural(report.gaps, 'gap')}, {plural(report.repairs, 'repair')}, "
         f"{plural(report.catchups, 'catch-up')}, {plural(report.resets, 'reset')} in "
         f"{age(report.uptime_s * 1000)}; version {line_of(report.version) or '?'}, "

@@ -11,15 +11,16 @@ from trex_paxos.core.metadata.commands import Claim
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed, last_state
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable
+from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable
 
 COLUMNS: Final = (
     Column("turn", "turn", 9),
     Column("kind", "kind", 8, rank=2),
-    Column("name", "name", 22, grows=40),
-    Column("value", "value", 14, grows=24),
+    Column("name", "name", 22, grows=40, is_name=True),
+    Column("value", "value", 14, grows=24, is_name=True),
     Column("lease", "lease", 7, rank=3, right=True),
     Column("since", "since slot", 10, rank=1, right=True),
 )

@@ -21,7 +21,7 @@ from trex_paxos.core.metadata.members.conditions import BY_STATE, condition_of
 from trex_paxos.core.metadata.members.marks import own_attributes
 from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, ring_name_of
-from trex_paxos.core.metadata.rings.ring import key_token, member_tokens
+from trex_paxos.core.metadata.rings.ring import member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
 from trex_paxos.dashboard.health.member_checks import holding_lease
@@ -43,6 +43,7 @@ from trex_paxos.dashboard.tui.placement import (
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
 from trex_paxos.dashboard.tui.tabs.gone_strip import GoneStrip
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane
+from trex_paxos.dashboard.tui.tabs.member_words import key_lines, why_down
 from trex_paxos.dashboard.tui.tabs.ring_findings import (
     SIGNS,
     in_words,
@@ -50,10 +51,11 @@ from trex_paxos.dashboard.tui.tabs.ring_findings import (
     report_style,
     why_waiting,
 )
+from trex_paxos.dashboard.tui.widgets.columns import Column, needed_width
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import RingPicture, legend
-from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, line_of
+from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, RowTable, line_of, short_name
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 FLOWS_SHOWN: Final = 3
@@ -64,7 +66,9 @@ DETAIL_LINES: Final = 7
 FINDINGS_LINES_MIN: Final = 5
 """The findings may take this many lines, or a quarter of the tab if that is more."""
 WIDE_COLUMNS: Final = 110
-"""From this screen width on, the picture takes a third of the width."""
+"""From this screen width on, the picture takes a third of the width, if the table leaves that."""
+PICTURE_COLUMNS: Final = 36
+"""The width of the small picture, as in the style sheet."""
 
 STATES: Final = {
     "down": ("✗", "bad"),
@@ -79,21 +83,21 @@ STATES: Final = {
 COLUMNS: Final = (
     Column("letter", "", 1),
     Column("state", "state", 10),
-    Column("id", "id", 21, grows=32),
-    Column("zone", "zone", 6, rank=2, grows=6),
+    Column("id", "id", 20, grows=33, is_name=True),
+    Column("zone", "zone", 6, rank=2, grows=6, is_name=True),
     Column("share", "share", 7, right=True),
     Column("ranges", "ranges", 6, rank=4, right=True),
     Column("held", "copies", 7, rank=5, right=True),
     Column("weight", "weight", 6, rank=6, right=True),
     Column("lease", "lease", 7, rank=7, right=True),
-    Column("address", "address", 15, rank=3, grows=12),
+    Column("address", "address", 15, rank=3, grows=12, is_name=True),
     Column("since", "since slot", 10, rank=8, right=True),
 )
 NODE_COLUMNS: Final = (
     COLUMNS[0],
     Column("state", "status", 11),
     Column("for", "for", 7, right=True),
-    Column("id", "id", 12, grows=41),
+    Column("id", "id", 11, grows=42, is_name=True),
     COLUMNS[3],
     Column("share", "share", 7, rank=1, right=True),
     COLUMNS[5],
@@ -111,11 +115,13 @@ def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> 
     order."""
     members = placement.members
     ids: Sequence[str] = placement.by_share
-    if order != "share":
+    if order == "id":
         ids = list(members)
     if prefix:
         ids = [name for name in ids if name.startswith(prefix)]
     if order == "state":
+        # The few members whose check fails must not drown among the silent ones of a dead zone.
+        ids = sorted(ids, key=lambda name: condition_of(members[name]).why != "failing")
         ranks = {state: at for at, state in enumerate(STATES)}
         ids = sorted(ids, key=lambda name: ranks.get(shown_state(members[name]), len(ranks)))
     return ids[::-1] if reverse else ids
@@ -125,7 +131,7 @@ class MembersPane(ListPane):
     """The tab that shows the members and the data moves of one ring at a time."""
 
     TITLE = "Members"
-    ORDERS = ("share", "id", "state")
+    ORDERS = ("state", "id", "share")
     ASCENDING = ("id", "state")
     HELP = """\
 A **member** is a server that the cluster's metadata knows: an id, perhaps an address and a zone, a
@@ -189,20 +195,23 @@ up: from whom, to whom, how much of the ring (a part that two members must copy 
 from members to others while you looked. TRex says who must copy what; copying is the members' task.
 
 ## The table
+Members that are down come first. The picture makes way for long ids, zones and addresses.
 **share** is the part of the ring of which the member is the first owner, and **ranges** is the
 number of ranges in that part. **copies** is the part of which it keeps any copy, so that column
 adds up to the replication factor. For nodes it is called **stores**.
 **lease**: the member leaves by itself if that lease expires. A node goes down instead.
 
 ## Keys
-`o` sort by share, id or state, `r` reverse, `/` only ids that begin so, `k` who owns a key,
+`o` sort by state, id or share, `r` reverse, `/` only ids that begin so, `k` who owns a key,
 `n` the next ring, `p` with or without the picture, `escape` back, `enter` or `e` explain the one
 selected. A click on the band selects the first owner there.
+
+`k` also shows the member that `pick` gives, which gets the requests for the key.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("n", "ring", "Ring", tooltip="Show the next ring"),
-        Binding("o", "sort", "Order", tooltip="By share, id or state"),
+        Binding("o", "sort", "Order", tooltip="By state, id or share"),
         Binding("r", "reverse", "Reverse", show=False, tooltip="Turn the order round"),
         Binding("slash", "filter", "Filter", key_display="/", tooltip="Only ids that begin so"),
         Binding("k", "key", "Key", tooltip="Who owns a key"),
@@ -230,6 +239,9 @@ selected. A click on the band selects the first owner there.
         self._placement: ShownRing = NOWHERE
         self._chosen: str | None = None
         """The name of the ring that the user has chosen."""
+        self._wants_picture: bool | None = None
+        """The user's choice; None shows the picture if there is room."""
+        self._why_down = ""
         self._working = False
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
@@ -325,6 +337,8 @@ selected. A click on the band selects the first owner there.
             took_s = time.monotonic() - began_s
             self._next_s = began_s + took_s + pause_after(took_s)
             self._working = False
+        self._why_down = why_down(self._placement)
+        self._share_width()
         self._picture.letters.give(self._placement.holdings)
         self._findings.follow(self._placement, self._state, self._view.now_ms)
         self._draw()
@@ -338,6 +352,26 @@ selected. A click on the band selects the first owner there.
         self._draw_moves()
         self._draw_detail()
         self._draw_findings()
+
+    def _share_width(self) -> None:
+        """Give the picture what the table leaves. A narrow table must show the whole ids, and a
+        wide table also the zones and addresses."""
+        width = self.size.width
+        if not width:  # another tab is shown
+            return
+        is_wide = width >= WIDE_COLUMNS
+        needed = sum(
+            needed_width(column, self._placement.longest.get(column.name, 0))
+            for column in self._columns
+            if not column.rank or (is_wide and (column.is_name or column.name == "share"))
+        )
+        spare = width - needed - len(GUTTER) - self._table.styles.scrollbar_size_vertical
+        is_roomy = is_wide and spare > width // 3
+        is_shown = spare >= PICTURE_COLUMNS if self._wants_picture is None else self._wants_picture
+        if (is_roomy, is_shown) != (self.has_class("-roomy"), self._left.display):
+            self.set_class(is_roomy, "-roomy")
+            self._left.display = is_shown
+            self.call_after_refresh(self._draw)
 
     def _draw_findings(self) -> None:
         lines_max = max(FINDINGS_LINES_MIN, self.size.height // 4)
@@ -437,7 +471,8 @@ selected. A click on the band selects the first owner there.
         for piece in states:
             line += [("  ", ""), piece]
         words: Line = ((cut(self._ring_words(), self._right_width), "dim"),)
-        self._summary.put((*self._ring_title(), tuple(line), words))
+        down = [((text, "bad"),) for text in wrap(self._why_down, self._right_width, 2) if text]
+        self._summary.put((*self._ring_title(), tuple(line), *down, words))
 
     def _ring_title(self) -> Sequence[Line]:
         """The line that names the ring on the screen, if there are several rings."""
@@ -506,27 +541,19 @@ selected. A click on the band selects the first owner there.
 
     def _draw_detail(self) -> None:
         width = self._right_width
-        lines = self._key_lines(width) if self._key.display else self._member_lines(width)
-        self._detail.put(tuple(((text, style),) for text, style in lines[:DETAIL_LINES]))
+        if self._key.display:
+            lines = self._key_lines(width)
+        else:
+            lines = self._member_lines(width)[:DETAIL_LINES]
+        self._detail.put(tuple(((text, style),) for text, style in lines))
 
     def _key_lines(self, width: int) -> list[tuple[str, str]]:
         key = self._key.value
         if not key:
             return [("type a key to see its owners", "dim")]
-        replicas = self._placement.ring.replicas(key)
-        lines = [(f"token {token_text(key_token(key))}", "")]
-        if not replicas:
-            return [*lines, ("nobody: the ring is empty", "warn")]
-        for at, name in enumerate(replicas):
-            member = self._placement.state.members.get(name)
-            zone = f" in {line_of(member.zone)}" if member and member.zone else ""
-            state = f" {self._status_cell(member)[0]}" if member else " left"
-            letter, _ = self._picture.mark(name)
-            words = (
-                f"{'first owner' if at == 0 else 'owner':11} {letter} {line_of(name)}{zone}{state}"
-            )
-            lines.append((cut(words, width), "strong" if at == 0 else ""))
-        return lines
+        return key_lines(
+            self._placement, key, width, letter_of=self._picture.mark, status_of=self._status_cell
+        )
 
     def _member_lines(self, width: int) -> list[tuple[str, str]]:
         name = self._table.selected
@@ -540,10 +567,12 @@ selected. A click on the band selects the first owner there.
         held = placement.of(member.id)
         tokens = len(member_tokens(member, placement.ring.settings.tokens_per_weight))
         how = "given" if member.tokens is not None else "derived"
-        head = f"{GUTTER} {line_of(member.id)}  {self._status_cell(member)[0]}"
+        status = self._status_cell(member)[0]
         condition = condition_of(member)
         if since_ms := member.node.since_ms if member.node else condition.since_ms:
-            head += f" since {moment(since_ms)}"
+            status += f" since {moment(since_ms)}"
+        room = width - len(f"{GUTTER}   {status}")
+        head = f"{GUTTER} {short_name(line_of(member.id), room)}  {status}"
         zone, address = line_of(member.zone or "no zone"), line_of(member.address or "no address")
         lease_id = member.lease or holding_lease(member)
         lease = f"lease {lease_id}" if lease_id else "no lease"
@@ -617,7 +646,7 @@ selected. A click on the band selects the first owner there.
 
     def on_resize(self) -> None:
         """Redraw the texts for the new width."""
-        self.set_class(self.size.width >= WIDE_COLUMNS, "-roomy")
+        self._share_width()
         self.call_after_refresh(self._draw)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
@@ -644,8 +673,8 @@ selected. A click on the band selects the first owner there.
 
     def action_picture(self) -> None:
         """Show or hide the picture."""
-        self._left.display = not self._left.display
-        self.call_after_refresh(self._draw)
+        self._wants_picture = not self._left.display
+        self._share_width()
 
     def action_back(self) -> None:
         """Close an open key lookup; otherwise clear the filter."""

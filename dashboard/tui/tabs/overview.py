@@ -18,11 +18,12 @@ from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.tabs.service import headline, service_name
+from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
 from trex_paxos.dashboard.tui.widgets.header import NOW_MS, whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, Column, RowTable, arranged
+from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, RowTable
 from trex_paxos.dashboard.tui.widgets.slots import SlotLane, Sparks
 from trex_paxos.dashboard.tui.widgets.timeline import Timeline
 from trex_paxos.listeners.listener import replica_of

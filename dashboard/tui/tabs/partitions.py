@@ -13,15 +13,16 @@ from trex_paxos.dashboard.health.finding import SIGNS, Finding, Level
 from trex_paxos.dashboard.health.group_words import waited
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.dashboard.tui.widgets.rows import Cell, Column, RowTable, line_of
+from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable, line_of
 
 COLUMNS: Final = (
-    Column("name", "group, partition", 20, grows=28),
+    Column("name", "group, partition", 20, grows=28, is_name=True),
     Column("state", "state", 24),
     Column("waited", "no owner for", 14),
-    Column("worker", "worker", 14, grows=40),
+    Column("worker", "worker", 14, grows=40, is_name=True),
 )
 NO_GROUPS: Final = "There is no group of workers."
 STATE_ROWS_MAX: Final = 8

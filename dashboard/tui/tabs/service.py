@@ -12,9 +12,10 @@ from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.dashboard.fmt import one_line
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane
-from trex_paxos.dashboard.tui.widgets.rows import Column, RowTable
+from trex_paxos.dashboard.tui.widgets.rows import RowTable
 
 COLUMNS: Final = (
     Column("method", "method", 18, grows=14),

@@ -78,14 +78,13 @@ class Question(msgspec.Struct, frozen=True):
 QUESTIONS: Final = (
     Question(
         "who owns what",
-        "SELECT replicas[1] AS owner, count(*) AS ranges,\n"
-        "  round(100 * sum(end_token::HUGEINT - start_token + 1) / 2::DOUBLE ** 64, 2) AS percent\n"
-        "FROM ring GROUP BY owner ORDER BY percent DESC, owner",
+        "SELECT ring, member AS owner, ranges, round(100 * share, 2) AS percent\n"
+        "FROM ring_shares ORDER BY ring, percent DESC, owner",
     ),
     Question(
         "members by zone",
-        "SELECT zone, state, count(*) AS members, sum(weight)::BIGINT AS weight\n"
-        "FROM members_at($slot) GROUP BY ALL ORDER BY ALL",
+        "SELECT ring, zone, state, count(*) AS members, sum(weight)::BIGINT AS weight\n"
+        "FROM ring_members_at($slot) GROUP BY ALL ORDER BY ALL",
     ),
     Question("members at the slot of the slider", "FROM members_at($slot) ORDER BY id"),
     Question("config at the slot of the slider", "FROM config_at($slot) ORDER BY key"),

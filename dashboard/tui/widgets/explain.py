@@ -19,6 +19,7 @@ from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.finding import SIGNS
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations
+from trex_paxos.dashboard.tui.time_of_day import explain_time, time_of_day
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 
 NEW_WORDS_S: Final = 1.0
@@ -35,6 +36,8 @@ def explain(view: View, subject: Subject | None) -> str:
     name = subject.name
     if subject.kind == "voter" and name.isascii() and name.isdigit():
         return explanations.explain_voter(view, int(name))
+    if subject.kind == "time":
+        return explain_time(view, name)
     if subject.kind == "ballot":
         return explanations.explain_ballot(view, name)
     if subject.kind == "slot" and name.isascii() and name.isdigit():
@@ -62,7 +65,9 @@ def _explain_all(view: View) -> str:
 
 
 def subject_of(words: str) -> Subject | None:
-    """Parse "0.17.3" (a ballot), "12486" (a slot) or "voter 3". None for any other text."""
+    """Parse "03:12" (a time), "0.17.3" (a ballot), "12486" (a slot) or "voter 3", or give None."""
+    if clock := time_of_day(words):
+        return Subject("time", clock)
     kind, _, name = words.strip().replace(",", "").lower().rpartition(" ")
     if not (name.isascii() and name.replace(".", "").isdigit()):
         return None
@@ -119,15 +124,15 @@ class Words(ModalScreen[None]):
 
 
 class GoTo(ModalScreen[Subject | None]):
-    """A dialog that asks for a ballot, slot or voter by name."""
+    """A dialog that asks for a time of day, a ballot, a slot or a voter."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "dismiss", "Cancel")]
 
     def compose(self) -> ComposeResult:
         """Create the question and the input line."""
         with Vertical(id="goto"):
-            yield Label("Explain which ballot (0.17.3), slot (12486) or voter (voter 3)?")
-            yield Input(placeholder="0.17.3 or 12486 or voter 3")
+            yield Label("Explain which time of day, ballot, slot or voter?")
+            yield Input(placeholder="03:12 or 0.17.3 or 12486 or voter 3")
             yield Label("", id="goto-wrong")
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
@@ -136,5 +141,5 @@ class GoTo(ModalScreen[Subject | None]):
         if found is not None:
             self.dismiss(found)
             return
-        words = "Not understood. Type a ballot like 0.17.3, a slot like 12486, or voter 3"
+        words = "Not understood. Type a time (03:12), a ballot (0.17.3), a slot (12486) or voter 3"
         self.query_one("#goto-wrong", Label).update(words)

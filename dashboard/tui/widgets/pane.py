@@ -14,9 +14,9 @@ from trex_paxos.dashboard.tui.feed import Feed
 class Subject(msgspec.Struct, frozen=True):
     """The thing that Explain is asked about.
 
-    ``kind`` is "voter", "ballot", "slot", "listener", "member", "claim", "key", "prefix", "group"
-    or "verdict". ``name`` is the subject's id as text. ``instance`` is a listener's instance, else
-    0.
+    ``kind`` is "voter", "ballot", "slot", "listener", "member", "claim", "key", "prefix", "group",
+    "time" or "verdict". ``name`` is the subject's id as text. ``instance`` is a listener's
+    instance, else 0.
     """
 
     kind: str

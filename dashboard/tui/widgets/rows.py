@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
-import msgspec
 from rich.cells import cell_len, set_cell_size
 from rich.segment import Segment
 from rich.style import Style
@@ -21,6 +20,7 @@ from textual.message import Message
 from textual.strip import Strip
 
 from trex_paxos.dashboard.fmt import visible
+from trex_paxos.dashboard.tui.widgets.columns import GAP_COLUMNS, Column, arranged
 from trex_paxos.dashboard.tui.widgets.lines import look
 from trex_paxos.dashboard.tui.widgets.table import CursorTable, cursor_style
 
@@ -30,23 +30,6 @@ Cell: TypeAlias = tuple[str, str]
 """A text, and the name of a style from the module ``lines``."""
 GUTTER: Final = "▸"
 """The mark in front of the selected row."""
-GAP_COLUMNS: Final = 1
-"""The space between two columns."""
-
-
-class Column(msgspec.Struct, frozen=True):
-    """A column that is at least ``width`` cells wide.
-
-    If not all columns fit, the columns with the highest ``rank`` are dropped first. Spare width
-    goes to the columns in order, up to ``grows`` cells each.
-    """
-
-    name: str
-    title: str
-    width: int
-    rank: int = 0
-    right: bool = False
-    grows: int = 0
 
 
 def line_of(text: str) -> str:
@@ -63,21 +46,19 @@ def fitted(text: str, width: int, *, right: bool = False) -> str:
     return " " * (width - length) + text if right else text + " " * (width - length)
 
 
-def arranged(columns: Sequence[Column], width: int) -> tuple[tuple[int, int], ...]:
-    """Which of ``columns`` (by index) fit into ``width`` cells, and how wide each is."""
-    shown = list(range(len(columns)))
-    while len(shown) > 1:
-        needed = sum(columns[at].width + GAP_COLUMNS for at in shown)
-        if needed <= width or not any(columns[at].rank for at in shown):
-            break
-        shown.remove(max(shown, key=lambda at: (columns[at].rank, at)))
-    space = width - sum(columns[at].width + GAP_COLUMNS for at in shown)
-    widths = []
-    for at in shown:
-        more = max(0, min(columns[at].grows, space))
-        space -= more
-        widths.append((at, columns[at].width + more))
-    return tuple(widths)
+def short_name(name: str, width: int) -> str:
+    """``name`` in at most ``width`` cells. The middle is left out, because ids, zones and addresses
+    often differ only at the end."""
+    if cell_len(name) <= width:
+        return name
+    width = max(1, width)
+    end = set_cell_size(name[::-1], width // 2)[::-1]
+    return fitted(name, width - width // 2) + end
+
+
+def _in_column(text: str, column: Column, width: int) -> str:
+    line = short_name(line_of(text), width) if column.is_name else line_of(text)
+    return fitted(line, width, right=column.right)
 
 
 class RowTable(CursorTable, Generic[K]):
@@ -116,6 +97,8 @@ class RowTable(CursorTable, Generic[K]):
         """The cells of the rows that were last drawn, by index."""
         self._arranged: tuple[tuple[int, int], ...] = ()
         self._arranged_for = -1
+        self._longest: dict[str, int] = {}
+        """The widest text that each column has shown. Never shrinks, so columns keep still."""
         self._plain: Style | None = None
         self._key: K | None = None
         """The key that the cursor follows; None keeps the cursor on the first row."""
@@ -150,15 +133,31 @@ class RowTable(CursorTable, Generic[K]):
         for at in range(top, min(len(rows), top + self.size.height - 1)):
             self._lines[at] = pieces = cells(rows[at])
             if drawn.get(at) != pieces:
+                self._measure(pieces)
                 self._redraw(at)
         for at in drawn:
             if at >= len(rows):
                 self._redraw(at)
 
+    def _measure(self, cells: Sequence[Cell]) -> None:
+        for column, (text, _) in zip(self._columns, cells, strict=False):
+            length = cell_len(line_of(text))
+            if length > self._longest.get(column.name, -1):
+                self._longest[column.name], self._arranged_for = length, -1
+                self.refresh()
+
+    def _measure_new_rows(self) -> None:
+        top = self.scroll_offset.y
+        for at in range(top, min(len(self._rows), top + self.size.height - 1)):
+            if at not in self._lines:
+                self._lines[at] = self._cells(self._rows[at])
+                self._measure(self._lines[at])
+
     def set_columns(self, columns: Sequence[Column]) -> None:
         """Use other widths or ranks. The cells of a row stay in the same order."""
         if tuple(columns) != self._columns:
             self._columns, self._arranged_for = tuple(columns), -1
+            self._longest, self._lines = {}, {}
             self.refresh()
 
     @property
@@ -234,12 +233,17 @@ class RowTable(CursorTable, Generic[K]):
         super().notify_style_update()
         self._plain = None
 
+    def render_lines(self, crop: Region) -> list[Strip]:
+        """Render, after making room for the rows that have come into sight."""
+        self._measure_new_rows()
+        return super().render_lines(crop)
+
     def render_line(self, y: int) -> Strip:
         """Render the heading or one row."""
         width = self.scrollable_content_region.width
         if width != self._arranged_for:
             self._arranged_for = width
-            self._arranged = arranged(self._columns, width - len(GUTTER))
+            self._arranged = arranged(self._columns, width - len(GUTTER), self._longest)
         if y == 0:
             return self._heading(width)
         if self._plain is None:
@@ -252,7 +256,7 @@ class RowTable(CursorTable, Generic[K]):
             cells = self._lines[at] = self._cells(self._rows[at])
         columns = self._columns
         pieces = [
-            (fitted(line_of(cells[index][0]), space, right=columns[index].right), cells[index][1])
+            (_in_column(cells[index][0], columns[index], space), cells[index][1])
             for index, space in self._arranged
         ]
         if at == self._cursor:

@@ -404,12 +404,15 @@ def slots(first: int, last: int) -> tuple[SlotSeen, ...]:
 
 
 def test_commits_are_counted_in_their_second_and_holes_are_zeros():
+    empty = msgspec.structs.replace(healthy_world().view.voters[0].tip, tip_slot=0)
     view = fold(
         View(),
         [
             Opened(10_000, "demo", (1, 2, 3), 1_000, "live"),
+            Tipped(10_000, 1, empty),
             Fixed(10_100, 1, 5, slots(1, 5)),
             Fixed(10_900, 6, 7, slots(6, 7)),
+            *(Trouble(at_ms, "") for at_ms in (12_000, 13_000)),  # the dashboard is not paused
             Fixed(14_200, 8, 8, slots(8, 8)),
             Clock(15_050),
         ],
@@ -419,6 +422,21 @@ def test_commits_are_counted_in_their_second_and_holes_are_zeros():
     ]  # fmt: skip
     again = reduce(view, Fixed(15_100, 6, 7, slots(6, 7)))
     assert again.seconds == view.seconds and again.slots == view.slots
+
+
+def test_a_catch_up_before_the_first_heartbeat_is_no_rate():
+    world = World(rate=0)
+    world.tell(Fixed(world.now_ms, 1, 1_024, ()))
+    world.lead(3, 17)
+    world.run(200)
+    world.tell(Fixed(world.now_ms, 1_025, world.slot + 3, ()))
+    assert sum(each.commits for each in world.view.seconds) == 3
+
+
+def test_a_catch_up_after_a_pause_is_no_rate():
+    view = healthy_world().view
+    view = reduce(view, Fixed(view.now_ms + 60_000, view.counted + 1, view.counted + 5_000, ()))
+    assert view.seconds[-1].commits == 0
 
 
 def test_what_was_fixed_before_we_watched_is_no_rate():

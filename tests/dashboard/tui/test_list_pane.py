@@ -8,7 +8,8 @@ from textual import on
 from textual.app import App
 
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
-from trex_paxos.dashboard.tui.widgets.rows import Column, RowTable
+from trex_paxos.dashboard.tui.widgets.columns import Column
+from trex_paxos.dashboard.tui.widgets.rows import RowTable
 from trex_paxos.dashboard.tui.widgets.table import CursorTable
 
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from tests.dashboard import samples
 from tests.dashboard.stage import on_stage, shown
 from tests.work import Work
 from trex_paxos.core.maps import Map
@@ -287,7 +288,7 @@ async def test_hundreds_are_a_map_and_m_changes_that():
         assert len(cells) == 500
         assert cells[:11] == "··········+"
         assert cells[300] == "#" and cells[301] == "·"
-        assert "at tip  ◦ starting  + behind" in stage.text()
+        assert "at tip  ◦ starting  ~ overdue  + behind" in stage.text()
         await pilot.press("m")
         assert not stage.query_one(HeatMap).display
         assert stage.query_one(RowTable).has_focus
@@ -394,3 +395,20 @@ async def test_a_thousand_listeners_are_cheap(as_map):
             stage.draw()
         assert median(lines) < 40 * 1_000
         assert unchanged.lines < 100
+
+
+async def test_a_frozen_listener_is_measured_by_the_newest_slot():
+    cluster = samples.healthy()
+    applied = cluster.tip_slot - 40
+    view = seen([report(applied=applied, tip=applied)], [listener_silent_ms(seen([report()]))])
+    view = msgspec.structs.replace(view, voters=cluster.voters)
+    async with on_stage(ListenersPane(), view) as (stage, _):
+        assert f"applied {applied:,} of {cluster.tip_slot:,}" in stage.text()
+        assert "0 at tip" in stage.text() and "1 overdue" in stage.text()
+
+
+async def test_the_table_after_the_map_begins_with_the_worst():
+    reports = [report("worst"), *(report(f"cache-{at}") for at in range(MAP_LISTENERS))]
+    async with on_stage(ListenersPane(), seen(reports, [300_000])) as (stage, pilot):
+        await pilot.press("m")
+        assert stage.pane.subject().name == "worst"

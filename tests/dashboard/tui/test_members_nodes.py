@@ -173,7 +173,6 @@ async def test_each_status_is_shown_with_its_time_in_the_smallest_window():
     feed.hold("s/new", "c")
     feed.accepted(MemberJoin("ordinary"))
     async with on_stage(MembersPane(), LATER, feed.metadata) as (stage, pilot):
-        await pilot.press("o", "o")
         assert ids(stage)[:3] == ["s/a0", "s/a3", "s/new"], "it begins with the ring of nodes"
         text = " ".join(stage.text().split())
         for row in ("✗ down", "s/a0"), ("◑ returning", "s/a3"), ("◌ joining", "s/new"):

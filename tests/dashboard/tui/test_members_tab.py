@@ -196,13 +196,11 @@ async def test_members_are_sorted_by_share_id_and_state():
         MemberJoin("new", state="joining"),
     )
     async with on_stage(MembersPane(), state=state) as (stage, pilot):
-        assert tuple(ids(stage)) == place(state).by_share
-        await pilot.press("o")
-        assert ids(stage) == sorted(state.members)
-        await pilot.press("o")
         assert ids(stage)[:3] == ["node-003", "node-001", "new"]
         await pilot.press("r")
         assert ids(stage)[-1] == "node-003"
+        await pilot.press("o")
+        assert ids(stage) == sorted(state.members)
         await pilot.press("o")
         assert tuple(ids(stage)) == place(state).by_share
         assert "6 members  ✗ 1  ◐ 1  ◌ 1  ● 3" in stage.text()
@@ -219,7 +217,7 @@ async def test_every_state_has_a_sign_and_a_word():
 
 async def test_a_click_on_a_heading_sorts():
     async with on_stage(MembersPane(), state=joined(4), size=(160, 50)) as (stage, pilot):
-        heading = next(line for line in stage.lines() if "share▾" in line)
+        heading = next(line for line in stage.lines() if "state▴" in line)
         left = stage.query_one(RowTable).region.x
         await pilot.click(RowTable, offset=(heading.index("id") - left, 0))
         assert ids(stage) == sorted(ids(stage))
@@ -267,8 +265,9 @@ async def test_k_says_who_owns_a_key():
         detail = words(stage, "detail").splitlines()
         assert detail[0] == f"token {key_token('user42'):016x}"
         replicas = ring_of(state).replicas("user42")
-        assert [line.removeprefix("first ").split()[2] for line in detail[1:]] == list(replicas)
-        assert detail[1].startswith("first owner") and detail[2].startswith("owner")
+        named = [(line[:11].strip(), line[11:].split()[1]) for line in detail[1::2]]
+        roles = ("pick gives", "first owner", "owner", "owner")
+        assert named == list(zip(roles, (replicas[0], *replicas), strict=True))
         await pilot.press("escape")
         assert "token " not in words(stage, "detail").splitlines()[0]
         assert stage.query_one(RowTable).has_focus

@@ -22,7 +22,7 @@ from tests.listeners.backbone import QUICK, Backbone, make_cluster
 from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
-from trex_paxos.core.metadata.commands import MemberJoin
+from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, encode_command
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations, sql_text
@@ -234,6 +234,13 @@ async def test_each_ready_made_question_is_answered(tmp_path):
             assert at.prompt.text == question.sql
             assert at.rows.display, at.words
             assert at.rows.row_count, f"{question.title}: {at.status}"
+
+
+async def test_who_owns_what_covers_named_rings(tmp_path):
+    level, join = encode_command(LevelRaise(5)), encode_command(MemberJoin("web-1"))
+    async with running(tmp_path, level, put("ring/front/prefix", "web-"), join) as at:
+        await at.ask(QUESTIONS[0].sql)
+        assert "front" in at.screen and "web-1" in at.screen
 
 
 async def test_a_question_is_chosen_with_the_mouse_and_the_list_is_left_with_escape(tmp_path):

@@ -1,0 +1,71 @@
+"""The texts of the tab Members on the members that are down, and on the members of a key."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from rich.cells import cell_len
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.routing import Routing
+from trex_paxos.core.metadata.rings.ring import key_token
+from trex_paxos.dashboard.fmt import count
+from trex_paxos.dashboard.tui.placement import ShownRing, token_text
+from trex_paxos.dashboard.tui.widgets.rows import Cell, line_of, short_name
+
+ZONES_SHOWN: Final = 3
+ROLE_WIDTH: Final = len("first owner")
+
+
+def why_down(placement: ShownRing) -> str:
+    """Count the members that are down, by reason and by zone. Returns "" if there are none, and for
+    the nodes of a store, which have findings of their own."""
+    down = [placement.members[name] for name, state in placement.not_up.items() if state == "down"]
+    if not down or placement.has_nodes:
+        return ""
+    reasons = Counter(condition_of(member).why for member in down).most_common()
+    words = "down: " + ", ".join(f"{count(members)} {why}" for why, members in reasons)
+    zones = Counter(member.zone for member in down if member.zone).most_common(ZONES_SHOWN)
+    where = ", ".join(f"{count(members)} in {line_of(zone)}" for zone, members in zones)
+    return f"{words}; {where}" if where else words
+
+
+def key_lines(
+    placement: ShownRing,
+    key: str,
+    width: int,
+    *,
+    letter_of: Callable[[str], Cell],
+    status_of: Callable[[Member], Cell],
+) -> list[Cell]:
+    """The token of ``key``, the member that ``pick`` gives, and the owners, with addresses."""
+
+    def describe(role: str, name: str, style: str) -> list[Cell]:
+        member = placement.members[name]
+        head = f"{role:{ROLE_WIDTH}} {letter_of(name)[0]}"
+        status = status_of(member)[0]
+        room = width - cell_len(f"{head}  {status}")
+        who = f"{head} {short_name(line_of(name), room)} {status}"
+        where = line_of(member.address or "no address")
+        if member.zone:
+            where += f" in {line_of(member.zone)}"
+        if cell_len(whole := f"{who}, {where}") <= width:
+            return [(whole, style)]
+        return [(who, style), (short_name(f"  {where}", width), style)]
+
+    lines = [(f"token {token_text(key_token(key))}", "")]
+    owners = placement.ring.replicas(key)
+    if not owners:
+        return [*lines, ("nobody: the ring is empty", "warn")]
+    if not placement.has_nodes:  # a store reads and writes at the owners
+        pick = Routing(placement.ring, placement.members.values()).pick(key)
+        if pick is None:
+            lines.append(("pick gives nobody: no member serves", "bad"))
+        else:
+            lines += describe("pick gives", pick.id, "strong" if pick.surely_serves else "warn")
+    for at, name in enumerate(owners):
+        lines += describe("owner" if at else "first owner", name, "")
+    return lines
