@@ -48,7 +48,7 @@ COLUMNS: Final = (
 )
 """The columns of the voters' table. On a narrow screen, the highest rank is dropped first."""
 ROLE_STYLES: Final = {"leader": "lead", "candidate": "stand", "polling": "poll"}
-LOG_LINES_MIN: Final = 3
+LOG_LINES_MIN: Final = 4
 """If fewer lines than this remain for the log, the other parts use their compact form."""
 LOG_LINES_ROOMY: Final = 12
 """If this many lines remain for the log, the parts are spaced apart."""
