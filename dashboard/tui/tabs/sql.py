@@ -27,7 +27,7 @@ from textual.worker import Worker
 
 from trex_paxos.dashboard.fmt import age, count, plural, visible
 from trex_paxos.dashboard.health.view import View
-from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.sql_text import (
     History,
     Schema,
@@ -73,16 +73,23 @@ class Question(msgspec.Struct, frozen=True):
 
     title: str
     sql: str
+    sql_by_ring: str = ""
+    """Replaces ``sql`` if there are named rings. Low feature levels lack the tables of rings."""
 
 
 QUESTIONS: Final = (
     Question(
         "who owns what",
+        "SELECT replicas[1] AS owner, count(*) AS ranges,\n"
+        "  round(100 * sum(end_token::HUGEINT - start_token + 1) / 2::DOUBLE ** 64, 2) AS percent\n"
+        "FROM ring GROUP BY owner ORDER BY percent DESC, owner",
         "SELECT ring, member AS owner, ranges, round(100 * share, 2) AS percent\n"
         "FROM ring_shares ORDER BY ring, percent DESC, owner",
     ),
     Question(
         "members by zone",
+        "SELECT zone, state, count(*) AS members, sum(weight)::BIGINT AS weight\n"
+        "FROM members_at($slot) GROUP BY ALL ORDER BY ALL",
         "SELECT ring, zone, state, count(*) AS members, sum(weight)::BIGINT AS weight\n"
         "FROM ring_members_at($slot) GROUP BY ALL ORDER BY ALL",
     ),
@@ -166,6 +173,13 @@ class Questions(ModalScreen[Question | None]):
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f2,q", "dismiss", "Close")]
 
+    def __init__(self, *, has_named_rings: bool) -> None:
+        super().__init__()
+        self._questions: Final = [
+            Question(each.title, each.sql_by_ring) if has_named_rings and each.sql_by_ring else each
+            for each in QUESTIONS
+        ]
+
     def compose(self) -> ComposeResult:
         """Create the list of queries and the preview of the highlighted query."""
         with Vertical(id="sql-questions"):
@@ -175,11 +189,11 @@ class Questions(ModalScreen[Question | None]):
 
     def on_option_list_option_highlighted(self, event: OptionList.OptionHighlighted) -> None:
         """Preview the SQL of the highlighted query."""
-        self.query_one("#sql-question", Static).update(QUESTIONS[event.option_index].sql)
+        self.query_one("#sql-question", Static).update(self._questions[event.option_index].sql)
 
     def on_option_list_option_selected(self, event: OptionList.OptionSelected) -> None:
         """Close the dialog with the chosen query."""
-        self.dismiss(QUESTIONS[event.option_index])
+        self.dismiss(self._questions[event.option_index])
 
 
 # --- the tab ----------------------------------------------------------------------------------
@@ -591,7 +605,8 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
                 self._prompt.put(question.sql)
                 self.ask(question.sql)
 
-        self.app.push_screen(Questions(), chosen)
+        has_named_rings = self._listener is not None and bool(last_state(self._listener).rings)
+        self.app.push_screen(Questions(has_named_rings=has_named_rings), chosen)
 
     def action_value(self) -> None:
         """Switch between the cell's whole value and the value's beginning."""

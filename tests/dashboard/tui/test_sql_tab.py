@@ -239,8 +239,10 @@ async def test_each_ready_made_question_is_answered(tmp_path):
 async def test_who_owns_what_covers_named_rings(tmp_path):
     level, join = encode_command(LevelRaise(5)), encode_command(MemberJoin("web-1"))
     async with running(tmp_path, level, put("ring/front/prefix", "web-"), join) as at:
-        await at.ask(QUESTIONS[0].sql)
+        await at.press("f2", "enter")
         assert "front" in at.screen and "web-1" in at.screen
+        await at.press("f2", "down", "enter")
+        assert "front" in at.screen and "web-1" not in at.screen
 
 
 async def test_a_question_is_chosen_with_the_mouse_and_the_list_is_left_with_escape(tmp_path):
