@@ -9,7 +9,7 @@ from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.fmt import plural
-from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.finding import Finding, Level
 
 
 class Text(NamedTuple):
@@ -18,6 +18,7 @@ class Text(NamedTuple):
     state: str
     words: str
     advice: str
+    level: Level = "warn"
 
 
 TEXTS: Final = {
@@ -41,14 +42,20 @@ TEXTS: Final = {
         "has a cluster file that names too few of today's voters, and may find none at a restart",
         "Bring the listener the new cluster file and new credentials, and restart it.",
     ),
+    Fault.VANISHED: Text(
+        "silent for over a minute",
+        "has been silent for over a minute, and was not stopped cleanly",
+        "If it still runs, it is paused or cut off, and its ring may be old.",
+        level="note",
+    ),
 }
 
 
 def finding(fault: Fault, name: str) -> Finding:
     """The finding that the listener ``name`` has ``fault``."""
-    state, words, advice = TEXTS[fault]
+    state, words, advice, level = TEXTS[fault]
     code = f"listener_{fault}"
-    return Finding("listeners", "warn", f"listener {name}", words, advice, code, state)
+    return Finding("listeners", level, f"listener {name}", words, advice, code, state)
 
 
 def in_statuses(statuses: Iterable[Status]) -> Iterator[Finding]:
@@ -62,4 +69,4 @@ def in_statuses(statuses: Iterable[Status]) -> Iterator[Finding]:
         total = max((each.total for each in same), default=0)
         if total > len(names):
             words = f"has {plural(total, 'listener')} {text.state}"
-            yield Finding("listeners", "warn", "cluster", words, "`trex listeners` shows them.")
+            yield Finding("listeners", text.level, "cluster", words, "`trex listeners` shows them.")

@@ -12,6 +12,7 @@ from trex_paxos.core.stream.listener_faults import faults_of
 from trex_paxos.core.stream.roster import FORGET_MS_MIN, LISTENERS_MAX, is_behind, mean_interval_ms
 from trex_paxos.dashboard.fmt import age, one_line, plural
 from trex_paxos.dashboard.health.listener_survey import Survey, now_ms
+from trex_paxos.dashboard.health.member_troubles import some_of
 
 DOUBTS: Final = {
     Doubt.NO_LIST: "No voter has listed its listeners.",
@@ -78,7 +79,12 @@ def doubts(survey: Survey) -> Iterator[str]:
     for doubt in survey.census.doubts:
         yield DOUBTS[doubt]
     for _, why in sorted(survey.failures.items()):
-        yield f"No list: {why}"
+        yield f"One voter has given no list: {why}"
+    listed = {each.report.name for each in survey.census.listeners()}
+    if names := sorted({name for each in survey.vanished for name in each.names} - listed):
+        more = max(each.total - len(each.names) for each in survey.vanished)
+        who = some_of(names, len(names) + more)
+        yield f"Not counted, because silent for over a minute (dead, paused or cut off): {who}."
 
 
 def verdict(survey: Survey, slot: int) -> Iterator[str]:

@@ -8,8 +8,9 @@ import anyio
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.census import Census, Doubt, VoterList
+from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.stream.roster import mean_interval_ms
-from trex_paxos.core.wire.messages import Status
+from trex_paxos.core.wire.messages import FaultyListeners, Status
 from trex_paxos.voters.driver.driver import Driver, listener_pages
 from trex_paxos.voters.driver.errors import TrexError
 
@@ -33,13 +34,15 @@ class Survey:
         self.census = Census(now_ms())
         self.newest_slot = 0
         self.level = 0
+        self.vanished: list[FaultyListeners] = []
+        """What each voter has said of the listeners that it has recently forgotten."""
         self.failures: dict[int, str] = {}
         """By voter, why the last look got no list."""
 
     async def look(self) -> None:
         """Ask each voter once. The leader alone would not do: it may have just been restarted."""
         found = await self._driver.statuses(enough_s=SLOW_VOTER_S)
-        self.failures = {}
+        self.failures, self.vanished = {}, []
         lists: list[VoterList] = []
         async with anyio.create_task_group() as group:
             for voter, status in found.items():
@@ -53,6 +56,7 @@ class Survey:
         voter = status.voter
         self.newest_slot = max(self.newest_slot, status.fixed)
         self.level = max(self.level, status.level)
+        self.vanished += [each for each in status.listener_faults if each.fault == Fault.VANISHED]
         if not status.lists_listeners:
             self.failures[voter] = f"voter {voter} is too old to list listeners, so upgrade it"
             return

@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import own_attributes
 
 _WORD: Final = re.compile(r"[A-Za-z0-9_/]([A-Za-z0-9_/.:@+-]{0,254}[A-Za-z0-9_/])?")
-_NO_WORD: Final = "is not one word of letters, digits and _/.:@+-"
+_NO_WORD: Final = "is not one word of ASCII letters, digits and _/.:@+-"
 
 LeaveOut: TypeAlias = Callable[[str], object]
 """Leaves one member out of the file. The argument is the reason."""

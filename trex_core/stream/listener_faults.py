@@ -17,6 +17,7 @@ class Fault(StrEnum):
     OLD_RING = "old_ring"
     STORE_STOPPED = "store_stopped"
     OLD_FILE = "old_file"
+    VANISHED = "vanished"
 
 
 def unconfirmed_ms(report: ListenerReport) -> int:

@@ -63,6 +63,9 @@ FORGET_INTERVALS: Final = 10
 """A listener is forgotten after this many mean intervals without a report, but not before
 FORGET_MS_MIN."""
 FORGET_MS_MIN: Final = 60_000
+VANISHED_MS: Final = 900_000
+"""A forgotten listener is still named for this long, because it may be frozen with an old ring.
+Nothing waits for such a listener, because it is more likely dead."""
 BEHIND_MS: Final = 3_000
 """A listener that reports no age counts as behind if it has lacked slots for this many
 milliseconds.
@@ -75,7 +78,7 @@ HELPS_CHARS_MAX: Final = 47
 """Longest ``address:port`` of a report."""
 ETCD_ADDRESS_BYTES_MAX: Final = 96
 """Longest ``host:port`` of an etcd endpoint in a report."""
-DIGEST_BYTES: Final = 27
+DIGEST_BYTES: Final = 30
 """An upper bound on the size of an encoded ListenerDigest without its rows."""
 
 _NEW_MS: Final = 2_000
@@ -381,6 +384,8 @@ class Roster:
         self._left: dict[tuple[str, int], _KnownListener] = {}
         """The listeners that have recently said that they leave. A client that waits must tell
         them from forgotten listeners, which may still run."""
+        self._vanished: dict[str, _KnownListener] = {}
+        """By name, the forgotten listeners whose name has not reported since."""
         self._newcomers_ms: deque[int] = deque(maxlen=LISTENERS_MAX // _NEW_COUNTS)
         """The times of the new listeners' first reports."""
         self._turns: dict[bool, deque[_KnownListener]] = {False: deque(), True: deque()}
@@ -414,6 +419,7 @@ class Roster:
                 return False
             entry = _KnownListener()
             self._left.pop(key, None)
+            self._vanished.pop(report.name, None)
             self._newcomers_ms.append(now_ms)
             for is_detail, turns in self._turns.items():
                 turns.append(entry)
@@ -564,6 +570,9 @@ class Roster:
             later.add(name)
             for fault in faults_of(entry.report, level, is_silent=is_silent):
                 found.setdefault(fault, set()).add(name)
+        for name, entry in self._vanished.items():
+            cause = next(faults_of(entry.report, level, is_silent=True), Fault.VANISHED)
+            found.setdefault(cause, set()).add(name)
         return tuple(
             FaultyListeners(fault.value, len(names), tuple(sorted(names)[:names_max]))
             for fault, names in sorted(found.items())
@@ -616,8 +625,24 @@ class Roster:
                 forgotten.append(key)
             else:
                 silent += 1
-        for key in forgotten:
-            self._remove(key).gone = True
+        self._forget(forgotten, now_ms)
         since_ms = now_ms - FORGET_MS_MIN
         self._left = {key: each for key, each in self._left.items() if each.heard_ms >= since_ms}
-        self._counts = ListenerDigest(0, behind, silent, lag_max)
+        self._counts = ListenerDigest(0, behind, silent, lag_max, vanished=len(self._vanished))
+
+    def _forget(self, keys: list[tuple[str, int]], now_ms: int) -> None:
+        """Remove the listeners ``keys``, and remember those that no other process has replaced."""
+        for key in keys:
+            entry = self._vanished[key[0]] = self._remove(key)
+            entry.gone = True
+        if keys:
+            for name, _ in chain(self._entries, self._left):
+                self._vanished.pop(name, None)
+        newest = list(self._vanished.items())[-LISTENERS_MAX:]
+        since_ms = now_ms - VANISHED_MS
+        self._vanished = {name: each for name, each in newest if each.heard_ms >= since_ms}
+
+    @property
+    def has_vanished(self) -> bool:
+        """True if :meth:`faults` would name a forgotten listener."""
+        return bool(self._vanished)

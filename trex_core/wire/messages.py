@@ -768,6 +768,8 @@ class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lag_max: Number = 0
     rows: tuple[ListenerSeen, ...] = ()
     expected: Number = 0
+    vanished: Number = 0
+    """How many listeners were recently forgotten because of their silence."""
 
 
 class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):

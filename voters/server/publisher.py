@@ -451,6 +451,7 @@ class StreamScheduler:
 
     def note_faults(self, now_s: float, level: int) -> None:
         """Put the listeners' faults into the status. ``level`` is the cluster's feature level."""
+        self._may_have_fault |= self._roster.has_vanished
         if not self._may_have_fault and level == self._judged_level:
             return
         faults = self._roster.faults(level, int(now_s * 1000), NAMED_MAX)

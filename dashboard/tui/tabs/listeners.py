@@ -549,6 +549,9 @@ One character for each listener, in order of name, so that each keeps its place:
 
     def _oddities(self, versions: Mapping[str, int]) -> str:
         words = []
+        heard = [voter.digest for voter in self._view.voters if voter.digest and not voter.silent]
+        if vanished := max((digest.listeners.vanished for digest in heard), default=0):
+            words.append(f"! {count(vanished)} silent for minutes: see `trex listeners`")
         if len(versions) > 1:
             most = sorted(versions, key=lambda each: (-versions[each], each))[:4]
             mixed = ", ".join(f"{line_of(each) or '?'}: {versions[each]}" for each in most)

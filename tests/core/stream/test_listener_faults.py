@@ -9,10 +9,25 @@ from tests.core.stream.reports import report
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
 from trex_paxos.core.stream.listener_faults import names_too_few
-from trex_paxos.core.stream.roster import Roster, is_behind, sane
+from trex_paxos.core.stream.roster import VANISHED_MS, Roster, is_behind, sane
 from trex_paxos.core.wire.messages import FaultyListeners, Seat
 
 WELL = replace(report(), level_known=LEVEL, age_ms=0)
+
+
+def test_a_forgotten_listener_is_named_until_it_is_replaced_or_long_gone():
+    roster = Roster()
+    for name in ("frozen", "restarted", "back"):
+        roster.heard(replace(WELL, name=name), 0)
+    roster.heard(replace(WELL, name="old", level_known=8), 0)
+    roster.heard(replace(WELL, name="restarted", instance=WELL.instance + 1), 299_000)
+    assert roster.digest(300_000, 100).vanished == 3 and roster.size(300_000) == 1
+    roster.heard(replace(WELL, name="back"), 300_000)
+    assert roster.faults(LEVEL, 300_000, names_max=9) == (
+        FaultyListeners("too_old", 1, ("old",)),
+        FaultyListeners("vanished", 1, ("frozen",)),
+    )
+    assert roster.faults(LEVEL, 2 * VANISHED_MS, names_max=9) == () and not roster.has_vanished
 
 
 def test_level_9_is_the_last():

@@ -263,7 +263,16 @@ async def test_mixed_versions_and_a_name_used_twice_are_told():
 
 async def test_what_voters_know_beyond_what_was_heard_is_told():
     digest = VoterDigest(
-        "leader", NO_BALLOT, 0, 0, 0, 0, 0, 0, "", listeners=ListenerDigest(500, 3, 2, 70)
+        "leader",
+        NO_BALLOT,
+        0,
+        0,
+        0,
+        0,
+        0,
+        0,
+        "",
+        listeners=ListenerDigest(500, 3, 2, 70, vanished=4),
     )
     tip = StreamTip(NO_BALLOT, True, 0, b"", digest)
     view = msgspec.structs.replace(
@@ -271,6 +280,7 @@ async def test_what_voters_know_beyond_what_was_heard_is_told():
     )
     async with on_stage(ListenersPane(), view) as (stage, _):
         assert "voters know 500, 3 behind, 2 silent" in stage.lines()[0]
+        assert "4 silent for minutes: see `trex listeners`" in stage.text()
 
 
 async def test_names_from_outside_are_shown_as_they_are():
