@@ -22,7 +22,7 @@ from tests.listeners.backbone import QUICK, Backbone, make_cluster
 from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
-from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, encode_command
+from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations, sql_text
@@ -237,7 +237,7 @@ async def test_each_ready_made_question_is_answered(tmp_path):
 
 
 async def test_who_owns_what_covers_named_rings(tmp_path):
-    level, join = encode_command(LevelRaise(5)), encode_command(MemberJoin("web-1"))
+    level, join = engine(LevelRaise(5)), engine(MemberJoin("web-1"))
     async with running(tmp_path, level, put("ring/front/prefix", "web-"), join) as at:
         await at.press("f2", "enter")
         assert "front" in at.screen and "web-1" in at.screen
