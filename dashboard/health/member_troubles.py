@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.serving import is_suspect
-from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble
+from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble, are_many
 from trex_paxos.core.wire.messages import MemberTrouble, Status, VoterDigest
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
 from trex_paxos.dashboard.health.finding import Finding, Level
@@ -17,7 +17,7 @@ CHECK: Final = "members"
 CODE: Final = "ring"
 """With this code, the verdict treats a finding as it treats those on a store's ring."""
 DOWN_CODE: Final = "members_down"
-"""The verdict names a finding with this code, but stays "healthy": other members stand in."""
+"""The verdict names a finding with this code, but stays "healthy": only a few are down."""
 _RECENTLY: Final = f"in the last {age(RECENT_MS)}"
 
 
@@ -87,7 +87,7 @@ def suspects(ring: str, members: Collection[Member]) -> Iterator[Finding]:
             subject=_subject(one_line(ring)),
             words=f"has {share} silent or failing",
             advice="The tab Members says which, since when and why.",
-            code=DOWN_CODE,
+            code=CODE if are_many(down, len(members)) else DOWN_CODE,
             short=f"{share} silent or failing",
         )
 

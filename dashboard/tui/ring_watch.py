@@ -11,7 +11,7 @@ from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, settings_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.member_troubles import DOWN_CODE, suspects
+from trex_paxos.dashboard.health.member_troubles import CHECK, suspects
 from trex_paxos.dashboard.health.ring_verdict import RingJudge
 from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.runtime.aio.thread_pool import Workers
@@ -54,7 +54,7 @@ class RingWatch:
 
     @property
     def _has_unhealthy_store(self) -> bool:
-        return any(each.code != DOWN_CODE for each in self._found)
+        return any(each.check != CHECK for each in self._found)
 
     async def _publish(self, *, only_counts: bool) -> None:
         work = partial(self._findings, self._state, only_counts=only_counts)

@@ -56,6 +56,7 @@ async def test_the_first_line_counts_the_members_that_are_down():
         await until_async(lambda: stage.app.view.rings, 90)
         await settled(stage, pilot)
         assert "Default ring: 101 of 300 members silent or failing" in stage.text().splitlines()[0]
+        assert "degraded" in stage.text().splitlines()[0]
 
 
 async def test_a_key_shows_the_stand_in_and_all_addresses():
