@@ -100,7 +100,7 @@ async def test_second_process_waits_for_the_lease_of_the_first(here):
         never = {"on_lost": lambda _: anyio.sleep_forever()}
         async with client.registered(ID, **never, **KEPT) as first:
             with pytest.raises(Rejected, match=f"lease {first.lease} of another process"):
-                await other.registered(ID, deadline_s=1, **KEPT).__aenter__()
+                await other.registered(ID, deadline_s=5, **KEPT).__aenter__()
             async with other.registered(ID, wait=False, **KEPT) as second:
                 await other.revoke(first.lease)
                 await second.wait_joined(deadline_s=SOON_S)

@@ -77,7 +77,7 @@ def first_accepted(state: MetadataState, steps: list[Command]) -> bytes | None:
 def _without_holder(marks: Marks, time_ms: int) -> Marks:
     """K1."""
     if marks.down == "stopped":
-        return replace(marks, lease=0)
+        return marks  # so a clean stop needs no further write
     since_ms = marks.since_ms if marks.down else time_ms
     return replace(marks, lease=0, down="silent", since_ms=since_ms, error="")
 

@@ -37,7 +37,7 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
     """For how long the member outlives its process. With 0, the member is on its holder's lease,
     and ends with that lease. Otherwise the member is *kept*, and is on no lease."""
     lease: int = 0
-    """The lease of the process that holds a kept member; 0 if no process does."""
+    """The lease of the process that holds a kept member. If none does: 0, or an ended lease."""
     down: Why | None = None
     """Why the member's process does not serve; None if the process serves."""
     since_ms: int = 0

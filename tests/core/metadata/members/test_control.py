@@ -58,8 +58,8 @@ def test_every_kept_member_becomes_what_it_should_be(damage):
         world.apply(DAMAGES[damage](world.state.members["a"].attributes))
         if dies:
             world.apply(c.LeaseExpire(lease))
-            why = "stopped" if down == "stopped" else "silent"
-            expected = kept(down=why, set_state=set_state, since_ms=7 if down else TIME_MS)
+        if dies and down != "stopped":
+            expected = kept(down="silent", set_state=set_state, since_ms=7 if down else TIME_MS)
         if is_new:
             world.elect()
         assert world.run(GRACE_MS - 500) <= 1
