@@ -29,7 +29,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
 from trex_paxos.voters.archive import stream_relay as module
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.net.archive_channel import (
+from trex_paxos.voters.net.archive_channel import CONFIRMED, (
     RENEWAL,
     ArchiveChannel,
     ArchiveSettings,
@@ -167,7 +167,7 @@ async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path
             return getattr(self.sock, name)
 
         def send(self, data):
-            sent[self.name] += 1
+            sent[self.name] += not data.startswith(CONFIRMED)  # that is not of the stream
             return self.sock.send(data)
 
         def sendto(self, data, address):
