@@ -29,7 +29,8 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
 from trex_paxos.voters.archive import stream_relay as module
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.net.archive_channel import CONFIRMED, (
+from trex_paxos.voters.net.archive_channel import (
+    CONFIRMED,
     RENEWAL,
     ArchiveChannel,
     ArchiveSettings,
