@@ -33,7 +33,7 @@ class _Proposed(NamedTuple):
 
 class MemberController:
     """The controller of one leadership, which begins at ``now_ms``. Like a lease, each grace time
-    begins anew with a new leader."""
+    begins again with a new leader."""
 
     def __init__(self, memory: MarkMemory, now_ms: int) -> None:
         self.memory: Final = memory

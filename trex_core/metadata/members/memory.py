@@ -85,7 +85,7 @@ class MarkMemory:
 
 
 def _is_another(member: Member, known: Member) -> bool:
-    """True if ``member`` has joined anew, or a process has taken it onto a lease of its own."""
+    """True if ``member`` has joined again, or a process has taken it onto a lease of its own."""
     return member.joined_slot != known.joined_slot or member.lease not in (0, known.lease)
 
 
