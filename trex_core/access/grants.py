@@ -219,6 +219,8 @@ class Holder(msgspec.Struct, frozen=True):
     serial: str
     not_before_s: int
     not_after_s: int
+    is_outside: bool = False
+    """True if the certificate is of another authority than the cluster's."""
 
 
 _NO_CERTIFICATE: Final = (
