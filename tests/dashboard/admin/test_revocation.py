@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from tests.dashboard.with_machine import running
 from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
-from trex_paxos.dashboard.cli.commands import certs
+from trex_paxos.dashboard.cli.commands import revoke
 from trex_paxos.dashboard.health.revoked import ask_lists
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
@@ -92,8 +92,8 @@ def test_a_revocation_is_in_force_at_once_and_after_a_restart(tmp_path):
 
 @WITHOUT_ARCHIVES
 def test_a_voter_that_is_down_is_named_and_learns_from_the_others(tmp_path, monkeypatch):
-    find = certs._find_voters  # only the wait for voter 3 is short
-    monkeypatch.setattr(certs, "_find_voters", lambda driver, _: find(driver, SOON_S))
+    find = revoke._find_voters  # only the wait for voter 3 is short
+    monkeypatch.setattr(revoke, "_find_voters", lambda driver, _: find(driver, SOON_S))
     with running(tmp_path, 3) as cluster:
         serial = issue(cluster)
         cluster.submit(b"1", "app")

@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 FILE = "voters/server/admin/revocations.py"
 CHECKS = "voters/server/checks.py"
 ACCESS = "trex_core/access/roles.py"
-CERTS = "dashboard/cli/commands/certs.py"
+COMMAND = "dashboard/cli/commands/revoke.py"
 HEALTH = "dashboard/health/revoked.py"
 
 MUTANTS = (
@@ -76,7 +76,7 @@ MUTANTS = (
     one(
         "unconfirmed-revocation-succeeds",
         "the command succeeds only when every voter has confirmed",
-        CERTS,
+        COMMAND,
         "    if missing:\n",
         "    if len(missing) == len(found):\n",
         "dashboard/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
