@@ -40,6 +40,7 @@ from trex_paxos.dashboard.cli.common import (
     exit_if_expected,
     reports_errors,
 )
+from trex_paxos.runtime.log_priority import printed_as_error
 from trex_paxos.version import VERSION
 
 GC_OBJECTS: Final = 200_000
@@ -134,7 +135,8 @@ def main() -> None:
             exit_if_expected(error)
         except typer.Exit as ended:
             sys.exit(ended.exit_code)
-        sys.excepthook(type(error), error, error.__traceback__)
+        with printed_as_error():
+            sys.excepthook(type(error), error, error.__traceback__)
         sys.exit(CRASHED)
     finally:
         gc.freeze()  # Python would search all modules for garbage before it exits

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NoReturn, P
 
 import typer
 
+from trex_paxos.runtime.log_priority import printed_as_error
+
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.voters.client import Client
@@ -120,7 +122,8 @@ def say(text: str) -> None:
 
 def end(code: int, text: str) -> NoReturn:
     """Print one line on stderr and exit with ``code``."""
-    say(f"trex: {text}")
+    with printed_as_error():
+        say(f"trex: {text}")
     raise typer.Exit(code)
 
 

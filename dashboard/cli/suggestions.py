@@ -7,7 +7,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
-from trex_paxos.runtime.help import PlainGroup
+from trex_paxos.runtime.help import PlainGroup, UsageError
 
 MEANT: Final = {
     "get": ("config get",),
@@ -64,11 +64,6 @@ PROGRAMS: Final = {
     "top": "The dashboard is the command `trex-dash`",
 }
 """Words that users may try for tasks of the other TRex programs, with advice for each."""
-
-UsageError: Final[Any] = typer.BadParameter.__mro__[1]
-"""The base class of all usage errors. typer has no public name for this class, nor for the context
-type that typer's own classes take.
-"""
 
 
 class Verbs(PlainGroup):

@@ -1,4 +1,4 @@
-"""The layout of ``--help`` in all four programs.
+"""The layout of ``--help`` and of usage errors in all four programs.
 
 The help is plain text. In 80 columns, typer's own boxes cut the names of flags and variables, and
 show the Python type of each parameter, such as ``<bool>`` for a flag that takes no value.
@@ -7,11 +7,19 @@ show the Python type of each parameter, such as ``<bool>`` for a flag that takes
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
+import typer
 from typer.core import TyperCommand, TyperGroup
 
+from trex_paxos.runtime.log_priority import printed_as_error
+
+UsageError: Final[Any] = typer.BadParameter.__mro__[1]
+"""The base class of all usage errors. typer has no public name for this class, nor for the context
+type that typer's own classes take.
+"""
 _VALUES: Final = {"str": "TEXT", "int": "INTEGER", "float": "NUMBER"}
 _TYPE: Final = r"<(?:list\[)?(\w+)(?: range)?\]?>"
 """How typer shows the type of a value, except for a choice: ``<int range>``, ``<list[Path]>``."""
@@ -52,6 +60,16 @@ class PlainGroup(_PlainHelp, TyperGroup):
     """The names of the commands under each heading. Empty: each command stands under its
     ``rich_help_panel``, or else under "Commands"."""
 
+    def make_context(self, *arguments: Any, **settings: Any) -> Any:  # noqa: ANN401
+        """Parse the options that come before the command."""
+        with _usage_as_error():
+            return super().make_context(*arguments, **settings)
+
+    def invoke(self, ctx: Any) -> Any:  # noqa: ANN401
+        """Parse the rest of the command line, and run the command."""
+        with _usage_as_error():
+            return super().invoke(ctx)
+
     def command_rows(self) -> dict[str, list[tuple[str, str]]]:
         """For each heading, the commands with the first sentence of their help."""
         sections = self.sections or self._panels()
@@ -68,6 +86,16 @@ class PlainGroup(_PlainHelp, TyperGroup):
                 title = getattr(command, "rich_help_panel", None) or "Commands"
                 panels.setdefault(title, []).append(name)
         return panels
+
+
+@contextmanager
+def _usage_as_error() -> Iterator[None]:
+    """Let systemd's journal file a usage error as an error, when typer prints the error later."""
+    try:
+        yield
+    except UsageError as error:
+        error.show = printed_as_error()(error.show)
+        raise
 
 
 def _parameters(ctx: Any, kind: str) -> list[Any]:  # noqa: ANN401

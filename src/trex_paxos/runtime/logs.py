@@ -16,6 +16,8 @@ import traceback
 from collections.abc import Mapping
 from typing import Final
 
+from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
+
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 """Valid values of TREX_LOG_LEVEL. Any other value means INFO."""
 _OURS: Final = "trex"
@@ -111,6 +113,13 @@ class JsonLines(logging.Formatter):
         return json.dumps(entry, default=str)
 
 
+class _JournalLines(JsonLines):
+    """JSON lines with the prefix from which systemd's journal takes their priority."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return PREFIXES.get(record.levelname, "") + super().format(record)
+
+
 class TextLines(logging.Formatter):
     """Formats each record as ``event key=value ...``, for a terminal."""
 
@@ -138,7 +147,8 @@ class _StandardError(logging.Handler):
             self._output.setFormatter(TextLines())
         else:
             self._output = logging.StreamHandler(sys.stderr)
-            self._output.setFormatter(JsonLines(who))
+            lines = _JournalLines if stderr_is_journal() else JsonLines
+            self._output.setFormatter(lines(who))
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.name.partition(".")[0] != _OURS:

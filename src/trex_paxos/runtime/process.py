@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import faulthandler
 import gc
 import logging
 import os
@@ -37,6 +38,7 @@ from trex_paxos.core.credentials import ExpiredError, NotYetValidError
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
+from trex_paxos.runtime.log_priority import printed_as_error
 from trex_paxos.runtime.logs import log_event, log_uncaught
 from trex_paxos.runtime.net.own_network import stream_address
 from trex_paxos.runtime.net.resolver import prefetch, resolved
@@ -64,6 +66,7 @@ LIFE_S_MIN: Final = 2.0
 """Minimum lifetime, in seconds, of a process that is to be restarted. By default systemd gives up
 after 5 starts within 10 s, and installed unit files may not override that."""
 
+STDERR_FD: Final = 2
 GC_OBJECTS: Final = 50_000
 """New objects between two garbage collections. Long-lived objects are frozen at the start."""
 
@@ -261,8 +264,11 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
     CRASHED, because Python's usual 1 means REFUSED here."""
     began_s = time.monotonic()
     _fill_streams()
+    # systemd's watchdog ends a hung process with SIGABRT. Print where each thread then is.
+    faulthandler.enable(STDERR_FD)
     if sys.flags.optimize:
-        sys.exit(f"{program} does not run under python -O: its assertions are part of it")
+        _print_error(f"{program} does not run under python -O: its assertions are part of it")
+        sys.exit(REFUSED)
     try:
         main(prog_name=program)
         code: str | int | None = 0
@@ -270,21 +276,27 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
         code = end.code
     except OSError as error:  # such as a full disk under the output
         drop_output()
-        sys.stderr.write(f"{program}: I/O error: {error}\n")
+        _print_error(f"{program}: I/O error: {error}")
         code = BROKEN
     except Exception as error:  # noqa: BLE001 - the traceback is logged
-        log_uncaught(error)
+        with printed_as_error():  # before log_to_stderr, the traceback is plain text
+            log_uncaught(error)
         code = CRASHED
     if code in (CRASHED, NOT_YET):
         time.sleep(max(0.0, began_s + LIFE_S_MIN - time.monotonic()))
     sys.exit(code)
 
 
+def _print_error(text: str) -> None:
+    with printed_as_error():
+        sys.stderr.write(f"{text}\n")
+
+
 def _fill_streams() -> None:
     """Open /dev/null on each standard stream that the caller closed (``2>&-``). Otherwise the
     journal could get that file descriptor, and a child's error messages would be written into the
     journal."""
-    while (number := os.open(os.devnull, os.O_RDWR)) <= 2:
+    while (number := os.open(os.devnull, os.O_RDWR)) <= STDERR_FD:
         pass
     os.close(number)
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: PTH123, SIM115 - open until the end
