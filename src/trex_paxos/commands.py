@@ -2,28 +2,61 @@
 
 Importing a program may take seconds on a busy machine. Ctrl-C during that time also ends the
 program without a traceback.
+
+A failed import ends with 70, as any program error does. Python's own exit code is 1, which here
+means "refused", and after which systemd does not start a voter or listener again. This module
+imports nothing at its top that could be broken.
 """
 
 import gc
+import os
 import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
-from typing import Final
+from typing import Final, NoReturn
 
 INTERRUPTED: Final = 130
+CRASHED: Final = 70
+"""As ``runtime.process.CRASHED``, which cannot be imported without libraries."""
 
 
 def _run(program: str) -> None:
     try:
-        try:
-            import_module("trex_paxos.runtime")
-        except ImportError as error:  # on Windows
-            sys.exit(str(error))
-        gc.disable()  # imports create almost no garbage
-        module = import_module(f"trex_paxos.{program}")
-        gc.enable()
-        module.main()
+        _imported(program)()
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
+
+
+def _imported(program: str) -> Callable[[], None]:
+    """The function ``main`` of ``program``."""
+    gc.disable()  # imports create almost no garbage
+    try:
+        import_module("trex_paxos.runtime")
+        main: Callable[[], None] = import_module(f"trex_paxos.{program}").main
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - a half-written file raises anything
+        if not hasattr(os, "fork"):  # on Windows, where the error says what to do
+            sys.exit(str(error))
+        _end_after_failed_import(error)
+    gc.enable()
+    return main
+
+
+def _end_after_failed_import(error: BaseException) -> NoReturn:
+    import traceback
+
+    as_error: AbstractContextManager[None]
+    try:
+        as_error = import_module("trex_paxos.runtime.log_priority").printed_as_error()
+    except Exception:  # noqa: BLE001 - that file may be broken too
+        as_error = nullcontext()
+    with as_error:
+        traceback.print_exception(error)
+        sys.stderr.write(
+            f"TRex cannot be imported from {sys.prefix}: a file is missing or damaged. Unless an "
+            "install is under way, install TRex again.\n"
+        )
+    sys.exit(CRASHED)
 
 
 def trex() -> None:
