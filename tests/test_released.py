@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released import lists, signatures
+from tests.released import lists, log_events, signatures
 from tests.released.__main__ import main
 from tests.releases import LAST, RELEASES, ROOT, WITH_SERVICES
 
@@ -96,3 +96,9 @@ def test_a_list_is_never_written_again():
 def test_a_list_is_named_by_its_commit():
     with pytest.raises(SystemExit, match="not the first seven digits"):
         main(["HEAD"])
+
+
+def test_no_log_event_that_was_released_is_gone():
+    """The events of write credentials' certificates are in ``tests/writes/test_certificate.py``."""
+    _, today = log_events.survey()
+    assert not log_events.released() - today
