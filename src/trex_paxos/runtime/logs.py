@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
+from trex_paxos.runtime.log_repeats import AGAIN_S, REPEATED, Counted, Line, Repeats
 
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 """Valid values of TREX_LOG_LEVEL. Any other value means INFO."""
@@ -134,10 +135,14 @@ class TextLines(logging.Formatter):
 
 
 class _StandardError(logging.Handler):
-    """The one handler of a TRex process, which also turns the records of libraries into events."""
+    """The one handler of a TRex process, which also turns the records of libraries into events, and
+    counts the lines that repeat."""
 
     def __init__(self, who: Mapping[str, object]) -> None:
         super().__init__()
+        self._repeats = Repeats()
+        self._timer: threading.Timer | None = None
+        self._pid = os.getpid()
         self._output: logging.Handler
         if sys.stderr.isatty():
             from rich.console import Console
@@ -157,7 +162,42 @@ class _StandardError(logging.Handler):
             fields = {"logger": record.name, "why": record.getMessage().strip()}
             changed = {"msg": "library.message.logged", "args": (), "trex_fields": fields}
             record = logging.makeLogRecord({**vars(record), **changed})
-        self._output.handle(record)
+        if os.getpid() != self._pid:  # a fork has no timer, and the counts are its parent's
+            self._output.handle(record)
+            return
+        line = Line(record.levelno, event_of(record), fields_of(record), _traceback_of(record))
+        # A record that is kept must not keep the frames of its exception alive.
+        as_text = {"exc_info": None, "exc_text": line.traceback}
+        record = logging.makeLogRecord({**vars(record), **as_text})
+        self._write(self._repeats.add(record, line, time.monotonic()))
+
+    def flush(self) -> None:
+        """Write the counts of repeated lines. :mod:`logging` calls this when the process exits."""
+        self.acquire()
+        try:
+            if os.getpid() == self._pid:
+                self._write(self._repeats.take_counts(time.monotonic()))
+        finally:
+            self.release()
+
+    def _write(self, lines: list[Counted]) -> None:
+        for record, times in lines:
+            if times > 1:
+                record.trex_fields = {**fields_of(record), REPEATED: times}
+            self._output.handle(record)
+        if self._repeats.has_counts and self._timer is None:
+            self._flush_later()
+        elif not self._repeats.has_counts and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _flush_later(self) -> None:
+        self._timer = threading.Timer(AGAIN_S, self.flush)
+        self._timer.daemon = True
+        try:
+            self._timer.start()
+        except RuntimeError:  # no thread is to be had
+            self.flush()
 
 
 def _is_about_closed_connection(record: logging.LogRecord) -> bool:
@@ -184,6 +224,7 @@ def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: objec
     for handler in root.handlers[:]:
         if isinstance(handler, _StandardError):
             root.removeHandler(handler)
+            handler.flush()
     root.addHandler(_StandardError(_who))
     wanted = os.environ.get("TREX_LOG_LEVEL", "").upper()
     logging.getLogger(_OURS).setLevel(wanted if wanted in LEVELS else logging.INFO)

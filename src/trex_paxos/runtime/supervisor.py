@@ -5,7 +5,8 @@ ends, the child's standard input is closed, and the child then exits (:func:`wat
 owner keeps working while the child is down.
 
 The child of a TRex program shares that program's standard error. In any other program, what the
-child logs is passed to that program's ``logging``.
+child logs is passed to that program's ``logging``. So is the output of a child after a failed
+start: then even the traceback of a failed import is an event, whose repetitions are counted.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ RESTART_S_MAX: Final = 10.0
 """The first and the longest delay before a child is restarted, in seconds."""
 END_S_MAX: Final = 2.0
 """Seconds that a child may take to exit after standard input is closed."""
+TRACEBACK_BYTES_MAX: Final = 1 << 15
+"""A longer traceback of a child is logged in several events."""
 
 
 class Supervisor:
@@ -53,6 +56,8 @@ class Supervisor:
         self._hear = hear
         self._process: asyncio.subprocess.Process | None = None
         self._line = b""
+        self._was_ready = True
+        """False from the start of a child until that child is ready."""
         self.is_down = False
         """True if the child has ended or could not be started, and is not ready again yet."""
 
@@ -107,12 +112,13 @@ class Supervisor:
 
     async def _start(self, more_arguments: Sequence[str]) -> asyncio.subprocess.Process:
         embedded = not logs_to_stderr()
+        is_relayed = embedded or not self._was_ready
         return await asyncio.create_subprocess_exec(
             sys.executable,
             *("-P", "-m", *self._arguments, *more_arguments),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE if embedded else None,
+            stderr=asyncio.subprocess.PIPE if is_relayed else None,
             env={**os.environ, "TREX_LOG_LEVEL": self._level()} if embedded else None,
             start_new_session=True,  # Ctrl-C is for the owner, which then ends the child
             pass_fds=self._fds,
@@ -121,6 +127,7 @@ class Supervisor:
     async def _wait_for_exit(self, child: asyncio.subprocess.Process) -> int:
         """Exchange lines with ``child`` until the child exits, and return the exit code."""
         self._process = child
+        self._was_ready = False
         _keep_input(child)
         relay = asyncio.create_task(self._relay(child.stderr))
         self._write_line()
@@ -128,6 +135,7 @@ class Supervisor:
             assert child.stdout is not None
             if (await child.stdout.readline()).strip() == b"ready":
                 self.is_down = False
+                self._was_ready = True
                 self._log(logging.INFO, "ready", pid=child.pid)
             if self._hear is not None:
                 async for line in child.stdout:
@@ -144,14 +152,19 @@ class Supervisor:
         return next((each for each in LEVELS if self._logger.isEnabledFor(numbers[each])), "ERROR")
 
     async def _relay(self, output: asyncio.StreamReader | None) -> None:
-        """Log each line of ``output``, until the end of the stream."""
-        rest = b""
+        """Log each line of ``output``, until the end of the stream. A traceback is one event."""
+        rest, held = b"", b""
         while output is not None and (data := await output.read(1 << 16)):
             *lines, rest = (rest + data).split(b"\n")
             for line in filter(None, lines):
-                log_line(self._logger, line, self._fields)
-        if rest:
-            log_line(self._logger, rest, self._fields)
+                goes_on = line.startswith(b" " if held else b"Traceback (most recent call last)")
+                if goes_on and len(held) < TRACEBACK_BYTES_MAX:
+                    held += line + b"\n"
+                else:
+                    log_line(self._logger, held + line, self._fields)
+                    held = b""
+        if held or rest:
+            log_line(self._logger, held + rest, self._fields)
 
     def _log(self, level: int, event: str, **fields: object) -> None:
         log_event(self._logger, level, f"{self._name}.{event}", {**self._fields, **fields})
