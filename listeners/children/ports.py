@@ -1,7 +1,7 @@
 """The ports of ``trex-listener run``: checking their options, binding them, and serving them.
 
 Child processes serve the ports. Only a listener without a store serves etcd's API in its own
-process, so that only one copy of the state is in memory.
+process, so that only one copy of the state is in memory. No failure of a port ends the listener.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -47,6 +48,7 @@ from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.optional import OptionalPart
 from trex_paxos.runtime.supervisor import END_S_MAX, Supervisor
 
 
@@ -84,7 +86,7 @@ class Ports:
         self._is_plain = check_ports(ports, client_ca, users)
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
-        self._serve_here: ServeEtcd | None = None
+        self._serves_here = bool(etcd) and not has_store
         self._of_http: deque[bytes] = deque([b""], maxlen=1)
         """The newest line that the HTTP service has reported."""
         self._rings = RingFigures()
@@ -99,38 +101,44 @@ class Ports:
             self._service = stack.enter_context(service(web, setup, self._of_http.append))
         if etcd:
             self._endpoint = stack.enter_context(etcd_child(etcd, wanted))
-            if not has_store:  # loaded by name, as for a child: the endpoint is a client too
-                self._serve_here = load_add_on("listeners.etcd.process").serve
+        if self._serves_here:  # early, so that the import does not hold up a running listener
+            with suppress(Exception):  # `serving` tries again, and logs the failure
+                _load_endpoint()
 
     @asynccontextmanager
     async def serving(self, listener: Listener) -> AsyncIterator[None]:
         """Serve the ports of ``listener`` in the block."""
         over, ended = asyncio.Event(), asyncio.Event()
 
-        async def serve_here(serve: ServeEtcd, endpoint: EtcdChild) -> None:
+        async def serve_here(endpoint: EtcdChild) -> None:
             def started() -> Callable[[EtcdVitals], None]:
                 fields = {**endpoint.fields, "pid": os.getpid()}
                 log_event(LOG, logging.INFO, "listener.etcd.ready", fields)
                 return endpoint.take
 
+            serve = _load_endpoint()
             await serve(endpoint.setup, listener, over, started)
             ended.set()
+
+        def start(name: str, run: Callable[[], Awaitable[None]]) -> None:
+            part = OptionalPart(LOG, "listener.part.failed", {"part": name})
+            tasks.start_soon(part.keep_running, run)
 
         if self._is_plain:
             report_plain(listener)
         async with anyio.create_task_group() as tasks:
-            if self._endpoint and self._serve_here:
-                tasks.start_soon(serve_here, self._serve_here, self._endpoint)
+            if self._endpoint and self._serves_here:
+                start("--etcd", partial(serve_here, self._endpoint))
             elif self._endpoint:
-                tasks.start_soon(keep_running, self._endpoint.supervisor, listener)
+                start("--etcd", partial(keep_running, self._endpoint.supervisor, listener))
             if self._service:
-                tasks.start_soon(keep_running, self._service, listener)
-                tasks.start_soon(self._rings.follow, listener)
-                tasks.start_soon(self._groups.follow, listener)
+                start("HTTP service", partial(keep_running, self._service, listener))
+                start("figures of rings", partial(self._rings.follow, listener))
+                start("figures of groups", partial(self._groups.follow, listener))
             if self._service or self._endpoint:
-                tasks.start_soon(self._report, listener)
+                start("figures", partial(self._report, listener))
             yield
-            if self._serve_here:  # the endpoint answers the open calls, and closes its sessions
+            if self._serves_here:  # the endpoint answers the open calls, and closes its sessions
                 over.set()
                 with anyio.move_on_after(END_S_MAX):
                     await ended.wait()
@@ -163,6 +171,12 @@ class Ports:
                 vitals = replace(own, etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
             await sleep_at_least(REPORT_S)
+
+
+def _load_endpoint() -> ServeEtcd:
+    """Load the endpoint by name, as for a child, because the endpoint is a client too."""
+    serve: ServeEtcd = load_add_on("listeners.etcd.process").serve
+    return serve
 
 
 class PortTls(NamedTuple):

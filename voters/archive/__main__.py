@@ -30,9 +30,9 @@ import logging
 import os
 import signal
 import sys
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import anyio
 
@@ -47,13 +47,12 @@ from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.logs import log_to_stderr
 from trex_paxos.runtime.supervisor import say_ready, watch_owner
 from trex_paxos.voters.archive.answers import Archive
+from trex_paxos.voters.archive.ports import Ports
 from trex_paxos.voters.archive.server import ArchiveServer
 from trex_paxos.voters.config import StartError, VoterPaths, decode_setup, voter_paths
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.archive_channel import decode_settings
 
-if TYPE_CHECKING:
-    from trex_paxos.voters.archive.monitoring import Monitoring
 REFRESH_S: Final = 1.0
 """Seconds between two checks whether the credentials have changed."""
 NICE: Final = 5
@@ -84,15 +83,15 @@ async def _run(
     server = ArchiveServer(Archive(paths, cluster_id, signer), cluster_id, credentials, pair)
     loop = asyncio.get_running_loop()
     over = asyncio.Event()
-
-    monitoring: Monitoring | None = None
+    ports = Ports(cluster, credentials.folder, site, server.revoked, paths)
+    ports.load_early()
 
     def take(line: bytes) -> None:
         with suppress(RuntimeError, ConfigError):
             if not line.startswith(VITALS):
                 loop.call_soon_threadsafe(server.take, decode_settings(line))
-            elif monitoring is not None:
-                monitoring.take(line)
+            else:
+                ports.take(line)
 
     def stop() -> None:
         with suppress(RuntimeError):  # the loop ended meanwhile
@@ -100,22 +99,16 @@ async def _run(
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, over.set)
-    async with AsyncExitStack() as stack:
-        if site.fds:
-            from trex_paxos.voters.archive.monitoring import Monitoring
-
-            monitoring = Monitoring(cluster, credentials.folder, site, server.revoked, paths)
-            await stack.enter_async_context(monitoring.serving())
-        watch_owner(stop, take)  # first: the voter may have ended already
-        await server.listen(entry.bind_host, entry.archive_port)
-        say_ready()
-        async with asyncio.TaskGroup() as group:
-            beside = (_reload_credentials(credentials, voter_id), server.relay.run())
-            tasks = [group.create_task(each) for each in beside]
-            os.nice(NICE)
-            await over.wait()
-            for task in tasks:
-                task.cancel()
+    watch_owner(stop, take)  # first: the voter may have ended already
+    await server.listen(entry.bind_host, entry.archive_port)
+    say_ready()
+    async with asyncio.TaskGroup() as group:
+        beside = (_reload_credentials(credentials, voter_id), server.relay.run(), ports.run())
+        tasks = [group.create_task(each) for each in beside]
+        os.nice(NICE)
+        await over.wait()
+        for task in tasks:
+            task.cancel()
     await server.aclose()
     log(logging.INFO, "archive.process.ended", **server.counters)
 

@@ -4,11 +4,13 @@ never delays a vote.
 
 from __future__ import annotations
 
+import os
 import socket
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
+import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
@@ -61,29 +63,35 @@ class Monitoring:
             until_s = self._tls.validity.until_s if self._tls else 0
             self._monitor.vitals = msgspec.structs.replace(vitals, port_certificate_until_s=until_s)
 
-    @asynccontextmanager
-    async def serving(self) -> AsyncIterator[None]:
-        """Serve the voter's metrics and health over HTTP until the block ends. Raises
-        :class:`ConfigError` if the configured tokens or certificate cannot be used.
+    async def serve_health(self) -> None:
+        """Serve the port of ``--health``, until cancelled."""
+        app = open_to_all(self._monitor.application(status=False))
+        with _own_socket(self._site.health) as sock:
+            async with serving(app, sock):
+                await anyio.sleep_forever()
+
+    async def serve_http(self) -> None:
+        """Serve the port of ``--http``, until cancelled. Raises :class:`ConfigError` if the
+        configured tokens or certificate cannot be used.
         """
         site, cluster = self._site, self._cluster
-        async with AsyncExitStack() as stack:
-            if site.health >= 0:
-                app = open_to_all(self._monitor.application(status=False))
-                await stack.enter_async_context(serving(app, socket.socket(fileno=site.health)))
-            if site.fd >= 0:
-                sock = socket.socket(fileno=site.fd)
-                tokens, tls = proofs(site, sock, cluster, self._credentials)
-                self._tls = tls
-                guard = Guard(
-                    cluster.cluster_id_bytes,
-                    self._revoked,
-                    site.host,
-                    is_local=tls is None,
-                    tokens=tokens,
-                    hosts=site.hosts,
-                    origins=site.origins,
-                )
-                app = Guarded(self._monitor.application(status=True), guard)
-                await stack.enter_async_context(serving(app, sock, tls))
-            yield
+        with _own_socket(site.fd) as sock:
+            tokens, tls = proofs(site, sock, cluster, self._credentials)
+            self._tls = tls
+            guard = Guard(
+                cluster.cluster_id_bytes,
+                self._revoked,
+                site.host,
+                is_local=tls is None,
+                tokens=tokens,
+                hosts=site.hosts,
+                origins=site.origins,
+            )
+            app = Guarded(self._monitor.application(status=True), guard)
+            async with serving(app, sock, tls):
+                await anyio.sleep_forever()
+
+
+def _own_socket(fd: int) -> socket.socket:
+    """A copy of the socket ``fd``, which stays open for the next attempt."""
+    return socket.socket(fileno=os.dup(fd))

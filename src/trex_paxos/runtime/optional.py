@@ -1,0 +1,50 @@
+"""Optional parts of a process, such as a port for metrics. The failure of such a part is logged,
+and the part is started again, while the process goes on with its vital work."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from trex_paxos.core.cluster import ConfigError
+
+AGAIN_S_MIN: Final = 0.5
+AGAIN_S_MAX: Final = 10.0
+"""The first and the longest delay before a part is started again, in seconds."""
+
+
+class OptionalPart:
+    """A part whose failures are the ``event`` of ``logger``, with ``fields``."""
+
+    def __init__(self, logger: logging.Logger, event: str, fields: Mapping[str, object]) -> None:
+        self._logger = logger
+        self._event = event
+        self._fields = fields
+
+    async def keep_running(self, run: Callable[[], Awaitable[None]]) -> None:
+        """Call ``run`` again after each failure, until ``run`` returns."""
+        again_s = AGAIN_S_MIN
+        while True:
+            try:
+                return await run()
+            except Exception as error:  # noqa: BLE001 - a damaged library may raise anything
+                self.log_failure(error)
+            await asyncio.sleep(again_s)
+            again_s = min(AGAIN_S_MAX, 2 * again_s)
+            importlib.invalidate_caches()  # a missing library may have been installed
+
+    def log_failure(self, error: Exception) -> None:
+        """Log that the part has failed with ``error``."""
+        advice = "The process goes on without this part, and tries the part again"
+        if isinstance(error, ImportError | SyntaxError):
+            advice += ". The installation is damaged: install TRex again"
+        is_explained = isinstance(error, ConfigError)
+        why = str(error) if is_explained else f"{type(error).__name__}: {error}"
+        self._logger.error(
+            self._event,
+            exc_info=None if is_explained else error,
+            extra={"trex_fields": {**self._fields, "why": why, "advice": advice}},
+        )
