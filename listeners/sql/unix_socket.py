@@ -47,6 +47,7 @@ from trex_paxos.runtime.files import how_to_act_as_owner, how_to_own
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.unix import private_socket, remove_own
+from trex_paxos.runtime.optional import OptionalPart
 from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX, peer_uid
 
 NESTING_MAX: Final = 64
@@ -310,6 +311,11 @@ class _Connection:
                 if isinstance(error, MemoryError):
                     error = SqlMemoryError(_TAKEN)
                 message = _framed(FailureReply(type(error).__name__, str(error)))
+            except Exception as error:  # noqa: BLE001 - no query may end the listener
+                self._counts["sql_failures"] += 1
+                OptionalPart(_log, "listener.part.failed", {"part": "SQL"}).log_failure(error)
+                why = f"the query failed with {type(error).__name__}. See the listener's log"
+                message = _framed(FailureReply("SqlError", why))
             tasks.cancel_scope.cancel()
 
         async with anyio.create_task_group() as tasks:

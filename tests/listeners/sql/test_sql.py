@@ -890,3 +890,14 @@ def test_a_time_with_a_zone_says_what_to_do(store):
     with pytest.raises(SqlRefusedError, match="Cast it to TIMESTAMP"):
         run(store, "SELECT now() AS t")
     assert run(store, "SELECT now()::TIMESTAMP AS t").columns == ("t",)
+
+
+async def test_a_bug_in_a_query_does_not_end_the_listener(tmp_path, caplog):
+    async def answer(_request: Request) -> QueryResult:
+        raise KeyError("a bug")
+
+    async with Service(tmp_path, answer) as service:
+        for _ in range(2):
+            with pytest.raises(SqlError, match="failed with KeyError"):
+                await query_socket_async(service.path, "SELECT 1")
+    assert [each.getMessage() for each in caplog.records] == ["listener.part.failed"] * 2
