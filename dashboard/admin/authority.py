@@ -10,15 +10,18 @@ to the holder's machine.
 from __future__ import annotations
 
 import datetime as dt
+import fcntl
 import ipaddress
 import os
 import re
 import secrets
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -42,6 +45,7 @@ from trex_paxos.core.access import (
     voter_name,
     voter_of,
 )
+from trex_paxos.core.access.pruning import needed_until_s
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import (
     AUTHORITY_FILE,
@@ -78,7 +82,13 @@ FIRST_EPOCH: Final = 1
 ISSUED_FOLDER: Final = "issued"
 """The subfolder of the authority with a copy of every issued certificate, as SERIAL.pem."""
 REVOKED_FILE: Final = "revoked.json"
-"""The file of the authority with the last known revocation list of the cluster."""
+"""The file of the authority with every serial that was seen on the cluster's revocation list. No
+serial leaves this file, so that neither a renewal nor a restore lets a revoked holder in again."""
+NEEDED_FILE: Final = "revoked-until.json"
+"""The file of the authority that says until when the cluster's list needs each revoked serial."""
+LOCK_WAIT_S: Final = 120.0
+"""How long a command waits for other commands that change the authority's folder."""
+LOCK_RETRY_S: Final = 0.02
 FILE_NAME_BYTES_MAX: Final = 255
 _SERIAL: Final = re.compile(r"[0-9a-f]{32,40}")
 """Matches a serial number: 159 random bits in hexadecimal, without leading zeros. One serial in
@@ -106,6 +116,33 @@ def _folder(path: Path) -> None:
     with advising(path):
         make_folder(path)
         path.chmod(0o700)
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Keep other commands from changing the authority in ``folder`` during the block. Raises
+    :class:`ConfigError` if they do not finish in time."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        ends_s = time.monotonic() + LOCK_WAIT_S
+        while not _try_lock(descriptor):
+            if time.monotonic() >= ends_s:
+                raise ConfigError(
+                    f"another `trex` command has been changing {folder} for {LOCK_WAIT_S:.0f} s. "
+                    "End that command if it hangs, and repeat this one"
+                )
+            time.sleep(LOCK_RETRY_S)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def _pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
@@ -163,7 +200,8 @@ def _usage(authority: bool) -> x509.KeyUsage:
 
 class Authority:
     """The certificate authority in ``folder``. Create an authority with :func:`make_authority`, or
-    load an existing one with :func:`read_authority`.
+    load an existing one with :func:`read_authority`. Several commands may use the folder at once:
+    their changes take turns.
     """
 
     def __init__(
@@ -179,6 +217,13 @@ class Authority:
         self._cluster_id = cluster_id
         self._certificate = certificate
         self._key = key
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Lock the folder, and read what other commands have changed meanwhile."""
+        with _locked(self.folder):
+            self._certificate, self._key, self.keys = _read_files(self.folder)
+            yield
 
     def issue(
         self,
@@ -204,6 +249,19 @@ class Authority:
         name the ``hosts`` of an endpoint. Later certificates in the same folder keep that key type,
         and keep the hosts unless other hosts are given.
         """
+        with self._turn():
+            return self._issue(grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=hosts)
+
+    def _issue(
+        self,
+        grant: Grant,
+        folder: Path,
+        days: int | None,
+        *,
+        new_key: bool = False,
+        for_etcd: bool = False,
+        hosts: Sequence[str] = (),
+    ) -> Holder:
         before = etcd_hosts(folder)
         for_etcd = for_etcd or before is not None
         names = [_host(each) for each in dict.fromkeys(hosts or before or ())]
@@ -279,18 +337,22 @@ class Authority:
         renew all certificates that are not revoked. Returns each renewed folder with the holder of
         its new certificate. ``days`` and the errors are as in :meth:`issue`; a name without a
         folder also raises :class:`ConfigError`."""
+        with self._turn():
+            due = self._to_renew(base, names)
+            return [(folder, self._issue(holder.grant, folder, days)) for folder, holder in due]
+
+    def _to_renew(self, base: Path, names: Sequence[str]) -> list[tuple[Path, Holder]]:
         revoked = self.revoked()
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
         if missing := [name for name in names if name not in known]:
             advice = self.advice_for_absent(base).get(missing[0], "`trex cert show` lists them")
             raise ConfigError(f"there is no folder {missing[0]!r} in {base / FOLDER}. {advice}")
-        due = [
+        return [
             (path.parent, holder)
             for path, holder in held
             if (path.parent.name in names if names else holder.serial not in revoked)
         ]
-        return [(folder, self.issue(holder.grant, folder, days)) for folder, holder in due]
 
     def advice_for_absent(self, base: Path) -> dict[str, str]:
         """Advice on how to renew each unrevoked certificate that has no folder in ``base``, by the
@@ -320,16 +382,40 @@ class Authority:
         _write_private(self.folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
 
     def revoked(self) -> frozenset[str]:
-        """The serial numbers of the revoked certificates, as :meth:`save_revoked` stored them."""
-        try:
-            return revoked_serials(_read(self.folder / REVOKED_FILE).decode())
-        except FileNotFoundError:
-            return frozenset()
+        """The serial numbers of all revoked certificates that were saved here."""
+        return revoked_here(self.folder)
 
-    def save_revoked(self, serials: frozenset[str]) -> None:
-        """Save the serial numbers of the revoked certificates in the authority's folder, so that
-        they can be read without the cluster."""
-        _write_private(self.folder / REVOKED_FILE, revoked_text(serials))
+    def revoked_until(self) -> dict[str, int]:
+        """Until when the cluster's list needs each serial of :meth:`revoked`, in seconds since
+        1970. A serial whose certificate this folder lacks is left out."""
+        needed = _read_needed(self.folder)
+        if undated := self.revoked().difference(needed):  # saved by an earlier version, or unknown
+            saved_s = int((self.folder / REVOKED_FILE).stat().st_mtime)
+            needed |= self._needed(undated, saved_s)
+        return needed
+
+    def save_revoked(self, serials: frozenset[str], now_s: int = 0) -> None:
+        """Add ``serials``, which are on the cluster's list, to the revoked ones in this folder.
+        ``now_s`` is the time by the voters, which counts if the clock here is behind."""
+        with self._turn():
+            new = serials - self.revoked()
+            needed = self._needed(new, max(now_s, int(time.time())))
+            self._write_revoked(serials, needed | self.revoked_until())
+
+    def inherit_revoked(self, serials: frozenset[str]) -> None:
+        """Save the revoked ``serials`` of the cluster that this one succeeds. They come back with
+        the backup. Nobody here accepts their certificates, so the list does not need them."""
+        with self._turn():
+            self._write_revoked(serials, dict.fromkeys(serials, 0) | self.revoked_until())
+
+    def _needed(self, serials: frozenset[str], revoked_s: int) -> dict[str, int]:
+        copies = (self.folder / ISSUED_FOLDER).glob("*.pem")
+        known = _holders((path for path in copies if path.stem in serials), self._cluster_id)
+        return {each.serial: needed_until_s(each.not_after_s, revoked_s) for _, each in known}
+
+    def _write_revoked(self, serials: frozenset[str], needed: Mapping[str, int]) -> None:
+        _write_private(self.folder / NEEDED_FILE, msgspec.json.encode(needed, order="sorted"))
+        _write_private(self.folder / REVOKED_FILE, revoked_text(self.revoked() | serials))
 
     def grant_in(self, folder: Path) -> Grant | None:
         """The name, role and rights of the certificate in ``folder``; None if no certificate there
@@ -377,7 +463,8 @@ class Authority:
 
     def spread_keys(self, base: Path) -> None:
         """Write the current datagram keys into every credentials folder in ``base``."""
-        self._write_keys(read_holders(base, self._cluster_id), self.keys)
+        with self._turn():
+            self._write_keys(read_holders(base, self._cluster_id), self.keys)
 
     def _keys_of(self, grant: Grant, folder: Path, keys: Keys) -> Keys:
         if grant.role == "voter":
@@ -407,6 +494,10 @@ class Authority:
         If a folder's keys differ from the authority's, the folder is repaired and no step is taken.
         Raises :class:`ConfigError` or ``OSError``; it is then safe to retry.
         """
+        with self._turn():
+            return self._rotate(base, voter=voter, stream=stream)
+
+    def _rotate(self, base: Path, *, voter: bool, stream: bool) -> str:
         holders = read_holders(base, self._cluster_id)
         if self._write_keys(holders, self.keys):
             return (
@@ -458,6 +549,34 @@ def _why_reserved(grant: Grant) -> str:
 
 def _read(path: Path) -> bytes:
     return read_regular(path)[0]
+
+
+def revoked_here(folder: Path) -> frozenset[str]:
+    """The serials of all revoked certificates that the authority's ``folder`` knows. Raises
+    :class:`ConfigError` if a file is damaged, and ``OSError``."""
+    # An earlier version overwrites REVOKED_FILE with the cluster's list, which may be shorter.
+    serials = frozenset(_read_needed(folder))
+    with suppress(FileNotFoundError):
+        serials |= _read_revoked(folder / REVOKED_FILE)
+    return serials
+
+
+def _read_revoked(path: Path) -> frozenset[str]:
+    try:
+        return revoked_serials(_read(path).decode(errors="replace"))
+    except ConfigError as error:
+        raise ConfigError(
+            f"{path} is damaged. Move the file away, and repeat a `trex cert revoke`"
+        ) from error
+
+
+def _read_needed(folder: Path) -> dict[str, int]:
+    try:
+        return msgspec.json.decode(_read(folder / NEEDED_FILE), type=dict[str, int])
+    except FileNotFoundError:
+        return {}
+    except ValueError as error:
+        raise ConfigError(f"{folder / NEEDED_FILE} is damaged. Remove the file") from error
 
 
 def _signs(folder: Path) -> bool:
@@ -531,6 +650,10 @@ def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
     """Load the authority beside the cluster file in ``base``. Raises :class:`ConfigError` if a file
     is missing or damaged, or if other users have access to the keys."""
     folder = base / AUTHORITY_FOLDER
+    return Authority(folder, cluster.cluster_id_bytes, *_read_files(folder))
+
+
+def _read_files(folder: Path) -> tuple[x509.Certificate, Ed25519PrivateKey, Keys]:
     try:
         for name in (AUTHORITY_KEY_FILE, KEYS_FILE):
             found = (folder / name).stat()
@@ -554,7 +677,7 @@ def read_authority(base: Path, cluster: ClusterConfig) -> Authority:
         raise ConfigError(f"{folder}: a certificate or key in it cannot be read") from None
     if not isinstance(key, Ed25519PrivateKey) or key.public_key() != certificate.public_key():
         raise ConfigError(f"{folder}: {AUTHORITY_KEY_FILE} is not the key of {AUTHORITY_FILE}")
-    return Authority(folder, cluster.cluster_id_bytes, certificate, key, keys)
+    return certificate, key, keys
 
 
 def read_holders(base: Path, cluster_id: bytes) -> Sequence[tuple[Path, Holder]]:

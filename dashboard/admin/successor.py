@@ -41,6 +41,7 @@ from trex_paxos.dashboard.admin.authority import (
     ISSUED_FOLDER,
     REVOKED_FILE,
     Authority,
+    revoked_here,
 )
 from trex_paxos.dashboard.admin.cluster_init import file_of, write_cluster
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
@@ -126,6 +127,8 @@ def read_old(place: Path) -> OldCluster:
         for path in (each / REVOKED_FILE for each in lists):
             if path.exists():
                 revoked |= revoked_serials(read_regular(path)[0].decode(errors="replace"))
+        path = folder
+        revoked |= revoked_here(folder)
     except (OSError, ConfigError) as error:
         raise ConfigError(
             f"{path}: {error}. Nothing was written. Bring an intact copy of the old cluster's files"
@@ -175,6 +178,8 @@ def init_like(
     )
 
     def issue(authority: Authority) -> None:
+        if revoked:
+            authority.inherit_revoked(revoked)
         by_name: dict[str, list[OldCertificate]] = {}
         for each in old.issued:
             by_name.setdefault(each.holder.grant.name, []).append(each)

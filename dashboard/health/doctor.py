@@ -149,6 +149,7 @@ class Evidence(msgspec.Struct, frozen=True):
     """The voters whose certificates were revoked."""
     missed_revocations: Mapping[int, frozenset[str]] = {}
     """For each voter, the certificate serials that it accepts although others have revoked them."""
+    long_revocation_list: Finding | None = None
     machine: str = ""
     """The name of the state machine, as recorded in a voter's directory on this machine."""
     unicast: str = ""
@@ -915,6 +916,8 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     now_s = evidence.view.now_ms // 1_000
     if evidence.certificate_until_s:
         yield from topics.certificate("here", evidence.certificate_until_s - now_s)
+    if evidence.long_revocation_list:
+        yield evidence.long_revocation_list
     for voter, serials in evidence.missed_revocations.items():
         yield Finding(
             "certificates", "bad", f"voter {voter}",

@@ -45,7 +45,12 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
 from trex_paxos.dashboard.health.member_checks import MembersRead
 from trex_paxos.dashboard.health.member_probe import read_members
-from trex_paxos.dashboard.health.revoked import has_own_machine, missed_revocations, revoked_voters
+from trex_paxos.dashboard.health.revoked import (
+    has_own_machine,
+    long_list,
+    missed_revocations,
+    revoked_voters,
+)
 from trex_paxos.dashboard.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Silence
@@ -138,6 +143,7 @@ async def gather(
         certificate_until_s=held.until_s,
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
+        long_revocation_list=await long_list(today, credentials, answers),
         machine=await _apart(lambda: _machine_here(today, base), ""),
         unicast=best.way if best.is_unicast and best.heard else "",
         multicast=receivers[0].heard,

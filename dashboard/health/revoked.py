@@ -15,9 +15,12 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_serials
+from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_MAX, is_filling
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.errors import quoted
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.wire.messages import RevokeRequest, Status
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
@@ -48,12 +51,14 @@ async def ask_lists(
     voters: Iterable[int],
     deadline_s: float,
     add: Iterable[str] = (),
+    expired: Iterable[str] = (),
 ) -> dict[int, frozenset[str] | TrexError]:
-    """Ask ``voters``, which run a user's own ``Machine``, to revoke the serials in ``add``.
+    """Ask ``voters``, which run a user's own ``Machine``, to revoke the serials in ``add``, and
+    to take those in ``expired`` off their lists.
 
     Returns each voter's resulting revocation list, or the error of that request.
     """
-    request = RevokeRequest(1, tuple(sorted(add)))
+    request = RevokeRequest(1, tuple(sorted(add)), tuple(sorted(expired)))
     found: dict[int, frozenset[str] | TrexError] = {}
 
     async def ask(voter: int) -> None:
@@ -87,6 +92,30 @@ async def read_revoked(
     if not any(isinstance(each, frozenset) for each in lists.values()):
         raise Unavailable("no voter has sent its list of revoked certificates")
     return joined(lists)
+
+
+async def long_list(
+    cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
+) -> Finding | None:
+    """A warning if the list of revoked certificates is filling up. None also if the list cannot be
+    read with the credentials in ``folder``."""
+    if not any(isinstance(each, Status) and each.leader for each in found.values()):
+        return None
+    try:
+        serials = await read_revoked(cluster, folder, found)
+    except (TrexError, ConfigError):
+        return None
+    most = SERIALS_IN_FILE_MAX if has_own_machine(found.values()) else SERIALS_IN_KEY_MAX
+    if not is_filling(len(serials), most):
+        return None
+    return Finding(
+        "certificates", "warn", "cluster",
+        f"has {len(serials):,} of at most {most:,} revoked certificates on its list",
+        "Nothing can be revoked once the list is full. Each revocation takes the expired ones off, "
+        "if it runs where the authority is and all voters answer. To do that now, repeat one: "
+        f"`trex cert revoke {quoted(min(serials))}`. Certificates with fewer --days leave sooner, "
+        "and all leave after a restore.",
+    )  # fmt: skip
 
 
 async def missed_revocations(

@@ -80,7 +80,8 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
         case LeaseQuery() | ListenerQuery():
             return _lacks(grant, "read anything", _READERS)
         case RevokeRequest():
-            return _lacks(grant, "revoke certificates", _ADMINS if request.serials else _READERS)
+            changes_list = request.serials or request.expired
+            return _lacks(grant, "revoke certificates", _ADMINS if changes_list else _READERS)
         case HandOverRequest():
             return _lacks(grant, "hand leadership over", _ADMINS)
         case SnapshotNow():

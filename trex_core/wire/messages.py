@@ -1345,6 +1345,8 @@ class RevokeRequest(msgspec.Struct, frozen=True, array_like=True, tag=93):
 
     id: int
     serials: tuple[str, ...]
+    expired: tuple[str, ...] = ()
+    """Serials to take off the list (``access.pruning``). See ``Status.prunes_revoked``."""
 
 
 class LeaseQuery(msgspec.Struct, frozen=True, array_like=True, tag=94):
@@ -1605,6 +1607,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """The troubles of rings of ordinary members, the worst first. None from older versions."""
     lists_listeners: bool = False
     """True if the voter answers a :class:`ListenerQuery`."""
+    prunes_revoked: bool = False
+    """True if the voter knows ``RevokeRequest.expired``."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

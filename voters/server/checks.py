@@ -146,7 +146,7 @@ class RevocationCheck:
         """
         if self._file is None:
             why = f"this cluster keeps its revoked certificates in the key {REVOKED_KEY}"
-        elif not (why := self._file.add(frozenset(request.serials))):
+        elif not (why := self._file.change(set(request.serials), set(request.expired))):
             self._enforce(self._file.serials)
             return Answer(request.id, 0, revoked_text(self._serials).encode())
         return Refusal(request.id, RefusalReason.MALFORMED, 0, why)

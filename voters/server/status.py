@@ -355,6 +355,7 @@ class StatusReporter:
             ending_certificates=self.certificates.ending,
             keeps_members=True,
             lists_listeners=True,
+            prunes_revoked=True,
             member_troubles=self._replica.member_watch.report().troubles,
         )
 

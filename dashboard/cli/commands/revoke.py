@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import random
+import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Final, NoReturn
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, NoReturn
 
 import typer
 
 from trex_paxos.dashboard.cli.common import NO_QUORUM, REFUSED, Call, end, on_cluster, say
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.runtime.credentials import Credentials
@@ -19,6 +23,13 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 0.1
 """Seconds between two attempts of `trex cert revoke` to reach a voter."""
+WRITES_MAX: Final = 1000
+"""How often a command tries to write the list. An attempt fails only because another writer has
+succeeded, so this many commands may run at once."""
+PAUSE_S_MAX: Final = 0.25
+"""The longest pause between two such attempts."""
+ROUNDS_MAX: Final = 3
+"""How often a command looks for certificates that were issued to the name while it ran."""
 
 
 @on_cluster()
@@ -37,26 +48,25 @@ def cert_revoke(
     A stolen certificate of a listener, an admin or a writer with --follow comes with the stream
     key: replace that, too (`trex keys rotate`).
 
+    Where the authority is, this also takes certificates off the list that expired over a week ago.
+
     With a `Machine` of your own, each voter must confirm. Exit code 4 names the voters that have
     not.
     """
     import anyio
 
-    from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import (
         AUTHORITY_FOLDER,
         ISSUED_FOLDER,
-        read_authority,
         serials_known,
         serials_of,
     )
     from trex_paxos.dashboard.health.revoked import has_own_machine
-    from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.driver.driver import Driver
 
     cluster, base = call.read_cluster()
-    serials = serials_of(base, who, cluster.cluster_id_bytes)
+    serials = frozenset(serials_of(base, who, cluster.cluster_id_bytes))
     if not serials:
         end(
             REFUSED,
@@ -75,32 +85,142 @@ def cert_revoke(
             "check the digits: a wrong one revokes nothing."
         )
 
-    async def work(client: Client) -> None:
-        held = await client.get(REVOKED_KEY)
-        before = revoked_in(held)
-        slot = held.slot if held is not None else 0
-        revoked = before | serials
-        done = await client.cas(REVOKED_KEY, slot, revoked_text(revoked))
-        if authority_is_here:
-            read_authority(base, cluster).save_revoked(revoked)
-        call.show([{"revoked": each, "slot": done.slot} for each in sorted(serials)])
-
-    folder = call.credentials_folder(base)
-    driver = Driver(cluster, folder)
+    driver = Driver(cluster, call.credentials_folder(base))
     found = anyio.run(_find_voters, driver, call.deadline_s)
-    if not has_own_machine(found.values()):
-        call.run(work)
-        return
-    credentials = Credentials(folder, cluster.cluster_id_bytes)
-    revoked, missing = anyio.run(
-        _revoke_at_each, driver.cluster, credentials, found, frozenset(serials), call.deadline_s
+    clocks_s = _clocks_s(driver.cluster, found)
+    expired = _expired(base, cluster, clocks_s) if authority_is_here else frozenset()
+    slots: dict[str, int | None] = {}
+    for _ in range(ROUNDS_MAX):
+        if has_own_machine(found.values()):
+            result = _revoke_in_files(call, driver.cluster, found, serials, expired)
+        else:
+            result = _revoke_in_key(call, serials, expired)
+        if authority_is_here and result.listed:
+            _save(base, cluster, result.listed, max(clocks_s))
+        if result.missing:
+            _end_unconfirmed(result.missing, len(found))
+        slots |= dict.fromkeys(serials, result.slot)
+        # A `trex cert renew --all` that ran meanwhile did not know of this revocation yet.
+        serials = frozenset(serials_of(base, who, cluster.cluster_id_bytes)).difference(slots)
+        if not serials:
+            call.show([{"revoked": each, "slot": slot} for each, slot in sorted(slots.items())])
+            return
+    end(REFUSED, f"another command keeps issuing certificates to {who!r}. Stop it, and repeat this")
+
+
+class _Result(NamedTuple):
+    """The list after a revocation, the slot that wrote it if it is a key, and the error of each
+    voter that has not confirmed."""
+
+    listed: frozenset[str]
+    slot: int | None
+    missing: Mapping[int, TrexError]
+
+
+def _clocks_s(cluster: ClusterConfig, found: Mapping[int, Status | Unavailable]) -> list[int]:
+    """The wall clocks of this machine and of each voter; 0 for a voter that has not answered."""
+    from trex_paxos.core.wire.messages import Status
+
+    statuses = (found.get(voter) for voter in cluster.voter_ids)
+    of_voters = [each.time_ms // 1000 if isinstance(each, Status) else 0 for each in statuses]
+    return [int(time.time()), *of_voters]
+
+
+def _expired(base: Path, cluster: ClusterConfig, clocks_s: list[int]) -> frozenset[str]:
+    """The revoked serials that the list no longer needs. A fault of the authority's folder must not
+    hold up a revocation, so it gives none. Saving the revocation reports the fault afterwards."""
+    from trex_paxos.core.access.pruning import may_leave
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    try:
+        return may_leave(read_authority(base, cluster).revoked_until(), clocks_s)
+    except (ConfigError, OSError):
+        return frozenset()
+
+
+def _save(base: Path, cluster: ClusterConfig, listed: frozenset[str], now_s: int) -> None:
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.dashboard.admin.authority import read_authority
+
+    try:
+        read_authority(base, cluster).save_revoked(listed, now_s)
+    except (ConfigError, OSError):
+        say(
+            "The voters have the revocation, but the authority's folder has not. Mend the "
+            "following fault and repeat this command, or a renewal lets the holder in again."
+        )
+        raise
+
+
+def _revoke_in_key(call: Call, serials: frozenset[str], expired: frozenset[str]) -> _Result:
+    results: list[_Result] = []
+
+    async def work(client: Client) -> None:
+        results.append(await _write_list(client, serials, expired))
+
+    call.run(work)
+    return results[0]
+
+
+async def _write_list(client: Client, serials: frozenset[str], expired: frozenset[str]) -> _Result:
+    """Add ``serials`` to the key of the list, and take ``expired`` off."""
+    import anyio
+
+    from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
+    from trex_paxos.core.access.pruning import LIST_BYTES_MAX
+    from trex_paxos.voters.driver.errors import Rejected, TrexError
+
+    for attempt in range(WRITES_MAX):
+        held = await client.get(REVOKED_KEY)
+        before, slot = revoked_in(held), held.slot if held is not None else 0
+        listed = (before | serials) - expired
+        if listed == before:
+            return _Result(listed, slot, {})
+        text = revoked_text(listed)
+        if len(text.encode()) > LIST_BYTES_MAX:
+            raise TrexError(
+                f"nothing was revoked: the list is full, with {len(before):,} certificates. "
+                "`trex doctor` says how to shorten the list"
+            )
+        try:
+            return _Result(listed, (await client.cas(REVOKED_KEY, slot, text)).slot, {})
+        except Rejected as error:
+            if error.reason != "cas_failed":
+                raise
+        pause_s = min(PAUSE_S_MAX, 0.01 * (attempt + 1))
+        await anyio.sleep(random.uniform(0, pause_s))  # noqa: S311 - only spreads the writers
+    raise TrexError(
+        f"nothing was revoked: others have changed {REVOKED_KEY} {WRITES_MAX:,} times meanwhile. "
+        "Repeat this command"
     )
-    if authority_is_here and revoked:
-        authority = read_authority(base, cluster)
-        authority.save_revoked(authority.revoked() | revoked)
-    if missing:
-        _end_unconfirmed(missing, len(found))
-    call.show([{"revoked": each, "slot": None} for each in sorted(serials)])
+
+
+def _revoke_in_files(
+    call: Call,
+    cluster: ClusterConfig,
+    found: Mapping[int, Status | Unavailable],
+    serials: frozenset[str],
+    expired: frozenset[str],
+) -> _Result:
+    """Revoke at the voters of a ``Machine`` of the user's, which keep the list in files."""
+    import anyio
+
+    from trex_paxos.dashboard.health.revoked import ask_lists, joined
+    from trex_paxos.runtime.credentials import Credentials
+    from trex_paxos.voters.driver.errors import Unavailable
+
+    folder = call.credentials_folder(call.read_cluster()[1])
+    credentials = Credentials(folder, cluster.cluster_id_bytes)
+    if any(isinstance(each, Unavailable) or not each.prunes_revoked for each in found.values()):
+        expired = frozenset()  # that voter would keep the serials, and pass them on again
+    serials -= expired
+    if expired:  # the authority knows all that ever expired, which may be too many for a request
+        lists = anyio.run(ask_lists, cluster, credentials, cluster.voter_ids, call.deadline_s)
+        expired &= joined(lists)
+    return anyio.run(
+        _revoke_at_each, cluster, credentials, found, serials, expired, call.deadline_s
+    )
 
 
 async def _find_voters(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
@@ -126,12 +246,12 @@ async def _revoke_at_each(
     credentials: Credentials,
     found: Mapping[int, Status | Unavailable],
     serials: frozenset[str],
+    expired: frozenset[str],
     deadline_s: float,
-) -> tuple[frozenset[str], dict[int, TrexError]]:
-    """Ask each voter to revoke the certificates ``serials``, and retry until the voter answers or
-    the deadline passes. Returns all serials that the voters have revoked, and the error of each
-    voter that has not confirmed. ``found`` has the voters' statuses, which show the voters that are
-    too old to be asked.
+) -> _Result:
+    """Ask each voter to revoke the certificates ``serials`` and to take ``expired`` off its list.
+    Retry until the voter answers or the deadline passes. ``found`` has the voters' statuses, which
+    show the voters that are too old to be asked.
     """
     import anyio
 
@@ -150,7 +270,7 @@ async def _revoke_at_each(
     voters = [voter for voter in cluster.voter_ids if voter not in missing]
     while True:
         left_s = max(RETRY_S, ends_s - anyio.current_time())
-        lists = await ask_lists(cluster, credentials, voters, left_s, serials)
+        lists = await ask_lists(cluster, credentials, voters, left_s, serials, expired)
         for voter, answer in lists.items():
             # An admin that revokes its own certificate is refused by a voter that has already
             # learned of the revocation from another voter. That counts as a confirmation.
@@ -166,7 +286,7 @@ async def _revoke_at_each(
         if not voters or anyio.current_time() + RETRY_S >= ends_s:
             break
         await anyio.sleep(RETRY_S)
-    return revoked, missing
+    return _Result(revoked, None, missing)
 
 
 def _end_unconfirmed(missing: Mapping[int, TrexError], voters: int) -> NoReturn:

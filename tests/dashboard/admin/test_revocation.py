@@ -209,7 +209,7 @@ def test_only_an_admin_revokes_and_only_serials_within_the_limit(tmp_path, monke
     def ask(name, *serials):
         return anyio.run(ask_lists, *papers(cluster, name), [1], SOON_S, serials)[1]
 
-    monkeypatch.setattr(revocations, "REVOKED_MAX", 2)
+    monkeypatch.setattr(revocations, "SERIALS_IN_FILE_MAX", 2)
     with running(tmp_path, 1) as cluster:
         issue(cluster)
         assert "needs the role admin" in str(ask("app", "ab"))

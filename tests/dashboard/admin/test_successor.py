@@ -133,6 +133,8 @@ def test_revoked_and_expired_holders_are_left_out_and_named(old, monkeypatch):
     ran = old.like(*old.backup(revoked))
     assert set(grants(old.new)) == STANDARD - {"listener"} | {"forgiven"}
     assert len(list((old.new / "authority" / "issued").iterdir())) == 5
+    needed = read_authority(old.new, read_cluster(old.new / "cluster.toml")[0]).revoked_until()
+    assert {needed[each] for each in revoked} == {0}, "they may leave the restored list"
     for name in ("in-backup", "in-authority", "at-voter", "twice", "listener"):
         assert f"'{name}' gets no certificate: it was revoked" in ran.err
     assert "'guest' gets no certificate: it expired" in ran.err and "'admin' was REVOKED" in ran.err

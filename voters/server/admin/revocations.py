@@ -1,8 +1,9 @@
 """The list of revoked certificates of a voter that runs a ``Machine`` of the user's.
 
-The log of such a cluster belongs to that machine, so each voter keeps the list in a file. A list
-only grows, so voters need not agree on an order: each adds what an admin sends, and what the other
-voters have. A serial is in force only after being written to disk.
+The log of such a cluster belongs to that machine, so each voter keeps the list in a file. Voters
+need not agree on an order: each adds what an admin sends, and what the other voters have. A serial
+is in force only after being written to disk. An admin tells each voter which serials have expired.
+If a voter misses that, they may come back to the others, which does no harm.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from trex_paxos.core.access import revoked_serials, revoked_text
+from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
@@ -21,8 +23,6 @@ from trex_paxos.voters.storage.segments import JournalError
 
 REVOKED_FILE: Final = "revoked.json"
 """The file in a voter's directory: a JSON array of serials."""
-REVOKED_MAX: Final = 10_000
-"""An admin cannot make a list longer than this."""
 
 _SERIAL: Final = re.compile(r"[0-9a-f]{1,40}")
 
@@ -48,42 +48,48 @@ class RevocationFile:
         self._path = directory / REVOKED_FILE
         self._peers = peers
         self._logged = ""
+        self._expired: set[str] = set()
+        """Serials that have left the list. The links still remember them from the other voters."""
         self.serials = _read(self._path)
         """The revoked serials that are on disk."""
         if self.serials:
             peers.share_revoked(self.serials)
 
-    def add(self, serials: AbstractSet[str]) -> str:
-        """Add the serials that an admin sent. Returns why they were not added; "" on success."""
-        if len(self.serials | serials) > max(REVOKED_MAX, len(self.serials)):
+    def change(self, added: AbstractSet[str], expired: AbstractSet[str]) -> str:
+        """Add and remove the serials that an admin sent. Returns why the list was not changed; ""
+        on success."""
+        leaving = (self.serials & expired) - added
+        serials = (self.serials - leaving) | added
+        if len(serials) > max(SERIALS_IN_FILE_MAX, len(self.serials)):
             return (
-                f"at most {REVOKED_MAX:,} certificates can be revoked. Restore a backup: the new "
-                "cluster has a new authority"
+                f"at most {SERIALS_IN_FILE_MAX:,} certificates can be revoked. `trex doctor` says "
+                "how to shorten the list"
             )
-        if not all(map(_SERIAL.fullmatch, serials)):
+        if not all(map(_SERIAL.fullmatch, added)):
             return "a serial number has 1 to 40 hexadecimal digits, in lower case"
+        self._expired |= leaving
         return self._store(serials)
 
     def follow_peers(self) -> None:
         """Add the serials that the other voters have. After a failure, the next call tries
         again.
         """
-        self._store(self._peers.revoked_by_peers)
+        if new := self._peers.revoked_by_peers - self.serials - self._expired:
+            self._store(self.serials | new)
 
-    def _store(self, serials: AbstractSet[str]) -> str:
-        if serials <= self.serials:
+    def _store(self, serials: frozenset[str]) -> str:
+        if serials == self.serials:
             return ""
-        joined = self.serials | serials
         try:
-            write_whole(self._path, [revoked_text(joined).encode()])
+            write_whole(self._path, [revoked_text(serials).encode()])
         except OSError as error:
             why = f"{self._path} cannot be written: {error.strerror}"
             if why != self._logged:
                 self._logged = why
                 log(logging.ERROR, "voter.revocation.unwritable", voter=self._voter, why=why)
             return why
-        self.serials, self._logged = joined, ""
-        self._peers.share_revoked(joined)
+        self.serials, self._logged = serials, ""
+        self._peers.share_revoked(serials)
         return ""
 
 

@@ -1,4 +1,4 @@
-"""Mutants of revocation in a cluster with a ``Machine`` of the user's."""
+"""Mutants of revocation: with a ``Machine`` of the user's, at the same time, and of pruning."""
 
 from tests.mutants.tree import one
 
@@ -7,13 +7,16 @@ CHECKS = "voters/server/checks.py"
 ACCESS = "trex_core/access/roles.py"
 COMMAND = "dashboard/cli/commands/revoke.py"
 HEALTH = "dashboard/health/revoked.py"
+PRUNING = "trex_core/access/pruning.py"
+AUTHORITY = "dashboard/admin/authority.py"
+LIST = "dashboard/admin/test_revocation_list.py::test_"
 
 MUTANTS = (
     one(
         "revocation-is-not-stored",
         "a revocation outlasts a restart",
         FILE,
-        "            write_whole(self._path, [revoked_text(joined).encode()])\n",
+        "            write_whole(self._path, [revoked_text(serials).encode()])\n",
         "            pass\n",
         "dashboard/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
@@ -45,7 +48,7 @@ MUTANTS = (
         "revocations-are-not-passed-on",
         "a voter passes a new revocation to the others",
         FILE,
-        "        self._peers.share_revoked(joined)\n",
+        "        self._peers.share_revoked(serials)\n",
         "",
         "dashboard/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
     ),
@@ -61,7 +64,7 @@ MUTANTS = (
         "revocations-have-no-limit",
         "the list fits into a greeting",
         FILE,
-        "max(REVOKED_MAX, len(self.serials))",
+        "max(SERIALS_IN_FILE_MAX, len(self.serials))",
         "1 << 30",
         "dashboard/admin/test_revocation.py::test_only_an_admin_revokes_and_only_serials_within_the_limit",
     ),
@@ -69,7 +72,7 @@ MUTANTS = (
         "anybody-revokes",
         "only an admin revokes",
         ACCESS,
-        "_ADMINS if request.serials else _READERS",
+        "_ADMINS if changes_list else _READERS",
         "_READERS",
         "core/test_access.py::test_each_role_may_what_it_may",
     ),
@@ -77,8 +80,8 @@ MUTANTS = (
         "unconfirmed-revocation-succeeds",
         "the command succeeds only when every voter has confirmed",
         COMMAND,
-        "    if missing:\n",
-        "    if len(missing) == len(found):\n",
+        "        if result.missing:\n",
+        "        if len(result.missing) == len(found):\n",
         "dashboard/admin/test_revocation.py::test_a_voter_that_is_down_is_named_and_learns_from_the_others",
     ),
     one(
@@ -88,5 +91,117 @@ MUTANTS = (
         " and each != revoked\n",
         " and each > revoked\n",
         "dashboard/admin/test_revocation.py::test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor",
+    ),
+    one(
+        "anybody-prunes",
+        "only an admin takes a serial off the list",
+        ACCESS,
+        "request.serials or request.expired",
+        "request.serials",
+        "core/test_access.py::test_each_role_may_what_it_may",
+    ),
+    one(
+        "fastest-clock-prunes",
+        "the slowest clock says what has expired",
+        PRUNING,
+        "min(clocks_s)",
+        "max(clocks_s)",
+        "core/test_pruning.py::test_the_slowest_clock_decides",
+    ),
+    one(
+        "pruned-at-expiry",
+        "a serial stays for listeners with slow clocks",
+        PRUNING,
+        "until_s + KEPT_S <",
+        "until_s <",
+        "core/test_pruning.py::test_a_serial_leaves_a_week_after_its_expiry",
+    ),
+    one(
+        "late-revocation-is-pruned",
+        "the revocation of an expired certificate reaches all",
+        PRUNING,
+        "max(not_after_s, revoked_s)",
+        "not_after_s",
+        "core/test_pruning.py::test_a_serial_stays_for_a_week_after_its_revocation_too",
+    ),
+    one(
+        "valid-certificate-is-pruned",
+        "a serial stays while its certificate is valid",
+        PRUNING,
+        "max(not_after_s, revoked_s)",
+        "revoked_s",
+        "core/test_pruning.py::test_a_serial_leaves_a_week_after_its_expiry",
+    ),
+    one(
+        "only-voters-clocks-prune",
+        "the clock of the admin counts too",
+        COMMAND,
+        "[int(time.time()), *of_voters]",
+        "of_voters",
+        LIST + "no_serial_leaves_by_one_wrong_clock",
+    ),
+    one(
+        "only-own-clock-prunes",
+        "the clocks of the voters count",
+        COMMAND,
+        "[int(time.time()), *of_voters]",
+        "[int(time.time())]",
+        LIST + "no_serial_leaves_by_one_wrong_clock",
+    ),
+    one(
+        "silent-voter-is-not-asked",
+        "a voter that is down may have a slow clock",
+        COMMAND,
+        "if isinstance(each, Status) else 0 for each in statuses",
+        "for each in statuses if isinstance(each, Status)",
+        LIST + "no_serial_leaves_while_a_voter_is_down",
+    ),
+    one(
+        "lost-race-fails",
+        "revocations at the same time all succeed",
+        COMMAND,
+        'if error.reason != "cas_failed":',
+        "if error.reason:",
+        LIST + "a_revocation_that_loses_the_race_keeps_the_winner",
+    ),
+    one(
+        "renewal-outruns-revocation",
+        "a certificate that is renewed meanwhile is revoked",
+        COMMAND,
+        "        if not serials:\n            call.show",
+        "        if True:\n            call.show",
+        LIST + "a_certificate_that_is_renewed_meanwhile_is_revoked_too",
+    ),
+    one(
+        "pruned-serial-comes-back",
+        "a serial that has left does not return from the other voters",
+        FILE,
+        " - self.serials - self._expired",
+        " - self.serials",
+        LIST + "expired_serials_leave_the_files_of_all_voters_for_good",
+    ),
+    one(
+        "authority-is-not-locked",
+        "commands take turns in the authority's folder",
+        AUTHORITY,
+        "fcntl.LOCK_EX |",
+        "fcntl.LOCK_SH |",
+        LIST + "a_command_waits_for_its_turn_but_not_for_ever",
+    ),
+    one(
+        "authority-keeps-stale-keys",
+        "a command sees what others have changed",
+        AUTHORITY,
+        "            self._certificate, self._key, self.keys = _read_files(self.folder)\n",
+        "",
+        LIST + "commands_at_the_same_time_lose_nothing_in_the_authority",
+    ),
+    one(
+        "authority-forgets-serials",
+        "the authority keeps every revoked serial",
+        AUTHORITY,
+        "revoked_text(self.revoked() | serials)",
+        "revoked_text(serials)",
+        LIST + "commands_at_the_same_time_lose_nothing_in_the_authority",
     ),
 )
