@@ -50,6 +50,7 @@ from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import (
@@ -124,6 +125,7 @@ from trex_paxos.listeners.source.receiver import Sockets, Source
 from trex_paxos.listeners.source.voter_set import Voters, in_files
 from trex_paxos.listeners.view import ListenerView
 from trex_paxos.runtime.aio.thread_pool import Workers
+from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.failures import raised_again
 from trex_paxos.runtime.logs import command_id, log_event, spell_out
@@ -412,12 +414,10 @@ class ListenerReplica:
         """The ids of the voters that can be asked."""
         return self._voters.ids
 
-    def certificate_until_s(self) -> int:
-        """When the listener's certificate expires, in seconds since 1970; 0 if the network uses no
-        certificate.
-        """
+    def certificate(self) -> Standing:
+        """When the listener's certificate expires, and whether it is due for renewal."""
         network = self._network
-        return network.credentials.until_s if isinstance(network, Sockets) else 0
+        return own_standing(network.credentials) if isinstance(network, Sockets) else Standing()
 
     def stream_keys(self) -> KeyRing | None:
         """The current keys of the stream, or None if the network uses no keys."""

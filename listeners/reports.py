@@ -7,6 +7,7 @@ import logging
 import random
 
 from trex_paxos.core.levels import LEVEL
+from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.listeners.following.logs import log
@@ -35,10 +36,8 @@ class Reports:
         """
         self.is_plain = False
         """True if the listener serves other machines without TLS."""
-        self.port_certificate_until_s = 0
-        """The earliest expiry of the certificates of the listener's ports; 0 if the ports have
-        none.
-        """
+        self.port_certificate = Standing()
+        """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
         """The expiry and the name of the caller's certificate that is due for renewal first."""
         self.etcd_place = "", 0
@@ -151,6 +150,7 @@ class Reports:
         replica = self._replica
         counters, kept, storage = replica.counters, replica.kept, replica.storage
         now_ms = replica.now_ms()
+        own = replica.certificate()
         replica.source.report(
             ListenerReport(
                 name=self._name,
@@ -180,8 +180,11 @@ class Reports:
                 etcd_address=self.etcd_place[0],
                 etcd_group=self.etcd_place[1],
                 lease=self._lease,
-                port_certificate_until_s=self.port_certificate_until_s,
-                certificate_until_s=replica.certificate_until_s(),
+                port_certificate_until_s=self.port_certificate.until_s,
+                is_port_certificate_due=self.port_certificate.is_due,
+                certificate_until_s=own.until_s,
+                is_certificate_due=own.is_due,
+                is_certificate_outside=own.is_outside,
                 caller_until_s=self.first_caller[0],
                 caller=self.first_caller[1],
                 age_ms=replica.age_ms(),

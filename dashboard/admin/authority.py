@@ -59,6 +59,7 @@ from trex_paxos.core.credentials import (
     parse_keys,
     why_exposed,
 )
+from trex_paxos.core.monitoring.certificates import BACKDATED_S
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
@@ -76,7 +77,7 @@ SPREAD: Final = 0.02
 """Each voter's certificate expires earlier than the previous voter's by this fraction of DAYS (a
 week). If they are not renewed, the voters then do not all fail at once."""
 DAY: Final = dt.timedelta(days=1)
-CLOCK_SLACK: Final = dt.timedelta(minutes=10)
+CLOCK_SLACK: Final = dt.timedelta(seconds=BACKDATED_S)
 """How far a certificate is backdated, because clocks differ."""
 FIRST_EPOCH: Final = 1
 ISSUED_FOLDER: Final = "issued"

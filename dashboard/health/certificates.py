@@ -24,6 +24,10 @@ _ADVICE: Final = {
     "caller": "Run `trex cert renew {name}`, or ask the authority of --client-ca that has issued "
     "the certificate. Then the caller must connect with the new one.",
 }
+_OUTSIDE_ADVICE: Final = (
+    "Another authority issues it. Check the program that renews it on that machine. The event "
+    "`{kind}.certificate.ends` in the log there names the files."
+)
 _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
 
 
@@ -52,7 +56,8 @@ def words_for(ending: EndingCertificate, now_ms: int) -> Words:
     text = f"has a certificate that {ends}{_WHERE.get(ending.kind, '')}"
     if ending.unused_s >= UNUSED_S_MIN:
         text += f", last used {fmt.age(ending.unused_s * 1_000)} ago"
-    advice = _ADVICE.get(ending.kind, "").format(name=quoted(name))
+    template = _OUTSIDE_ADVICE if ending.is_outside else _ADVICE.get(ending.kind, "")
+    advice = template.format(name=quoted(name), kind=holder)
     return Words(f"{holder} {name}", text, advice)
 
 

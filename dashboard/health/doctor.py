@@ -18,6 +18,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.certificates import is_reported_due
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard import fmt
@@ -145,6 +146,8 @@ class Evidence(msgspec.Struct, frozen=True):
     here: Here
     certificate_until_s: int = 0
     """When the doctor's own certificate expires; 0 if unknown."""
+    is_certificate_due: bool | None = None
+    how_to_renew: str = rules.RENEW
     revoked: frozenset[int] = frozenset()
     """The voters whose certificates were revoked."""
     missed_revocations: Mapping[int, frozenset[str]] = {}
@@ -914,8 +917,9 @@ def _versions(evidence: Evidence) -> Iterator[Finding]:
 
 def _certificates(evidence: Evidence) -> Iterator[Finding]:
     now_s = evidence.view.now_ms // 1_000
-    if evidence.certificate_until_s:
-        yield from topics.certificate("here", evidence.certificate_until_s - now_s)
+    if is_reported_due(evidence.certificate_until_s, evidence.is_certificate_due, now_s):
+        left_s = evidence.certificate_until_s - now_s
+        yield topics.certificate("here", left_s, evidence.how_to_renew)
     if evidence.long_revocation_list:
         yield evidence.long_revocation_list
     for voter, serials in evidence.missed_revocations.items():
@@ -929,8 +933,9 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     if soonest_s is None:
         yield Finding("certificates", "ok", "cluster", "no voter said when its certificate ends")
     else:
-        days = plural((soonest_s - now_s) // 86400, "day")
-        words = f"valid for {days} at the voters and here. {_other_certificates(evidence)}"
+        left_s = soonest_s - now_s
+        span = plural(left_s // 86400, "day") if left_s >= 86400 else age(max(0, left_s) * 1_000)
+        words = f"valid for {span} at the voters and here. {_other_certificates(evidence)}"
         yield Finding("certificates", "ok", "cluster", words)
 
 
@@ -942,7 +947,7 @@ def _other_certificates(evidence: Evidence) -> str:
             "Those of clients are not checked: that needs voters of this version, and a "
             "certificate that may read everything"
         )
-    words = "No client or listener that the voters have seen has one that ends within 30 days"
+    words = "No client or listener that the voters have seen has one that is due for renewal"
     listeners = evidence.view.listeners.values()
     if older := sum(not each.report.certificate_until_s for each in listeners):
         words += f". Not checked: {plural(older, 'listener')} of an older version"

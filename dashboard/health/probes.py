@@ -62,6 +62,7 @@ from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
 from trex_paxos.runtime.net.resolver import until_known
@@ -129,6 +130,7 @@ async def gather(
     # Read last, since a large ring keeps the loop busy, which would make the voters look slow.
     rings, rings_unread, have_rings_failed = await _rings(today, credentials, answers)
     groups, groups_unread = await _groups(today, credentials, answers)
+    own = own_standing(held)
     return Evidence(
         cluster=today,
         source=source,
@@ -140,7 +142,9 @@ async def gather(
         here=msgspec.structs.replace(
             machine.here, trouble=best.trouble, unreachable=machine.unreachable
         ),
-        certificate_until_s=held.until_s,
+        certificate_until_s=own.until_s,
+        is_certificate_due=own.is_due,
+        how_to_renew=f"{held.how_to_renew}.",
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
         long_revocation_list=await long_list(today, credentials, answers),

@@ -17,7 +17,6 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, STALL_MS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
@@ -770,8 +769,3 @@ def certificate_left_s(report: Status | VoterDigest) -> int | None:
     if not report.certificate_until_s or not report.time_ms:
         return None
     return report.certificate_until_s - report.time_ms // 1_000
-
-
-def ends_soon(left_s: int) -> bool:
-    """True if a certificate with ``left_s`` seconds left is still valid but due for renewal."""
-    return 0 < left_s < CERTIFICATE_WARN_S

@@ -13,7 +13,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
-from trex_paxos.core.monitoring.certificates import first_to_end
+from trex_paxos.core.monitoring.certificates import first_to_end, is_reported_due
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
@@ -244,8 +244,10 @@ def _down_ports(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
 def _expiring(found: Mapping[int, Status | Unavailable]) -> Iterator[str]:
     """A sentence for each certificate that expires soon, by the clocks of the voters."""
     for voter, each in found.items():
-        left_s = rules.certificate_left_s(each) if isinstance(each, Status) else None
-        if left_s is not None and rules.ends_soon(left_s):
+        if not isinstance(each, Status):
+            continue
+        left_s, now_s = rules.certificate_left_s(each) or 0, each.time_ms // 1_000
+        if left_s > 0 and is_reported_due(each.certificate_until_s, each.is_certificate_due, now_s):
             left = age(left_s * 1_000)
             yield f"The certificate of voter {voter} ends in {left}. {rules.RENEW}"
     statuses = [each for each in found.values() if isinstance(each, Status)]

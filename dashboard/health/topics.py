@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.core.monitoring.certificates import first_to_end
+from trex_paxos.core.monitoring.certificates import first_to_end, is_reported_due
 from trex_paxos.core.wire.messages import EndingCertificate, Status, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health import certificates, divergence, rules
@@ -79,7 +79,8 @@ def findings(facts: Facts) -> Iterator[Finding]:
         if report.certificate_until_s:
             # The certificate must be valid by both clocks, so the later clock decides.
             now_s = max(facts.now_ms, report.time_ms) // 1_000
-            yield from certificate(subject, report.certificate_until_s - now_s)
+            if is_reported_due(report.certificate_until_s, report.is_certificate_due, now_s):
+                yield certificate(subject, report.certificate_until_s - now_s)
     yield from ending_certificates(facts.ending_certificates, facts.now_ms)
     yield from states(facts.reports)
     yield from disk_speed(facts.reports)
@@ -178,30 +179,26 @@ def quotas(reports: Mapping[int, Report]) -> Iterator[Finding]:
             )  # fmt: skip
 
 
-def certificate(subject: str, left_s: int) -> Iterator[Finding]:
-    """Judge a certificate that is valid for ``left_s`` more seconds (0 or less: it has expired).
-    Yields one finding if the certificate has expired or is due for renewal, and otherwise nothing.
-    """
+def certificate(subject: str, left_s: int, advice: str = rules.RENEW) -> Finding:
+    """The finding for a certificate that is due for renewal, and valid for ``left_s`` more seconds
+    (0 or less: it has expired)."""
     ends = certificates.end_in_words(left_s)
     words = f"{_has(subject)} a certificate that {ends}"
     if left_s <= 0:
-        yield Finding(
-            "certificates", "bad", subject, words, rules.RENEW,
-            "certificate_ended", "certificate ended",
-        )  # fmt: skip
-    elif rules.ends_soon(left_s):
-        yield Finding(
-            "certificates", "warn", subject, words, rules.RENEW,
-            "certificate_ends", f"certificate {ends}",
-        )  # fmt: skip
+        return Finding(
+            "certificates", "bad", subject, words, advice, "certificate_ended", "certificate ended"
+        )
+    return Finding(
+        "certificates", "warn", subject, words, advice, "certificate_ends", f"certificate {ends}"
+    )
 
 
 def ending_certificates(ending: Iterable[EndingCertificate], now_ms: int) -> Iterator[Finding]:
     """Name the certificates of clients and listeners that expire first."""
     for each in first_to_end(ending):
         subject, text, advice = certificates.words_for(each, now_ms)
-        for found in certificate(subject, each.until_s - now_ms // 1_000):
-            yield msgspec.structs.replace(found, words=text, advice=advice)
+        found = certificate(subject, each.until_s - now_ms // 1_000, advice)
+        yield msgspec.structs.replace(found, words=text)
 
 
 def clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:

@@ -373,36 +373,37 @@ groups:
         annotations:
           summary: The etcd endpoint of {{ $labels.instance }} refuses calls at its limit of {{ $labels.reason }}
           description: The errors that its clients get name the limit. See docs/etcd.md.
+  # Each process says whether its certificate is due. For older versions, the 30 days alone count.
   - name: trex-certificates
     rules:
       - alert: TrexEtcdCertificateEndsSoon
-        expr: trex_etcd_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: trex_etcd_certificate_expiry_timestamp_seconds - time() < 30 * 86400 unless trex_etcd_certificate_due == 0
         labels:
           severity: warning
         annotations:
           summary: The certificate of the etcd endpoint of {{ $labels.instance }} ends soon
-          description: Run `trex cert renew` where the authority is, and copy the new files. They are used without a restart.
+          description: Run `trex cert renew` where the authority is, and copy the new files. If another authority issues it, check the program that renews it. New files are used without a restart.
       - alert: TrexHttpPortCertificateEndsSoon
-        expr: trex_http_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: trex_http_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400 unless trex_http_port_certificate_due == 0
         labels:
           severity: warning
         annotations:
           summary: The certificate that the HTTP port of {{ $labels.instance }} presents ends soon, or has ended
           description: Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. It is used without a restart.
       - alert: TrexEtcdPortCertificateEndsSoon
-        expr: trex_etcd_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: trex_etcd_port_certificate_expiry_timestamp_seconds - time() < 30 * 86400 unless trex_etcd_port_certificate_due == 0
         labels:
           severity: warning
         annotations:
           summary: The certificate that the etcd port of {{ $labels.instance }} presents ends soon, or has ended
           description: Replace the file that `port.certificate.ends` or `port.certificate.invalid` in its log names. It is used without a restart.
       - alert: TrexCertificateEndsSoon
-        expr: trex_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: trex_certificate_expiry_timestamp_seconds - time() < 30 * 86400 unless trex_certificate_due == 0
         labels:
           severity: warning
         annotations:
           summary: The certificate of {{ $labels.instance }} ends soon
-          description: 'It ends in {{ $value | humanizeDuration }}. Run `trex cert renew` where the authority is, and copy the new files. They are used without a restart.'
+          description: 'It ends in {{ $value | humanizeDuration }}. Run `trex cert renew` where the authority is, and copy the new files. If another authority issues it, check the program that renews it. New files are used without a restart.'
       - alert: TrexUsedCertificateEndsSoon
         expr: min by (job, kind, name) (trex_used_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
         labels:

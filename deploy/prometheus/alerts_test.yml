@@ -535,6 +535,51 @@ tests:
               description: '`trex status` says when, and how to renew it. The program cannot connect after the end.'
       - eval_time: 7m
         alertname: TrexUsedCertificateEndsSoon
+  - name: a short certificate alerts only when it is due, and a machine that is gone does not
+    interval: 1m
+    input_series:
+      - series: trex_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="healthy"}
+        values: 3600x9
+      - series: trex_certificate_due{job="trex-listeners", instance="healthy"}
+        values: 0x9
+      - series: trex_etcd_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="healthy"}
+        values: 3600x9
+      - series: trex_etcd_certificate_due{job="trex-listeners", instance="healthy"}
+        values: 0x9
+      - series: trex_http_port_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="healthy"}
+        values: 3600x9
+      - series: trex_http_port_certificate_due{job="trex-listeners", instance="healthy"}
+        values: 0x9
+      - series: trex_etcd_port_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="healthy"}
+        values: 3600x9
+      - series: trex_etcd_port_certificate_due{job="trex-listeners", instance="healthy"}
+        values: 0x9
+      - series: trex_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="late"}
+        values: 180x2 stale
+      - series: trex_certificate_due{job="trex-listeners", instance="late"}
+        values: 0 1 1 stale
+      - series: trex_certificate_expiry_timestamp_seconds{job="trex-listeners", instance="old"}
+        values: 86460x2 stale
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrexCertificateEndsSoon
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-listeners, instance: late}
+            exp_annotations:
+              summary: The certificate of late ends soon
+              description: 'It ends in 2m 0s. Run `trex cert renew` where the authority is, and copy the new files. If another authority issues it, check the program that renews it. New files are used without a restart.'
+          - exp_labels: {severity: warning, job: trex-listeners, instance: old}
+            exp_annotations:
+              summary: The certificate of old ends soon
+              description: 'It ends in 1d 0h 0m 0s. Run `trex cert renew` where the authority is, and copy the new files. If another authority issues it, check the program that renews it. New files are used without a restart.'
+      - eval_time: 4m
+        alertname: TrexCertificateEndsSoon
+      - eval_time: 4m
+        alertname: TrexEtcdCertificateEndsSoon
+      - eval_time: 4m
+        alertname: TrexHttpPortCertificateEndsSoon
+      - eval_time: 4m
+        alertname: TrexEtcdPortCertificateEndsSoon
   - name: a listener's ring gets old
     interval: 10s
     input_series:

@@ -11,13 +11,14 @@ from weakref import WeakKeyDictionary
 from cryptography import x509
 
 from trex_paxos.core.monitoring.alarms import one_line
-from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES, CertificateUses
+from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES, CertificateUses, standing_of
 from trex_paxos.runtime.http.guard import Admitted, Guard, Presented
+from trex_paxos.runtime.http.validity import Dates, dates_of
 
 _USES: Final = CertificateUses()
 """The uses of certificates at the port of this process. Each port has its own process."""
-_ENDS: Final[WeakKeyDictionary[ssl.SSLObject, int]] = WeakKeyDictionary()
-"""When the caller's certificate expires, for each open connection; 0: the caller has shown none."""
+_DATES: Final[WeakKeyDictionary[ssl.SSLObject, Dates | None]] = WeakKeyDictionary()
+"""The dates of the caller's certificate, for each open connection; None if it has shown none."""
 
 
 class RecordingGuard(Guard):
@@ -27,18 +28,18 @@ class RecordingGuard(Guard):
         """Admit the caller of a request, and record the caller's certificate. Raises
         :class:`RefusedError` if what the caller has ``shown`` does not allow access."""
         caller = super().admit(shown)
-        if shown.session is not None and (until_s := _end_of(shown.session)):
+        if shown.session is not None and (dates := _dates_in(shown.session)):
             name = caller.grant.name if caller.grant else "unnamed"
-            _USES.used(name, until_s, time.time_ns() // 1_000_000)
+            now_ms = time.time_ns() // 1_000_000
+            _USES.used(name, standing_of(dates, now_ms / 1000), now_ms)
         return caller
 
 
-def _end_of(session: ssl.SSLObject) -> int:
-    if session not in _ENDS:
+def _dates_in(session: ssl.SSLObject) -> Dates | None:
+    if session not in _DATES:
         shown = session.getpeercert(binary_form=True)
-        end = x509.load_der_x509_certificate(shown).not_valid_after_utc if shown else None
-        _ENDS[session] = int(end.timestamp()) if end else 0
-    return _ENDS[session]
+        _DATES[session] = dates_of(x509.load_der_x509_certificate(shown)) if shown else None
+    return _DATES[session]
 
 
 def first_caller_to_end() -> tuple[int, str]:

@@ -49,6 +49,9 @@ class HttpSetup(msgspec.Struct, frozen=True):
     """True if the expiry and the name of a caller's certificate follow too. A listener of 0.4.0
     reads only two numbers.
     """
+    reports_due: bool = False
+    """True if a tab follows too, and 1 or 0: whether the port's certificate is due for renewal. A
+    listener of 0.5.0 would take that for a part of the name."""
 
 
 @contextmanager
@@ -59,7 +62,9 @@ def service(
     caller must run. ``hear`` gets the service's reports. Raises :class:`ConfigError` if an option
     is bad or an address cannot be bound."""
     with bound(options, setup.cluster, setup.credentials) as site:
-        setup = msgspec.structs.replace(setup, site=site, reports_expiry=True, reports_callers=True)
+        setup = msgspec.structs.replace(
+            setup, site=site, reports_expiry=True, reports_callers=True, reports_due=True
+        )
         arguments = (WRITING_MODULE if options.http else MODULE, encode_setup(setup))
         fields = {"name": setup.name, "address": options.http or options.health}
         yield Supervisor(arguments, LOG, "listener.http", fields, fds=site.fds, hear=hear)

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import FOLDER
+from trex_paxos.core.monitoring.certificates import Standing, is_reported_due, most_urgent
 from trex_paxos.core.monitoring.vitals import REPORT_S, EtcdState, EtcdVitals, encode_vitals
 from trex_paxos.listeners.children.etcd_launcher import (
     CREDENTIALS,
@@ -151,14 +152,17 @@ class Ports:
         last_state = StateSender(replica_of(listener))
         while True:
             etcd = self._endpoint.vitals if self._endpoint else None
-            http, _, rest = self._of_http[0].removesuffix(b"\n").partition(b" ")
+            words, _, http_due = self._of_http[0].removesuffix(b"\n").partition(b"\t")
+            http, _, rest = words.partition(b" ")
             http_until_s, _, rest = rest.partition(b" ")
             caller_until_s, _, caller = rest.partition(b" ")
-            ends_s = int(http_until_s or 0), etcd.port_certificate_until_s if etcd else 0
+            ports = [_reported(int(http_until_s or 0), http_due == b"1" if http_due else None)]
+            if etcd is not None:
+                ports.append(_reported(etcd.port_certificate_until_s, etcd.is_port_certificate_due))
             callers = [(int(caller_until_s or 0), caller.decode(errors="replace"))]
             callers += [etcd.first_caller] if etcd else []
             first_caller = min((each for each in callers if each[0]), default=(0, ""))
-            report_expiry(listener, min(filter(None, ends_s), default=0), first_caller)
+            report_expiry(listener, most_urgent(ports), first_caller)
             if etcd is not None:
                 state = int(etcd.state_at(time.monotonic()))
                 report_etcd(listener, state, etcd.address, etcd.group)
@@ -167,7 +171,7 @@ class Ports:
                 child_waits = int(http or 0) == EtcdState.STARTS
                 last_state.send_if_needed(self._service, child_waits=child_waits)
                 rings, groups = self._rings.newest, self._groups.newest
-                own = listener.vitals(replica_of(listener).certificate_until_s())
+                own = listener.vitals(replica_of(listener).certificate().until_s)
                 vitals = replace(own, etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
             await sleep_at_least(REPORT_S)
@@ -177,6 +181,10 @@ def _load_endpoint() -> ServeEtcd:
     """Load the endpoint by name, as for a child, because the endpoint is a client too."""
     serve: ServeEtcd = load_add_on("listeners.etcd.process").serve
     return serve
+
+
+def _reported(until_s: int, is_due: bool | None) -> Standing:
+    return Standing(until_s, is_reported_due(until_s, is_due, time.time()))
 
 
 class PortTls(NamedTuple):

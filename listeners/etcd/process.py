@@ -25,6 +25,7 @@ import anyio
 import msgspec
 
 from trex_paxos.core.levels import ETCD_LEVEL
+from trex_paxos.core.monitoring.certificates import is_due
 from trex_paxos.core.monitoring.metrics import ETCD
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, REPORT_S, EtcdState, EtcdVitals
 from trex_paxos.listeners.children.callers import first_caller_to_end
@@ -87,6 +88,8 @@ def _vitals(
         history_bytes=history.size_bytes,
         certificate_until_s=writer.holder.not_after_s if writer.holder else 0,
         port_certificate_until_s=tls.validity.until_s if tls else 0,
+        is_certificate_due=is_due(writer.holder, time.time()) if writer.holder else None,
+        is_port_certificate_due=tls.validity.standing().is_due if tls else None,
         first_caller=first_caller_to_end(),
         address=endpoint.members.place.address,
         group=endpoint.members.group,

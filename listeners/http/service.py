@@ -22,6 +22,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
+from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.vitals import EtcdState, decode_vitals
 from trex_paxos.listeners.children.callers import RecordingGuard, first_caller_to_end
 from trex_paxos.listeners.children.child import asked_to_end, open_follower, run_child, started
@@ -118,17 +119,23 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
         if line.startswith(STATE_MARK) and listener is not None:
             last_state.take(line, replica_of(listener))
             return
-        http, until_s = state(), tls.validity.until_s if tls else 0
+        http, port = state(), tls.validity.standing() if tls else Standing()
         with suppress(ValueError):  # the listener may still run an older version
             vitals = decode_vitals(line)
-            monitor.vitals = replace(vitals, http=http, port_certificate_until_s=until_s)
+            monitor.vitals = replace(
+                vitals,
+                http=http,
+                port_certificate_until_s=port.until_s,
+                is_port_certificate_due=port.is_due,
+            )
         words: list[object] = [int(http)]
         if setup.reports_expiry:
-            words.append(until_s)
+            words.append(port.until_s)
         if setup.reports_callers:
             words += first_caller_to_end()
+        due = f"\t{port.is_due:d}" if setup.reports_due else ""
         if report is not None:
-            report(" ".join(map(str, words)).encode() + b"\n")
+            report(f"{' '.join(map(str, words))}{due}\n".encode())
 
     over = asked_to_end(take)
     async with AsyncExitStack() as stack:

@@ -1,7 +1,10 @@
 """Which certificates are in use and expire soon. Pure: callers pass the wall clock.
 
-Only certificates within CERTIFICATE_WARN_S of their expiry are recorded, so for most of the year
-the record is empty. Several programs may share a name, and be renewed at different times. So a
+A certificate is *due* for renewal by :func:`is_due`. Each process judges its own certificates, and
+reports the result. So neither the age of a report nor the reader's clock causes a warning.
+
+Only certificates that are due are recorded, so on a healthy cluster the record is empty.
+Several programs may share a name, and be renewed at different times. So a
 renewal only cancels the *earlier* uses of the old certificate: one further use brings the warning
 back.
 """
@@ -9,19 +12,22 @@ back.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
 from trex_paxos.core.wire.messages import CertificateUse, EndingCertificate, ListenerReport
 
 CERTIFICATE_WARN_S: Final = 30 * 86400
-"""Seconds before a certificate expires at which logs, status, doctor and dashboard start to
-warn."""
+"""No certificate is due earlier than this many seconds before it expires."""
+BACKDATED_S: Final = 600
+"""The cluster's authority backdates a certificate by this many seconds, because clocks differ."""
 UNUSED_MS: Final = 25 * 3_600_000
 """A certificate is forgotten after this time without a use. A daily job stays known."""
 UNUSED_RENEWED_MS: Final = 2 * 3_600_000
 """Replaces UNUSED_MS once a newer certificate of that name was seen. An hourly job stays known."""
+UNUSED_OUTSIDE_MS: Final = 60_000
+"""Replaces both for a certificate of another authority, whose machine may be gone for good."""
 NAMES_MAX: Final = 256
 """Maximum number of recorded names. The names whose certificates expire first are kept."""
 PER_NAME_MAX: Final = 4
@@ -32,11 +38,58 @@ SHORT_NAME_BYTES: Final = 64
 """Maximum length of a certificate's name in a datagram of the stream."""
 
 
-def is_ending(until_s: int, now_ms: int) -> bool:
-    """True if a certificate that is valid until ``until_s`` (seconds since 1970; 0: unknown) is due
-    for renewal: less than CERTIFICATE_WARN_S are left.
+class Dated(Protocol):
+    """The dates of a certificate, in seconds since 1970, and who has issued it."""
+
+    @property
+    def not_before_s(self) -> int:
+        """When the certificate begins."""
+
+    @property
+    def not_after_s(self) -> int:
+        """When the certificate expires."""
+
+    @property
+    def is_outside(self) -> bool:
+        """True if the certificate is of another authority than the cluster's."""
+
+
+class Standing(NamedTuple):
+    """When a certificate expires (0: there is none), and whether it is due for renewal."""
+
+    until_s: int = 0
+    is_due: bool = False
+    is_outside: bool = False
+
+
+def is_due(certificate: Dated, now_s: float) -> bool:
+    """True if ``certificate`` should have been renewed by now.
+
+    One of the cluster is due in the last third of its life. Other authorities renew as late as nine
+    tenths, so theirs are due in the last twentieth. That leaves room for their backdating.
     """
-    return 0 < until_s < now_ms // 1000 + CERTIFICATE_WARN_S
+    life_s = certificate.not_after_s - certificate.not_before_s
+    last_part_s = life_s / 20 if certificate.is_outside else max(0, life_s - BACKDATED_S) / 3
+    return certificate.not_after_s - now_s < min(last_part_s, CERTIFICATE_WARN_S)
+
+
+def standing_of(certificate: Dated, now_s: float) -> Standing:
+    """Judge ``certificate``."""
+    return Standing(certificate.not_after_s, is_due(certificate, now_s), certificate.is_outside)
+
+
+def is_reported_due(until_s: int, reported: bool | None, now_s: float) -> bool:
+    """True if a certificate that expires at ``until_s`` (0: unknown) is due, as its holder has
+    ``reported``. Older versions report None, and nothing of the certificate's life."""
+    if reported is None:
+        return 0 < until_s < now_s + CERTIFICATE_WARN_S
+    return reported or 0 < until_s <= now_s
+
+
+def most_urgent(standings: Iterable[Standing]) -> Standing:
+    """The certificate that expires first among those that are due, or else among all."""
+    known = (each for each in standings if each.until_s)
+    return min(known, key=lambda each: (not each.is_due, each.until_s), default=Standing())
 
 
 def first_to_end(found: Iterable[EndingCertificate]) -> tuple[EndingCertificate, ...]:
@@ -51,19 +104,26 @@ def first_to_end(found: Iterable[EndingCertificate]) -> tuple[EndingCertificate,
 
 def of_listener(report: ListenerReport, now_ms: int) -> Iterator[EndingCertificate]:
     """The certificates in a listener's report that are due for renewal."""
-    presents_own = report.port_certificate_until_s == report.certificate_until_s
-    for kind, name, until_s in (
-        ("listener", report.name, report.certificate_until_s),
-        ("port", report.name, 0 if presents_own else report.port_certificate_until_s),
-        ("caller", report.caller, report.caller_until_s),
-    ):
-        if is_ending(until_s, now_ms):
-            yield EndingCertificate(kind, name, until_s)
+    now_s = now_ms // 1000
+    own_s, port_s = report.certificate_until_s, report.port_certificate_until_s
+    if is_reported_due(own_s, report.is_certificate_due, now_s):
+        yield EndingCertificate(
+            "listener", report.name, own_s, is_outside=report.is_certificate_outside
+        )
+    if port_s != own_s and is_reported_due(port_s, report.is_port_certificate_due, now_s):
+        yield EndingCertificate("port", report.name, port_s)
+    if report.caller_until_s:
+        yield EndingCertificate("caller", report.caller, report.caller_until_s)
 
 
 def _is_in_use(use: CertificateUse, now_ms: int) -> bool:
     unused_ms_max = UNUSED_RENEWED_MS if use.renewed_ms else UNUSED_MS
     return use.used_ms > use.renewed_ms and now_ms - use.used_ms <= unused_ms_max
+
+
+def _is_recent(use: CertificateUse, now_ms: int) -> bool:
+    # abs(): a clock that was far ahead for a while must not leave a warning for ever.
+    return abs(now_ms - use.used_ms) <= (UNUSED_OUTSIDE_MS if use.is_outside else UNUSED_MS)
 
 
 class CertificateUses:
@@ -74,17 +134,20 @@ class CertificateUses:
         """The uses by the name in the certificate, and then by the certificate's expiry."""
         self._turn = 0
 
-    def used(self, name: str, until_s: int, now_ms: int, *, replaces_s: int = 0) -> None:
-        """Record that a program uses the certificate of ``name`` that expires at ``until_s``.
+    def used(self, name: str, standing: Standing, now_ms: int, *, replaces_s: int = 0) -> None:
+        """Record that a program uses a certificate of ``name``.
 
         ``replaces_s`` is the expiry of the certificate that the same program had before, if known.
         """
+        until_s = standing.until_s
         for old in tuple(self._uses.get(name, {}).values()):
-            is_first_sight = until_s > max(old.until_s, old.newest_until_s)
+            # A renewal for fewer days may end before the old certificate.
+            is_newer = until_s > old.until_s or (until_s < old.until_s and not standing.is_due)
+            is_first_sight = is_newer and until_s > old.newest_until_s
             if is_first_sight or old.until_s == replaces_s != until_s:
                 self.merge(replace(old, newest_until_s=until_s, renewed_ms=now_ms))
-        if is_ending(until_s, now_ms):
-            self.merge(CertificateUse(name, until_s, now_ms))
+        if standing.is_due:
+            self.merge(CertificateUse(name, until_s, now_ms, is_outside=standing.is_outside))
 
     def merge(self, use: CertificateUse) -> None:
         """Add ``use``, which may come from another voter. The order of calls does not matter.
@@ -107,8 +170,7 @@ class CertificateUses:
 
     def forget(self, now_ms: int) -> None:
         """Drop old uses, and the names beyond NAMES_MAX. Call this about once a second."""
-        # abs(): a clock that was far ahead for a while must not leave a warning for ever.
-        recent = [each for each in self._all() if abs(now_ms - each.used_ms) <= UNUSED_MS]
+        recent = [each for each in self._all() if _is_recent(each, now_ms)]
         recent.sort(key=lambda each: (not _is_in_use(each, now_ms), each.until_s))
         self._uses = {}
         for each in recent:
@@ -121,7 +183,13 @@ class CertificateUses:
         ``kind`` is as in :class:`EndingCertificate`.
         """
         return first_to_end(
-            EndingCertificate(kind, each.name, each.until_s, max(0, now_ms - each.used_ms) // 1000)
+            EndingCertificate(
+                kind,
+                each.name,
+                each.until_s,
+                unused_s=max(0, now_ms - each.used_ms) // 1000,
+                is_outside=each.is_outside,
+            )
             for each in self._all()
             if _is_in_use(each, now_ms)
         )

@@ -80,6 +80,11 @@ def _ring_age_s(vitals: ListenerVitals, now_s: float) -> float:
     return vitals.age_ms / 1000 + max(0.0, now_s - vitals.at_s)
 
 
+def _due(until_s: int, is_due: bool | None) -> int | None:
+    """The value of a metric ``…_certificate_due``; None without a certificate, or if unknown."""
+    return int(is_due) if until_s and is_due is not None else None
+
+
 _FIRST: Final = (
     Metric("trex_ready", "gauge", "1 if `/readyz` answers 200", is_ready),
     Metric(
@@ -93,6 +98,12 @@ _FIRST: Final = (
         "gauge",
         "When the HTTP port's certificate ends, or one of its intermediate certificates",
         lambda v, _: v.port_certificate_until_s or None,
+    ),
+    Metric(
+        "trex_http_port_certificate_due",
+        "gauge",
+        "1 if that certificate is due for renewal",
+        lambda v, _: _due(v.port_certificate_until_s, v.is_port_certificate_due),
     ),
 )
 
@@ -356,9 +367,15 @@ VOTER: Final = (
         lambda v, _: v.status.certificate_until_s,
     ),
     Metric(
+        "trex_certificate_due",
+        "gauge",
+        "1 if that certificate is due for renewal",
+        lambda v, _: _due(v.status.certificate_until_s, v.status.is_certificate_due),
+    ),
+    Metric(
         "trex_used_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When a certificate of a client or a listener ends, for the first 8 within 30 days",
+        "When a certificate of a client or a listener ends, for the first 8 that are due",
         lambda v, _: {
             (each.kind, each.name): each.until_s for each in v.status.ending_certificates or ()
         },
@@ -534,6 +551,12 @@ LISTENER: Final = (
         lambda v, _: v.certificate_until_s,
     ),
     Metric(
+        "trex_certificate_due",
+        "gauge",
+        "1 if that certificate is due for renewal",
+        lambda v, _: _due(v.certificate_until_s, v.is_certificate_due),
+    ),
+    Metric(
         "trex_partitions",
         "gauge",
         "Partitions that are `owned`, `moving`, `kept` for a worker in its grace time, or "
@@ -703,10 +726,22 @@ ETCD: Final = (
         lambda v, _: v.certificate_until_s or None,
     ),
     Metric(
+        "trex_etcd_certificate_due",
+        "gauge",
+        "1 if that certificate is due for renewal",
+        lambda v, _: _due(v.certificate_until_s, v.is_certificate_due),
+    ),
+    Metric(
         "trex_etcd_port_certificate_expiry_timestamp_seconds",
         "gauge",
         "When the etcd port's certificate ends, or one of its intermediate certificates",
         lambda v, _: v.port_certificate_until_s or None,
+    ),
+    Metric(
+        "trex_etcd_port_certificate_due",
+        "gauge",
+        "1 if that certificate is due for renewal",
+        lambda v, _: _due(v.port_certificate_until_s, v.is_port_certificate_due),
     ),
 )
 """The further metrics of a listener with an etcd endpoint, computed from ``EtcdVitals``."""

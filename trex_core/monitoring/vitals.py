@@ -149,6 +149,7 @@ class VoterVitals(msgspec.Struct, frozen=True, kw_only=True, tag="voter"):
     members: MemberVitals = MemberVitals()
     port_certificate_until_s: int = 0
     """When the certificate of the voter's HTTP port expires; 0: the port has no certificate."""
+    is_port_certificate_due: bool | None = None
 
 
 class EtcdState(enum.IntEnum):
@@ -227,8 +228,10 @@ class EtcdVitals(msgspec.Struct, frozen=True, kw_only=True):
     history_bytes: int = 0
     certificate_until_s: int = 0
     """When the certificate with which the endpoint writes expires; 0: no certificate."""
+    is_certificate_due: bool | None = None
     port_certificate_until_s: int = 0
     """When the certificate of the endpoint's port expires; 0: the port has no certificate."""
+    is_port_certificate_due: bool | None = None
     first_caller: tuple[int, str] = (0, "")
     """The expiry and the name of the callers' certificate that is due for renewal first, if any."""
     address: str = ""
@@ -355,7 +358,9 @@ class ListenerVitals(msgspec.Struct, frozen=True, kw_only=True, tag="listener"):
     """Some of the groups of workers, those with problems first."""
     port_certificate_until_s: int = 0
     """When the certificate of the listener's HTTP port expires; 0: the port has no certificate."""
+    is_port_certificate_due: bool | None = None
     store: StoreVitals | None = None
+    is_certificate_due: bool | None = None
 
 
 Vitals: TypeAlias = VoterVitals | ListenerVitals

@@ -513,6 +513,8 @@ class CertificateUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
     used_ms: Number
     newest_until_s: Number = 0
     renewed_ms: Number = 0
+    is_outside: bool = False
+    """True if the certificate is of another authority than the cluster's."""
 
 
 class ChainReport(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
@@ -723,7 +725,7 @@ class ListenerReport(
     is_uncompared: bool = False
     """True if the listener is a read replica whose state cannot be compared with the voters'."""
     port_certificate_until_s: Number = 0
-    """The earliest expiry of the certificates of the listener's HTTP and etcd ports; 0: the ports
+    """The expiry of the more urgent certificate of the listener's HTTP and etcd ports; 0: the ports
     have no certificate.
     """
     certificate_until_s: Number = 0
@@ -740,6 +742,12 @@ class ListenerReport(
     """True if the listener's store cannot write to its disk."""
     has_old_file: bool = False
     """True if the listener's cluster file names too few of today's voters."""
+    is_certificate_due: bool | None = None
+    """True if the listener's own certificate is due for renewal. None: not reported."""
+    is_port_certificate_due: bool | None = None
+    """The same for the certificate of ``port_certificate_until_s``."""
+    is_certificate_outside: bool = False
+    """True if the listener's own certificate is of another authority than the cluster's."""
 
 
 class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -856,6 +864,8 @@ class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
     until_s: Number
     unused_s: Number = 0
+    is_outside: bool = False
+    """True if the certificate is of another authority than the cluster's."""
 
 
 class MemberTrouble(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -957,6 +967,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The time since the voter's machine has booted. 0: not reported."""
     member_troubles: tuple[MemberTrouble, ...] | None = None
     """The first of ``Status.member_troubles``, without prefixes and names."""
+    is_certificate_due: bool | None = None
+    """True if the voter's certificate is due for renewal. None: not reported."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1232,6 +1244,8 @@ class StatusRequest(msgspec.Struct, frozen=True, array_like=True, tag=84):
     """The expiry of the certificate that the client would use for a new connection. 0: the client
     does not report renewals on this connection.
     """
+    is_certificate_due: bool | None = None
+    """True if that certificate is due for renewal. None: not reported."""
 
 
 class HandOverRequest(msgspec.Struct, frozen=True, array_like=True, tag=85):
@@ -1594,8 +1608,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     down_ports: tuple[tuple[str, str], ...] = ()
     """Some listeners whose process for a port is down, each as (name, "etcd" or "http")."""
     ending_certificates: tuple[EndingCertificate, ...] | None = None
-    """The certificates of clients and listeners that expire first, from 30 days before their
-    expiry. None from older versions, and for a client that may not see all names.
+    """The certificates of clients and listeners that expire first, of those that are due for
+    renewal. None from older versions, and for a client that may not see all names.
     """
     are_credentials_refused: bool = False
     """True if the voter cannot use the files that are now in the credentials folder."""
@@ -1609,6 +1623,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """True if the voter answers a :class:`ListenerQuery`."""
     prunes_revoked: bool = False
     """True if the voter knows ``RevokeRequest.expired``."""
+    is_certificate_due: bool | None = None
+    """True if the voter's certificate is due for renewal. None: not reported."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -14,6 +14,7 @@ import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.vitals import VoterVitals, decode_vitals
 from trex_paxos.runtime.http.auth import Guarded
 from trex_paxos.runtime.http.binding import Site, proofs
@@ -60,8 +61,10 @@ class Monitoring:
                     snapshot_bytes=found.st_size,
                     snapshot_ms=found.st_mtime_ns // 1_000_000,
                 )
-            until_s = self._tls.validity.until_s if self._tls else 0
-            self._monitor.vitals = msgspec.structs.replace(vitals, port_certificate_until_s=until_s)
+            port = self._tls.validity.standing() if self._tls else Standing()
+            self._monitor.vitals = msgspec.structs.replace(
+                vitals, port_certificate_until_s=port.until_s, is_port_certificate_due=port.is_due
+            )
 
     async def serve_health(self) -> None:
         """Serve the port of ``--health``, until cancelled."""

@@ -25,8 +25,10 @@ import anyio
 import msgspec
 
 from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, StatusRequest
 from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
@@ -143,7 +145,8 @@ class Dispatcher:
 
     async def _status_or_close(self, link: _Link, *, reports: bool) -> Status:
         try:
-            return await self._first_status(link, self._credentials.until_s if reports else 0)
+            own = own_standing(self._credentials) if reports else Standing()
+            return await self._first_status(link, own)
         except BaseException:
             link.close()
             raise
@@ -284,10 +287,13 @@ class Dispatcher:
         self._queue = deque(request for request in self._queue if not request.given_up)
         return bool(self._queue) or self._pipeline.busy
 
-    async def _first_status(self, link: _Link, until_s: int) -> Status:
+    async def _first_status(self, link: _Link, own: Standing) -> Status:
         with anyio.move_on_after(ATTEMPT_S):
             request = StatusRequest(
-                self._pipeline.new_id(), compares=True, certificate_until_s=until_s
+                self._pipeline.new_id(),
+                compares=True,
+                certificate_until_s=own.until_s,
+                is_certificate_due=own.is_due,
             )
             reply = await link.ask(request)
             if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:

@@ -275,7 +275,10 @@ class LeaderConnection:
         """Build a status request. The request tells the voter of a renewed certificate, because the
         open connection still shows the old certificate.
         """
-        return StatusRequest(request_id, certificate_until_s=look_at(self._credentials))
+        own = look_at(self._credentials)
+        return StatusRequest(
+            request_id, certificate_until_s=own.until_s, is_certificate_due=own.is_due
+        )
 
     def _is_look_due(self, busy: bool) -> bool:
         """True if a status request is due, to refresh the voters and to confirm the leader. Such

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.runtime.certificate_expiry import Expiry
+from trex_paxos.core.monitoring.certificates import Standing
+from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import spell_out
 
@@ -23,12 +24,12 @@ def _expiry_of(folder: Path) -> Expiry:
     return Expiry(LOG, {"folder": str(folder)}, part="client")
 
 
-def look_at(credentials: Credentials) -> int:
+def look_at(credentials: Credentials) -> Standing:
     """Load a renewed certificate, and log a warning if the certificate is due for renewal. Returns
-    the time of expiry, in seconds since 1970. The certificate's name must stay the same, because
-    the client's session belongs to that name.
+    what to report to the voter. The certificate's name must stay the same, because the
+    client's session belongs to that name.
     """
     with suppress(ConfigError):  # in the middle of a renewal, the old files stay in use
         credentials.refresh(same_name=True)
     _expiry_of(credentials.folder).look(credentials)
-    return credentials.until_s
+    return own_standing(credentials)

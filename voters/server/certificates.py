@@ -9,15 +9,27 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
+from trex_paxos.core.access import Holder
 from trex_paxos.core.monitoring.certificates import (
     CertificateUses,
+    Standing,
     first_to_end,
-    is_ending,
+    is_due,
     of_listener,
+    standing_of,
 )
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport, StatusRequest
 from trex_paxos.voters.net.clients import ClientConnection
+
+
+def _ending_at(holder: Holder, until_s: int) -> Holder:
+    """The certificate of an older client, which reports only the expiry of its newest one. A
+    renewal usually has the same life as the certificate of the connection."""
+    life_s = holder.not_after_s - holder.not_before_s
+    return replace(holder, not_before_s=until_s - life_s, not_after_s=until_s)
 
 
 class CertificateWatch:
@@ -27,10 +39,8 @@ class CertificateWatch:
         self.uses: Final = CertificateUses()
         self.ending: tuple[EndingCertificate, ...] = ()
         """The certificates in use that expire first, as of the last :meth:`sum_up`."""
-        self._connected: dict[ClientConnection, int] = {}
-        """The clients that have reported a certificate which is due for renewal, with the time of
-        expiry.
-        """
+        self._connected: dict[ClientConnection, Standing] = {}
+        """The clients that have reported a certificate which is due for renewal."""
         self._listener_is_due = False
         """True if a listener in the roster may have a certificate that is due for renewal."""
 
@@ -38,11 +48,19 @@ class CertificateWatch:
         """Record the certificate of a client that asks for a status. The client may have a newer
         certificate by now than the connection shows.
         """
-        until_s = request.certificate_until_s or client.holder.not_after_s
-        before_s = self._connected.pop(client, 0)
-        self.uses.used(client.holder.grant.name, until_s, now_ms, replaces_s=before_s)
-        if is_ending(request.certificate_until_s, now_ms):
-            self._connected[client] = until_s
+        holder, until_s = client.holder, request.certificate_until_s
+        if not until_s and holder.is_outside:
+            return  # the connection's certificate has probably been renewed since
+        if not until_s:
+            standing = standing_of(holder, now_ms / 1000)
+        elif request.is_certificate_due is None:
+            standing = Standing(until_s, is_due(_ending_at(holder, until_s), now_ms / 1000))
+        else:
+            standing = Standing(until_s, request.is_certificate_due, holder.is_outside)
+        before = self._connected.pop(client, Standing())
+        self.uses.used(holder.grant.name, standing, now_ms, replaces_s=before.until_s)
+        if until_s and standing.is_due:
+            self._connected[client] = standing
 
     def listener_reported(self, report: ListenerReport, now_ms: int) -> None:
         """Note whether a listener's report names a certificate that is due for renewal."""
@@ -54,8 +72,8 @@ class CertificateWatch:
         second."""
         self._connected = {client: end for client, end in self._connected.items() if client.open}
         in_use = {(client.holder.grant.name, end) for client, end in self._connected.items()}
-        for name, until_s in in_use:
-            self.uses.used(name, until_s, now_ms)
+        for name, standing in in_use:
+            self.uses.used(name, standing, now_ms)
         self.uses.forget(now_ms)
         of_listeners: list[EndingCertificate] = []
         if self._listener_is_due:

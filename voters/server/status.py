@@ -40,6 +40,7 @@ from trex_paxos.core.wire.messages import (
     Transition,
     VoterDigest,
 )
+from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.runtime.process import product_version
@@ -328,6 +329,7 @@ class StatusReporter:
             uptime_s=int(time.monotonic() - self._started_s),
             time_ms=wall_ms(),
             certificate_until_s=self._credentials.until_s,
+            is_certificate_due=own_standing(self._credentials).is_due,
             greets=True,
             eras=state.eras,
             seat=self._seats.me,
@@ -455,6 +457,7 @@ class StatusReporter:
                 for number, at_s, change in self._transitions
             ),
             certificate_until_s=self._credentials.until_s,
+            is_certificate_due=own_standing(self._credentials).is_due,
             machine=name_of(self._replica.machine),
             greets=True,
             voters=voters,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from math import ceil
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -269,7 +270,8 @@ def _certificate_row(
 
 
 def _state(holder: Holder, revoked: frozenset[str]) -> str:
-    from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+    from trex_paxos.core.monitoring.certificates import is_due
+    from trex_paxos.dashboard.fmt import plural
 
     now_s = time.time()
     if holder.serial in revoked:
@@ -278,8 +280,8 @@ def _state(holder: Holder, revoked: frozenset[str]) -> str:
         return "expired"
     if now_s < holder.not_before_s:
         return "not valid yet"
-    left_s = holder.not_after_s - now_s
-    return f"expires in {left_s / 86400:.0f} days" if left_s < CERTIFICATE_WARN_S else "valid"
+    days = ceil((holder.not_after_s - now_s) / 86400)
+    return f"expires in {plural(days, 'day')}" if is_due(holder, now_s) else "valid"
 
 
 cert_app.command("revoke")(cert_revoke)

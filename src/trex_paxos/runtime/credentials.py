@@ -81,6 +81,11 @@ class Credentials:
         return min(self.holder.not_after_s, self._authority_until_s or self.holder.not_after_s)
 
     @property
+    def authority_until_s(self) -> int:
+        """When the cluster's ``ca.pem`` in the folder expires; 0 if unknown."""
+        return self._authority_until_s
+
+    @property
     def first_to_end(self) -> str:
         """The certificate that ends at :attr:`until_s`, in words."""
         if self.until_s < self.holder.not_after_s:

@@ -40,8 +40,11 @@ def test_the_list_marks_what_is_no_longer_valid(base, monkeypatch):
     revoked = json.loads(run("show", "admin", "--json").stdout)[0]["serial"]
     cluster, _ = read_cluster(None)
     read_authority(base, cluster).save_revoked(frozenset({revoked}))
+    assert states()["listener"] == "valid"
+    later = certs.time.time() + 2.1 * 86400
+    monkeypatch.setattr(certs.time, "time", lambda: later)
     assert states() == {
-        "admin": "revoked", "listener": "expires in 3 days",
+        "admin": "revoked", "listener": "expires in 1 day",
         "voter-1": "valid", "voter-2": "valid", "voter-3": "valid",
     }  # fmt: skip
     in_a_year = certs.time.time() + 366 * 86400

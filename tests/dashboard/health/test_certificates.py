@@ -72,3 +72,20 @@ def test_a_name_stays_text_in_the_terminal_and_in_the_advised_command():
     words = Cluster(changes={2: {"ending_certificates": ending}}).said
     assert r"Client a\x1b[2J $(b) {0} has a certificate that ended 3" in words
     assert r"`trex cert renew 'a\x1b[2J $(b) {0}'`" in words
+
+
+@pytest.mark.parametrize("is_due", [False, True])
+def test_all_tools_take_the_word_of_a_voter_with_a_short_certificate(is_due):
+    short = {"certificate_until_s": NOW_MS // 1000 + DAY_S, "is_certificate_due": is_due}
+    seen = view({each: tip(each, **short) for each in VOTERS})
+    lines, _ = said(evidence(view=seen, replies=replies(**short), **short), "certificates")
+    assert [each.level for each in lines] == (["warn"] * (len(VOTERS) + 1) if is_due else ["ok"])
+    assert ("certificate ends" in advice.verdict(seen).words) == is_due
+    words = Cluster(changes={2: short | {"certificate_until_s": NOW_S + DAY_S}}).said
+    assert ("The certificate of voter 2 ends" in words) == is_due
+
+
+def test_the_advice_for_another_authority_is_not_to_renew_here():
+    ending = (EndingCertificate("client", "fleet:web1", NOW_S + 60, is_outside=True),)
+    words = Cluster(changes={2: {"ending_certificates": ending}}).said
+    assert "Another authority issues it" in words and "trex cert renew" not in words

@@ -87,6 +87,7 @@ async def test_metrics_are_complete_and_come_from_the_process_that_votes(cluster
         absent = {
             "trex_snapshot_age_seconds",
             "trex_http_port_certificate_expiry_timestamp_seconds",
+            "trex_http_port_certificate_due",
             *(metric.name for metric in metrics if metric.name.startswith("trex_partitions")),
         }
         assert {metric.name for metric in metrics} - described <= absent

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ssl
 from contextlib import closing
+from datetime import timedelta
 from http.client import HTTPSConnection
+from unittest.mock import patch
 
 import anyio
 import pytest
@@ -12,6 +14,7 @@ import pytest
 from tests.waiting import SOON_S
 from trex_paxos import connect, connect_blocking
 from trex_paxos.core.access import Grant
+from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.health import status_report
 from trex_paxos.dashboard.local import LocalCluster, PortBlock
 from trex_paxos.voters.driver import driver
@@ -28,7 +31,9 @@ def cluster(tmp_path_factory):
 
 
 def issue(cluster, grant, folder, days, **more):
-    cluster.authority.issue(grant, cluster.credentials(folder), days, **more)
+    """Issue a certificate that began a year ago, and has ``days`` left."""
+    with patch.object(authority, "CLOCK_SLACK", timedelta(days=365)):
+        cluster.authority.issue(grant, cluster.credentials(folder), days, **more)
     return cluster.credentials(folder)
 
 
@@ -110,5 +115,11 @@ async def test_a_listener_its_port_and_a_caller_are_named(cluster, kind, request
                 web.request(*request_)
                 assert web.getresponse().status == 200
             await until_named(admin, ("caller", "ann lee"))
-            listener.terminate()
+            # New certificates of a few days are not due.
+            cluster.authority.issue(Grant("follower", "listener"), own, 6)
+            cluster.authority.issue(Grant("port", "listener"), shown, 7)
             await until_named(admin, ("listener", "web"), is_named=False)
+            await until_named(admin, ("port", "web"), is_named=False)
+            assert ("caller", "ann lee") in await named(admin)
+            listener.terminate()
+            await until_named(admin, ("caller", "ann lee"), is_named=False)

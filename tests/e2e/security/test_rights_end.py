@@ -154,7 +154,7 @@ def the_ports_own_certificate_expires(site: Site) -> None:
     until(lambda: site.health.get("/readyz").text.count("certificate that has expired") == 2)
     assert str(site.own) in event(site.listener, "port.certificate.invalid")["why"]
     lines = site.health.get("/metrics").text.splitlines()
-    ends = [line.split()[1] for line in lines if re.match(r"trex_\w+_port_certificate", line)]
+    ends = [line.split()[1] for line in lines if re.match(r"trex_\w+_port_certificate_exp", line)]
     assert list(map(float, ends)) == [expired.until_s] * 2
     doctor = ["--config", str(site.cluster.config_path), "doctor", "--json"]
     until(lambda: "at its HTTP or etcd port" in CliRunner().invoke(app, doctor).output)

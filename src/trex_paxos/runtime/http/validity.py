@@ -6,14 +6,43 @@ import logging
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 
-from trex_paxos.core.credentials import CERTIFICATE_WARN_S
+from trex_paxos.core.access.grants import SCHEME
+from trex_paxos.core.monitoring.certificates import Standing, standing_of
 from trex_paxos.runtime.certificate_expiry import AGAIN_S
 from trex_paxos.runtime.credentials import date
 from trex_paxos.runtime.http.authorities import LOG, UNREADABLE, certificates_in
 from trex_paxos.runtime.logs import log_event
+
+
+class Dates(NamedTuple):
+    """What decides whether a certificate is due for renewal (``monitoring.certificates``)."""
+
+    not_before_s: int
+    not_after_s: int
+    is_outside: bool
+
+
+def dates_of(certificate: x509.Certificate) -> Dates:
+    """The dates of a certificate of any authority. One that names a role counts as the cluster's:
+    that is enough to time a warning, and must decide nothing else."""
+    uris: list[str] = []
+    with suppress(
+        x509.ExtensionNotFound,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+        *UNREADABLE,
+    ):
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    return Dates(
+        int(certificate.not_valid_before_utc.timestamp()),
+        int(certificate.not_valid_after_utc.timestamp()),
+        is_outside=not any(uri.startswith(f"{SCHEME}://") for uri in uris),
+    )
 
 
 class Validity:
@@ -21,12 +50,13 @@ class Validity:
     which the port of ``option`` presents. Raises ``ValueError``."""
 
     def __init__(self, pem: bytes, file: Path, option: str) -> None:
-        chain: list[x509.Certificate] = []
+        chain: list[Dates] = []
         for each in certificates_in(pem):
             with suppress(*UNREADABLE):  # OpenSSL has accepted this certificate, so serve it
-                chain.append(x509.load_der_x509_certificate(each))
-        self.from_s = max((int(each.not_valid_before_utc.timestamp()) for each in chain), default=0)
-        self.until_s = min((int(each.not_valid_after_utc.timestamp()) for each in chain), default=0)
+                chain.append(dates_of(x509.load_der_x509_certificate(each)))
+        self.from_s = max((each.not_before_s for each in chain), default=0)
+        self._first_to_end = min(chain, key=lambda each: each.not_after_s, default=None)
+        self.until_s = self._first_to_end.not_after_s if self._first_to_end else 0
         """When the first of the certificates expires, in seconds since 1970; 0 if not known."""
         self._file = file
         self._option = option
@@ -35,6 +65,10 @@ class Validity:
     def is_valid(self) -> bool:
         """True if the dates let a client connect now."""
         return not self.until_s or self.from_s <= time.time() < self.until_s
+
+    def standing(self) -> Standing:
+        """Whether the certificate that expires first is due for renewal."""
+        return standing_of(self._first_to_end, time.time()) if self._first_to_end else Standing()
 
     def log(self) -> None:
         """Log an error if a certificate is not valid, or a warning if one expires soon: at once,
@@ -45,7 +79,7 @@ class Validity:
             why = f"is not valid before {date(self.from_s)}, so clients refuse it. Check the clock"
         elif not self.is_valid():
             why = f"has expired on {end}, so clients refuse it"
-        elif self.until_s and self.until_s - now_s <= CERTIFICATE_WARN_S:
+        elif self.standing().is_due:
             event, level, why = "port.certificate.ends", logging.WARNING, f"expires on {end}"
         else:
             return

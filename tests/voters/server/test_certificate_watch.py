@@ -1,0 +1,52 @@
+"""Which certificates of its clients a voter names."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from trex_paxos.core.access import Grant, Holder
+from trex_paxos.core.stream.roster import Roster
+from trex_paxos.core.wire.messages import StatusRequest
+from trex_paxos.voters.server.certificates import CertificateWatch
+
+NOW_S, DAY_S = 1_800_000_000, 86400
+
+
+def client(left_s, *, is_outside=False):
+    """A connection with a certificate of six days."""
+    end_s = NOW_S + left_s
+    holder = Holder(Grant("app", "reader"), "ab", end_s - 6 * DAY_S, end_s, is_outside)
+    return Mock(holder=holder, open=True)
+
+
+def named(watch, after_s=0):
+    watch.sum_up(Roster(), 0, (NOW_S + after_s) * 1000)
+    return [each.name for each in watch.ending]
+
+
+@pytest.mark.parametrize(
+    ("shown_days", "reported_days", "names"),
+    [(5, 0, []), (1, 0, ["app"]), (5, 5, []), (1, 1, ["app"]), (1, 5, [])],
+)
+def test_an_older_client_is_judged_by_the_life_of_its_certificate(shown_days, reported_days, names):
+    watch, until_s = CertificateWatch(), reported_days and NOW_S + reported_days * DAY_S
+    request = StatusRequest(1, certificate_until_s=until_s)
+    watch.client_asked(client(shown_days * DAY_S), request, NOW_S * 1000)
+    assert named(watch) == names
+
+
+def test_a_holder_of_another_authority_is_named_only_while_it_says_so_and_runs():
+    watch, connection = CertificateWatch(), client(5, is_outside=True)
+    for until_s, is_due, names in (
+        (0, None, []),
+        (NOW_S + 9, False, []),
+        (NOW_S + 9, True, ["app"]),
+    ):
+        request = StatusRequest(1, certificate_until_s=until_s, is_certificate_due=is_due)
+        watch.client_asked(connection, request, NOW_S * 1000)
+        assert named(watch) == names
+    assert named(watch, 100) == ["app"] and watch.ending[0].is_outside
+    connection.open = False
+    assert named(watch, 161) == []
