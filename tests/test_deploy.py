@@ -22,6 +22,13 @@ EXPOSED_MAX = 2.5
 """Of 10, as ``systemd-analyze security`` counts."""
 _NAMES = {metric.name: metric for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD)}
 _PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes|start_time_seconds)")
+OF_OTHERS = {
+    "up",
+    "node_systemd_unit_state",
+    "kube_cronjob_created",
+    "kube_cronjob_status_last_successful_time",
+}
+"""The metrics of Prometheus itself, of node_exporter and of kube-state-metrics."""
 
 
 def expressions() -> list[str]:
@@ -34,9 +41,9 @@ def expressions() -> list[str]:
 
 @pytest.mark.parametrize("expression", expressions())
 def test_each_metric_that_is_asked_for_is_there(expression):
-    asked = set(re.findall(r"\b(trex_\w+|process_\w+|up)\b", expression))
+    asked = set(re.findall(r"\b((?:trex|process|node|kube)_\w+|up)\b", expression))
     assert asked
-    for name in asked - {"up"}:
+    for name in asked - OF_OTHERS:
         base = re.sub(r"_(bucket|count|sum)$", "", name)
         known = name in _NAMES or (base in _NAMES and _NAMES[base].kind == "histogram")
         assert known or _PROCESS.fullmatch(name), name

@@ -347,6 +347,25 @@ groups:
         annotations:
           summary: Workers of group {{ $labels.group }} keep dying
           description: One is probably in a crash loop. `trex doctor` names the last that has died.
+  # Backups do not run in a voter or listener, so these metrics are of other exporters: see docs/production.md.
+  - name: trex-backups
+    rules:
+      - alert: TrexBackupFails
+        # The unit is inactive only after a success. Otherwise it has failed, or is still trying.
+        expr: node_systemd_unit_state{name="trex-backup.service", state="inactive"} == 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: The backups on {{ $labels.instance }} have failed or hung for 20 minutes
+          description: '`journalctl -u trex-backup` on that machine says why.'
+      - alert: TrexBackupOld
+        expr: time() - (kube_cronjob_status_last_successful_time{cronjob="trex-backup"} or kube_cronjob_created{cronjob="trex-backup"}) > 80 * 60
+        labels:
+          severity: warning
+        annotations:
+          summary: No backup in the namespace {{ $labels.namespace }} has succeeded for 80 minutes
+          description: '`kubectl -n {{ $labels.namespace }} logs -l part=backup` says why.'
   - name: trex-etcd
     rules:
       - alert: TrexEtcdNotReady

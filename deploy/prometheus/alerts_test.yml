@@ -3,6 +3,38 @@ rule_files:
   - alerts.yml
 evaluation_interval: 10s
 tests:
+  - name: backups fail
+    interval: 1m
+    input_series:
+      - series: node_systemd_unit_state{instance="fails", name="trex-backup.service", state="inactive"}
+        values: 1x4 0x90
+      - series: node_systemd_unit_state{instance="recovers", name="trex-backup.service", state="inactive"}
+        values: 1x4 0x9 1x80
+      - series: kube_cronjob_created{namespace="new", cronjob="trex-backup"}
+        values: 0x90
+      - series: kube_cronjob_created{namespace="works", cronjob="trex-backup"}
+        values: 0x90
+      - series: kube_cronjob_status_last_successful_time{namespace="works", cronjob="trex-backup"}
+        values: 0x59 3600x30
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TrexBackupFails
+      - eval_time: 30m
+        alertname: TrexBackupFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: fails, name: trex-backup.service, state: inactive}
+            exp_annotations:
+              summary: The backups on fails have failed or hung for 20 minutes
+              description: '`journalctl -u trex-backup` on that machine says why.'
+      - eval_time: 70m
+        alertname: TrexBackupOld
+      - eval_time: 85m
+        alertname: TrexBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: new, cronjob: trex-backup}
+            exp_annotations:
+              summary: No backup in the namespace new has succeeded for 80 minutes
+              description: '`kubectl -n new logs -l part=backup` says why.'
   - name: heartbeats pass, and proposals do not
     interval: 10s
     input_series:
