@@ -13,6 +13,7 @@ import yaml
 
 from tests import pythons
 from tests.versions import REQUIRED
+from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.version import VERSION
 
@@ -87,6 +88,22 @@ def test_units_are_sound_and_protected(unit, tmp_path):
 def test_listeners_limit_their_history(file):
     setting = r"^(Environment=TREX_LISTENER_HISTORY| +- --history)=2GiB$"
     assert re.search(setting, (DEPLOY / file).read_text(), re.MULTILINE)
+
+
+@pytest.mark.parametrize("file", ["listeners.yaml", "voters.yaml"])
+def test_the_kubelet_evicts_ordinary_pods_before_voters_and_listeners(file):
+    parts = {
+        each["kind"]: each
+        for each in yaml.safe_load_all((DEPLOY / "kubernetes" / file).read_text())
+    }
+    pod = (parts.get("DaemonSet") or parts["StatefulSet"])["spec"]["template"]["spec"]
+    assert pod["priorityClassName"] == parts["PriorityClass"]["metadata"]["name"]
+    assert parts["PriorityClass"]["value"] > 0
+    storage = pod["containers"][0]["resources"]["requests"]["ephemeral-storage"]
+    if "DaemonSet" in parts:
+        assert pod["tolerations"] == [{"operator": "Exists"}]
+        store_bytes_max = 1.1 * (2 << 30) + (64 << 20) + 6 * STATE_BYTES_MAX  # by docs/sql.md
+        assert int(storage.removesuffix("Gi")) << 30 > store_bytes_max
 
 
 def test_the_image_installs_an_allowed_version_of_each_dependency():

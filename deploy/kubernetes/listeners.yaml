@@ -1,4 +1,12 @@
 # A listener on each machine. docs/kubernetes.md describes how to install it.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: trex-listener
+  labels: {app: trex}
+description: A machine's programs need its listener. So it gets a place on a full machine, and is evicted after them.
+value: 1000000
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -11,6 +19,11 @@ spec:
     metadata:
       labels: {app: trex, part: listener}
     spec:
+      priorityClassName: trex-listener
+      # A program on a tainted machine reaches no other listener. To leave machines out, extend nodeSelector.
+      tolerations:
+        - operator: Exists
+      nodeSelector: {kubernetes.io/os: linux}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -53,7 +66,9 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: {cpu: 100m, memory: 512Mi}
+            # When a disk gets full, the kubelet first evicts the pods that use more than they request.
+            # 4Gi hold the history and the largest state. Raise it together with --history.
+            requests: {cpu: 100m, memory: 512Mi, ephemeral-storage: 4Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trex}
             - {name: tmp, mountPath: /tmp}

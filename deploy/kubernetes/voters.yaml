@@ -20,6 +20,14 @@ spec:
   selector:
     matchLabels: {app: trex, part: voter}
 ---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: trex-voter
+  labels: {app: trex}
+description: All listeners and clients need the voters. So a voter is evicted after them.
+value: 2000000
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -36,6 +44,7 @@ spec:
     metadata:
       labels: {app: trex, part: voter}
     spec:
+      priorityClassName: trex-voter
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -105,7 +114,8 @@ spec:
             # For a service, request what the voter and the verification of its snapshot need, and
             # set an equal limit. The voter then starts no verification that would get its pod
             # killed or evicted.
-            requests: {cpu: 500m, memory: 512Mi}
+            # The storage is for the log. Without a request, a full disk would evict the voter first.
+            requests: {cpu: 500m, memory: 512Mi, ephemeral-storage: 128Mi}
           volumeMounts: *mounts
       volumes:
         - name: cluster
