@@ -20,9 +20,10 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 2
+      # A failed run is tried again after 10 s, then after twice as long each time, up to 6 minutes.
+      backoffLimit: 14
       # A run that hangs must fail before the next one is due.
-      activeDeadlineSeconds: 1800
+      activeDeadlineSeconds: 3300
       template:
         metadata:
           labels: {app: trex, part: backup}

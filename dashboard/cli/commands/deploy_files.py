@@ -20,6 +20,7 @@ MODES: Final = {
     "trex-render@.service": 0o644,
     "backup/trex-backup.service": 0o644,
     "backup/trex-backup.timer": 0o644,
+    "backup/trex-backup-retry.timer": 0o644,
     "backup/trex-backup": 0o755,
     "prometheus/alerts.yml": 0o644,
     "grafana/trex.json": 0o644,
@@ -30,7 +31,7 @@ MODES: Final = {
 @app.command("deploy-files")
 @reports_errors
 def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> None:
-    """Write this version's systemd units, backup script and timer, Prometheus alerts and Grafana
+    """Write this version's systemd units, backup script and timers, Prometheus alerts and Grafana
     dashboard into DIR. Files with the same names are replaced. docs/install.md uses them."""
     from trex_paxos.dashboard.fmt import visible
     from trex_paxos.runtime.durable import make_folder, write_whole

@@ -99,10 +99,17 @@ def test_the_cronjob_fits_the_schemas():
 def test_the_timer_and_its_unit_are_sound_and_protected(tmp_path):
     needs("systemd-analyze")
     test_deploy.test_units_are_sound_and_protected(BACKUP / "trex-backup.service", tmp_path)
-    done = finished(
-        ["systemd-analyze", "verify", shutil.copy(BACKUP / "trex-backup.timer", tmp_path)]
-    )
+    timers = [shutil.copy(timer, tmp_path) for timer in BACKUP.glob("*.timer")]
+    done = finished(["systemd-analyze", "verify", *timers])
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_failed_backup_starts_a_shipped_timer_that_runs_the_backup_again(tmp_path):
+    assert finished([BIN / "trex", "deploy-files", tmp_path]).returncode == 0
+    unit = (tmp_path / "trex-backup.service").read_text()
+    (timer,) = re.findall(r"^OnFailure=(.*)", unit, re.MULTILINE)
+    settings = {"Unit=trex-backup.service", "OnActiveSec=2min", "RemainAfterElapse=no"}
+    assert settings <= set((tmp_path / timer).read_text().splitlines())
 
 
 @pytest.mark.parametrize("words", ["", ".", ". 0", ". 00", ". -1", ". week", ". ''", ". 1 2"])
