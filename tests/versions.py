@@ -1,4 +1,4 @@
-"""Print the installed versions of all that TRex needs at run time, for the image's file of tested
+"""Print the installed versions of all that TRex needs at run time, for the file of tested
 versions: ``python -m tests.versions > deploy/constraints.txt``."""
 
 from __future__ import annotations
@@ -26,6 +26,6 @@ def installed() -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    print("# The tested versions, which the image installs. Made by `python -m tests.versions`.")
+    print("# The tested versions, for image and servers. Made by `python -m tests.versions`.")
     for name, version in sorted(installed().items()):
         print(f"{name}=={version}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -45,9 +46,10 @@ def why_not() -> str:
 
 
 def wheelhouse() -> Path:
-    """A folder with the wheels of all dependencies. It is kept for the next run."""
+    """A folder with the tested wheels of all dependencies. It is kept for the next run."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     needed = project["project"]["dependencies"] + project["build-system"]["requires"]
+    needed += re.findall(r"^\S+==\S+", (ROOT / "deploy/constraints.txt").read_text(), re.MULTILINE)
     python = subprocess.check_output([PYTHON, "--version"])
     folder = (
         ROOT / "build" / f"wheels-{hashlib.sha256(repr((python, needed)).encode()).hexdigest()[:8]}"

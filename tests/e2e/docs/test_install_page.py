@@ -33,6 +33,7 @@ def check_all_units_run_as_their_users(machines):
         )
         assert "Read-only" in machines.run(host, f"nsenter -t {pid} -m touch /etc/trex/new").stdout
         assert machines.output(host, "find /var/lib/trex ! -user trex") == ""
+    machines.output("trex1", "env -u TREX_CONFIG runuser -u trex -- trex status")  # a shared ssh
     assert "shop/" in machines.output(OWN, f"{SETTINGS}; trex ring list")
     machines.output("app1", "systemctl is-active trex-listener@app1 trex-backup.timer")
     machines.output("app1", "trex snapshot verify /var/lib/trex-backup/trex-*.backup")
@@ -41,7 +42,7 @@ def check_all_units_run_as_their_users(machines):
 def check_systemd_accepts_the_units(machines):
     if not shutil.which("systemd-analyze", path="/usr/bin"):
         pytest.skip("all else has passed, but systemd-analyze is not installed")
-    units = "trex-voter@1.service trex-listener@app1.service trex-backup.service trex-backup.timer"
+    units = "trex-voter@1.service trex-listener@app1.service /etc/systemd/system/trex-backup*"
     assert machines.output("app1", f"systemd-analyze verify {units}") == ""
 
 
@@ -61,11 +62,12 @@ def check_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(ma
 
 
 def check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
+    machines.output(OWN, f"{SETTINGS}; trex config put shop/open yes")
     query = "--read linearizable --deadline 60 'SELECT key FROM config'"
     for command in (
         "trex sql",
         "trex sql --listener app1",
-        "env -u TREX_CONFIG trex sql",
+        "env -u TREX_CONFIG /opt/trex/bin/trex sql",
         "runuser -u trex -- trex sql",
     ):
         assert "shop/open" in machines.output("app1", f"{command} {query}")
@@ -86,13 +88,44 @@ def check_a_renewed_certificate_is_sent_to_a_running_voter(machines):
     )
 
 
-def check_the_upgrade_restarts_the_leader_last(machines):
-    (leader,) = (row["voter"] for row in status(machines) if row["leads"])
-    version = machines.repository / "src" / "trex_paxos" / "version.py"
-    version.write_text(version.read_text().replace(f'"{VERSION}"', f'"{NEXT}"'))
+def versions(machines):
+    return [row["version"] for row in status(machines)]
+
+
+def process_of(machines, host, unit):
+    state, *pid = machines.output(host, f"cat /run/units/{unit}.service").split()
+    assert state == "active"
+    return pid
+
+
+def publish(machines, path, old, new):
+    file = machines.repository / path
+    assert old in file.read_text()
+    file.write_text(file.read_text().replace(old, new))
     machines.commit()
+
+
+def check_an_upgrade_without_a_package_index_changes_nothing(machines):
+    before = process_of(machines, "app1", "trex-listener@app1")
+    machines.output("app1", "echo PIP_FIND_LINKS=/nowhere >> /etc/environment")
+    ran = machines.run(OWN, UPGRADE)
+    machines.output("app1", "sed -i /nowhere/d /etc/environment")
+    assert ran.returncode and "No matching distribution" in ran.stdout, ran.stdout
+    assert process_of(machines, "app1", "trex-listener@app1") == before
+    assert len(machines.output("app1", "ls /opt/trex-versions").split()) == 1
+
+
+def check_the_upgrade_renews_certificates_and_restarts_the_leader_last(machines):
+    def certificates():
+        command = "cat /etc/trex/credentials/voter-*/node.pem"
+        return {machines.output(host, command) for host in SERVERS[:5]}
+
+    (leader,) = (row["voter"] for row in status(machines) if row["leads"])
+    before = certificates()
+    publish(machines, "src/trex_paxos/version.py", f'"{VERSION}"', f'"{NEXT}"')
     print(shown := machines.output(OWN, UPGRADE))
     assert shown.count(NEXT) >= 6
+    assert not before & certificates()
     machines.output(OWN, f"{SETTINGS}; {RAISE}")
 
     def started_at(number):
@@ -100,8 +133,16 @@ def check_the_upgrade_restarts_the_leader_last(machines):
         return int(machines.output(f"trex{number}", f"stat --format %Y {file}"))
 
     assert max(range(1, 6), key=started_at) == leader
-    assert [row["version"] for row in status(machines)] == [NEXT] * 5
+    assert versions(machines) == [NEXT] * 5
     assert "green" in machines.output(OWN, f"{SETTINGS}; trex config get colour")
+
+
+def check_the_way_back_needs_no_package_index(machines):
+    for host in SERVERS:
+        machines.output(host, "echo PIP_FIND_LINKS=/nowhere >> /etc/environment")
+    machines.output(OWN, f"{SETTINGS}; back_on trex1 trex-voter@1 && back_all")
+    assert versions(machines) == [VERSION] * 5
+    assert machines.output("app1", "trex --version").split()[-1] == VERSION
 
 
 def test_the_page_is_pasted_into_empty_machines(tmp_path):
@@ -110,10 +151,13 @@ def test_the_page_is_pasted_into_empty_machines(tmp_path):
         pytest.skip(reason)
     with open_machines(tmp_path) as machines:
         # One terminal. `set -e` misses a failure in the middle of `a && b`: the checks see it.
-        print(machines.output(OWN, "\n".join(["set -e", *INSTALL])))
+        print(shown := machines.output(OWN, "\n".join(["set -e", *INSTALL])))
+        assert "cart-7 is served by shop/one" in shown
         check_all_units_run_as_their_users(machines)
         check_each_user_can_read_only_its_own_key_and_no_server_has_the_authority(machines)
         check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines)
         check_a_renewed_certificate_is_sent_to_a_running_voter(machines)
-        check_the_upgrade_restarts_the_leader_last(machines)
+        check_an_upgrade_without_a_package_index_changes_nothing(machines)
+        check_the_upgrade_renews_certificates_and_restarts_the_leader_last(machines)
+        check_the_way_back_needs_no_package_index(machines)
         check_systemd_accepts_the_units(machines)

@@ -1,0 +1,339 @@
+"""Install TRex on a server, beside the version that runs. ``functions.sh`` runs this file as root.
+
+Each install makes a fresh environment in /opt/trex-versions, and /opt/trex is a link to one of
+them. The link is switched only after the new environment was tried and is on the disk. So whenever
+an install fails or the power does, /opt/trex is a whole installation.
+
+Besides Python's own files, an environment has ``wheel`` with the wheels that it was made from,
+``deploy`` with its units, and ``previous``, a link to the environment of the version before.
+
+This file needs only the standard library, because it must work where TRex is missing or broken.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ctypes
+import fcntl
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import zipfile
+from pathlib import Path
+from typing import Final
+
+LINK: Final = Path("/opt/trex")
+VERSIONS: Final = Path("/opt/trex-versions")
+UNITS: Final = Path("/etc/systemd/system")
+COMMANDS: Final = Path("/usr/local/bin")
+VARIABLES: Final = Path("/etc/environment")
+CLUSTER_FILE: Final = "/etc/trex/cluster.toml"
+CONSTRAINTS: Final = "trex_paxos/deploy/constraints.txt"
+
+STEP_S: Final = 1800
+"""The limit for each program that is run, such as pip."""
+START_S: Final = 600
+"""The limit for the start of a unit, which itself waits 300 s for a late disk or network."""
+NAMED_WORDS: Final = 3
+"""How many words of a failed command an error shows."""
+
+OURS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg", "wheel", "deploy", "previous")
+"""What an install puts into an environment. Nothing else is ever deleted."""
+
+IMPORT_ALL: Final = """
+import importlib, pkgutil
+import duckdb, uvloop  # imported only when they are first used
+duckdb.sql("SELECT 1").fetchall()
+for part in ("trex_paxos.voters", "trex_paxos.listeners", "trex_paxos.dashboard"):
+    for module in pkgutil.walk_packages(importlib.import_module(part).__path__, f"{part}."):
+        importlib.import_module(module.name)
+"""
+
+COMMAND: Final = """#!/bin/sh
+# sudo, cron and an ssh connection that was already open do not read /etc/environment.
+export TREX_CONFIG="${{TREX_CONFIG-{cluster_file}}}"
+exec {program} "$@"
+"""
+
+
+class InstallError(Exception):
+    """A step has failed. The text is for the operator."""
+
+
+def run(*command: str | Path, limit_s: float = STEP_S) -> None:
+    """Run a program. Raises :class:`InstallError` unless the program ends with 0."""
+    name = " ".join(map(str, command[:NAMED_WORDS]))
+    try:
+        code = subprocess.call(command, stdin=subprocess.DEVNULL, timeout=limit_s)
+    except subprocess.TimeoutExpired:
+        raise InstallError(f"`{name}` did not end within {limit_s} s") from None
+    except OSError as error:
+        raise InstallError(f"`{name}` cannot be run: {error.strerror}") from None
+    if code:
+        raise InstallError(f"`{name}` ended with {code}")
+
+
+def unit_is(state: str, unit: str) -> bool:
+    """True if ``unit`` is in ``state``, which is "active" or "failed"."""
+    command = ("systemctl", f"is-{state}", "--quiet", unit)
+    return subprocess.call(command, stdout=subprocess.DEVNULL, timeout=STEP_S) == 0
+
+
+def sync(*paths: Path) -> None:
+    """Write all changes of the file systems of ``paths`` to the disk."""
+    run("sync", "--file-system", *paths)
+
+
+def write_whole(path: Path, text: str, mode: int = 0o644) -> None:
+    """Replace a file, so that a power failure leaves the old file or the new one."""
+    draft = path.with_name(f".{path.name}.writing")
+    with draft.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fchmod(file.fileno(), mode)
+        os.fsync(file.fileno())
+    draft.replace(path)
+
+
+def exchange(one: Path, other: Path) -> None:
+    """Swap two names in one step. A plain rename cannot put a link in the place of a folder."""
+    at_fdcwd, rename_exchange = -100, 2
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.renameat2(at_fdcwd, bytes(one), at_fdcwd, bytes(other), rename_exchange):
+        reason = os.strerror(ctypes.get_errno())
+        raise InstallError(f"{other} cannot be replaced by a link: {reason}")
+
+
+def content_of(wheels: Path) -> set[tuple[str, int]]:
+    """The files in the wheels of a folder, with their checksums. This tells two versions apart
+    even if they have one number, and is equal for two builds of one version."""
+    found = set()
+    try:
+        for path in wheels.glob("*.whl"):
+            with zipfile.ZipFile(path) as wheel:
+                files = [each for each in wheel.infolist() if ".dist-info/" not in each.filename]
+            found |= {(each.filename, each.CRC) for each in files}
+    except zipfile.BadZipFile:  # after a power failure
+        return set()
+    return found
+
+
+def in_place() -> bool:
+    """True if /opt/trex is itself an environment, as the page of 0.5.0 made it."""
+    return LINK.is_dir() and not LINK.is_symlink()
+
+
+def build(environment: Path, wheels: Path) -> None:
+    """Fill an empty folder with ``wheels``, and with the libraries that TRex was tested with."""
+    # /usr/bin/python3.11, not python3, which Debian's next release points to another Python.
+    run(Path(sys.executable).resolve(), "-m", "venv", environment)
+    shutil.copytree(wheels, environment / "wheel")
+    deploy = environment / "deploy"
+    deploy.mkdir()
+    with zipfile.ZipFile(trex_wheel(wheels)) as wheel:
+        (deploy / "constraints.txt").write_bytes(wheel.read(CONSTRAINTS))
+        libraries = libraries_of(wheel)
+    pip = (environment / "bin/python", "-m", "pip", "install", "--quiet", "--no-cache-dir")
+    # By name first. With a constraint, pip would report a missing index as a conflict of versions.
+    run(*pip, "--no-deps", *libraries)
+    run(*pip, "--constraint", deploy / "constraints.txt", *wheels.glob("*.whl"))
+    run(environment / "bin/trex", "deploy-files", deploy)
+    shutil.copy(deploy / "trex-backup", environment / "bin")
+
+
+def libraries_of(wheel: zipfile.ZipFile) -> list[str]:
+    """The tested libraries, as ``NAME==VERSION``, except those that only some Pythons need."""
+    (metadata,) = (name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
+    conditional = re.findall(
+        r"^Requires-Dist: ([\w-]+).*; python_version", wheel.read(metadata).decode(), re.MULTILINE
+    )
+    pins = re.findall(r"^([\w-]+)==(\S+)", wheel.read(CONSTRAINTS).decode(), re.MULTILINE)
+    return [f"{name}=={version}" for name, version in pins if name not in conditional]
+
+
+def trex_wheel(wheels: Path) -> Path:
+    """The wheel of TRex itself."""
+    found = list(wheels.glob("trex_paxos-*.whl"))
+    if len(found) != 1:
+        raise InstallError(f"one wheel of TRex is needed, but {len(found)} were sent")
+    return found[0]
+
+
+def try_out(environment: Path) -> None:
+    """Raise :class:`InstallError` unless all programs of ``environment`` can be imported."""
+    run(environment / "bin/python", "-I", "-c", IMPORT_ALL)
+
+
+def point_to(environment: Path) -> None:
+    """Switch the link."""
+    draft = VERSIONS / "link"
+    draft.unlink(missing_ok=True)
+    draft.symlink_to(environment)
+    draft.replace(LINK)
+    sync(VERSIONS)
+
+
+def set_up_system() -> None:
+    """Install the units and the commands of the version in /opt/trex."""
+    for unit in (*LINK.glob("deploy/*.service"), *LINK.glob("deploy/*.timer")):
+        write_whole(UNITS / unit.name, unit.read_text())
+    for program in LINK.glob("bin/trex*"):
+        script = COMMAND.format(cluster_file=CLUSTER_FILE, program=program)
+        write_whole(COMMANDS / program.name, script, 0o755)
+    variables = VARIABLES.read_text().splitlines() if VARIABLES.exists() else []
+    if not any("TREX_CONFIG" in line for line in variables):
+        write_whole(VARIABLES, "\n".join([*variables, f"TREX_CONFIG={CLUSTER_FILE}", ""]))
+    sync(UNITS, COMMANDS, VARIABLES)
+    run("systemctl", "daemon-reload")
+
+
+def restart(unit: str) -> None:
+    """Restart ``unit``. `systemctl restart` would hide a failed stop, after which a voter of a
+    service lacks its snapshot, and must not start with other code."""
+    ran = unit_is("active", unit)
+    run("systemctl", "stop", unit)
+    if ran and unit_is("failed", unit):
+        raise InstallError(f"{unit} failed while it stopped")
+    run("systemctl", "start", unit, limit_s=START_S)
+
+
+def take_into_use(old: Path | None, units: list[str]) -> None:
+    """Run ``units`` with the version in /opt/trex. If that fails, the units that ran before go on
+    with the environment ``old``."""
+    running = [unit for unit in units if unit_is("active", unit)]
+    try:
+        set_up_system()
+        for unit in units:
+            restart(unit)
+    except (InstallError, OSError) as error:
+        if old is None or not running:
+            raise
+        point_to(old)
+        try:
+            set_up_system()
+        finally:
+            run("systemctl", "restart", *running, limit_s=START_S)
+        raise InstallError(
+            f"{error}. The version from before runs again. For the cause, read "
+            f"`journalctl -u {running[0]}`"
+        ) from None
+
+
+def add_user() -> None:
+    """Make the user that runs voters and listeners, unless that user exists."""
+    try:
+        pwd.getpwnam("trex")
+    except KeyError:
+        run("useradd", "--system", "--shell", "/usr/sbin/nologin", "trex")
+
+
+def install(wheels: Path, units: list[str]) -> None:
+    """Install ``wheels`` beside the version that runs, switch to them, and restart ``units``."""
+    version = trex_wheel(wheels).name.split("-")[1]
+    name = f"{version}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-"
+    new = Path(tempfile.mkdtemp(prefix=name, dir=VERSIONS))
+    new.chmod(0o755)
+    old = LINK.resolve() if LINK.exists() else None
+    if in_place():
+        old = VERSIONS / f"before-{new.name}"
+    try:
+        add_user()
+        build(new, wheels)
+        try_out(new)
+    except (InstallError, OSError) as error:
+        raise InstallError(
+            f"{error}. {LINK} and the units are as before. Mend the cause above, and try again"
+        ) from None
+
+    # A second install of the same version must not cost the way back.
+    is_repeated = content_of(wheels) == content_of(LINK / "wheel")
+    if is_repeated and (LINK / "previous").exists():
+        (new / "previous").symlink_to((LINK / "previous").resolve())
+    elif old is not None and not is_repeated:
+        (new / "previous").symlink_to(old)
+    sync(new, VARIABLES.parent)
+
+    if old is not None and in_place():
+        old.symlink_to(new)
+        exchange(old, LINK)
+        sync(VERSIONS)
+    else:
+        point_to(new)
+    take_into_use(old, units)
+
+
+def go_back(wheels: Path, units: list[str]) -> None:
+    """Switch from the version of ``wheels`` to the one before, and restart ``units``. A machine
+    with another version keeps it: the upgrade has not reached that machine, or was undone."""
+    old = LINK.resolve()
+    if content_of(wheels) == content_of(LINK / "wheel"):
+        try:
+            try_out(old / "previous")
+        except InstallError as error:
+            raise InstallError(
+                f"this machine has no earlier version that works: {error}. Nothing was changed. "
+                "Set URL to the earlier version, and upgrade to it"
+            ) from None
+        point_to((old / "previous").resolve())
+    take_into_use(None if in_place() else old, units)
+
+
+def processes_in(environment: Path) -> list[str]:
+    """The ids of the processes that have loaded a library of ``environment``."""
+    found = []
+    for maps in Path("/proc").glob("[0-9]*/maps"):
+        try:
+            if bytes(environment) + b"/" in maps.read_bytes():
+                found.append(maps.parent.name)
+        except OSError:  # the process has ended
+            continue
+    return found
+
+
+def remove_unused() -> None:
+    """Remove all environments but the current one, the one before, and those that still run."""
+    for each in sorted(VERSIONS.iterdir()):
+        if each.is_symlink():  # of an install that was interrupted
+            each.unlink()
+        elif each == LINK.resolve() or not each.is_dir():
+            continue
+        elif processes := processes_in(each):
+            print(f"Restart these processes, which still run from {each}:", *processes)
+        elif each != (LINK / "previous").resolve():
+            run("rm", "-rf", *(each / name for name in OURS))
+            if any(each.iterdir()):
+                print(f"{each} has files that are not TRex's. Move or delete them.")
+            else:
+                each.rmdir()
+
+
+def main() -> None:
+    """Run the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("action", choices=("install", "back"))
+    parser.add_argument("wheels", type=Path, help="the folder with the wheels")
+    parser.add_argument("units", nargs="*", help="the units to restart")
+    given = parser.parse_args()
+    os.umask(0o022)  # the user trex must read the files
+    VERSIONS.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(VERSIONS, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise InstallError("another install is running. Wait for its end") from None
+    try:
+        (install if given.action == "install" else go_back)(given.wheels, given.units)
+    finally:
+        remove_unused()
+    print(f"{os.uname().nodename}: {LINK} is {LINK.resolve()}")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (InstallError, OSError) as failure:
+        sys.exit(f"{os.uname().nodename}: {failure}")
