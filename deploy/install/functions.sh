@@ -79,11 +79,14 @@ _on_each_voter() {
 
 # renew_voters: give each voter a new certificate. That needs no restart.
 renew_voters() {
-  local voters voter
+  local voters voter name said
   voters=$(_voters) || return
   for voter in $voters; do
-    trex cert renew "voter-${voter%@*}" > /dev/null &&
-      send_credentials "${voter#*@}" trex "voter-${voter%@*}" || return
+    name=voter-${voter%@*}
+    # After a success, the command only asks for the copy that the next line makes.
+    said=$(trex cert renew "$name" 2>&1) || { echo "$said" >&2; return 1; }
+    send_credentials "${voter#*@}" trex "$name" || return
+    echo "$name has a new certificate."
   done
 }
 
