@@ -37,7 +37,8 @@ import anyio
 import anyio.abc
 import msgspec
 
-from trex_paxos.core.access import REVOKED_KEY, revoked_in
+from trex_paxos.core.access import RESERVED_PREFIX, REVOKED_KEY, revoked_in
+from trex_paxos.core.access.outside import NO_RULES, OutsideRules, rule_keys_in
 from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.levels import ETCD_LEVEL
@@ -291,6 +292,8 @@ class ListenerReplica:
         self.lateness: Final = Lateness()
         self._revoked: frozenset[str] = frozenset()
         self._read_revoked(self.state)
+        self._rules = NO_RULES
+        self._are_rules_old = True
         self._news = ClusterNews()
         self.on_listeners: Callable[[ListenerDigest], None] = lambda _: None
         """Called with the digest of the listeners in each heartbeat."""
@@ -458,6 +461,18 @@ class ListenerReplica:
             self._revoked = revoked_in(state.config.get(REVOKED_KEY))
         except ConfigError as error:
             log(logging.ERROR, "listener.revocation.unreadable", why=str(error))
+
+    def outside_rules(self) -> OutsideRules:
+        """The rules for other authorities. There are none until the replica is ready, because an
+        old state may have a rule that was removed, or lack a shut-out."""
+        return self._rules
+
+    def _read_rules(self) -> None:
+        self._are_rules_old = False
+        if (keys := rule_keys_in(self.state)) != self._rules.keys:
+            self._rules = OutsideRules(keys, self.cluster_id)
+            if self._receiver is not None:
+                self._receiver.trust.gate.use(self._rules)
 
     def age_ms(self) -> int:
         """The age of the published state (``core.stream.freshness``); -1 if no voter has confirmed
@@ -690,6 +705,8 @@ class ListenerReplica:
                             of_nodes.append(change)
                         elif change.key == REVOKED_KEY:
                             self._read_revoked(machine.state)
+                        elif change.key.startswith(RESERVED_PREFIX):
+                            self._are_rules_old = True
                     if of_nodes:
                         self._note_nodes(machine.state, of_nodes)
                 elif not self.revisions_from[0] and machine.level >= ETCD_LEVEL:
@@ -714,6 +731,8 @@ class ListenerReplica:
             self.built.forget_deleted(self.state)
         is_ready = self.ready.is_set()
         self.view = ListenerView(self.kept.applied, self.state, self.built, confirmed=is_ready)
+        if is_ready and self._are_rules_old:
+            self._read_rules()
 
     def _note_nodes(self, state: MetadataState, changes: list[Change]) -> None:
         """Update the views of the rings with ``changes``, which concern the nodes of data stores or
@@ -782,6 +801,7 @@ class ListenerReplica:
             self.state = machine.state
             self.revisions_from = jump.state.revision, jump.state.deleted
             self._read_revoked(jump.state)
+            self._are_rules_old = True
             self._use_eras()
             self.source.begin(slot, chain)
             self.kept.add(Reset(before, slot, changes), 0)

@@ -617,7 +617,7 @@ def _cannot_listen(folder: Path | None, cluster: ClusterConfig) -> str:
 
     with suppress(ConfigError):  # the command itself needs no credentials
         held = folder and HeldCredentials(folder, cluster.cluster_id_bytes)
-        if held and held.keys.stream is None:
+        if held and not held.grant.has_stream:
             return f". Your credentials cannot run one. {why_no_listener(held)}"
     return ""
 

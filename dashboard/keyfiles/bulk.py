@@ -63,7 +63,7 @@ from trex_paxos.voters.client import (
     Unavailable,
 )
 from trex_paxos.voters.client.base import done
-from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.driver import known_grant
 from trex_paxos.voters.driver.errors import Unauthorized
 
 LINE_CHARS_MAX: Final = 1000
@@ -231,7 +231,7 @@ async def plan(
     """The edits that give the cluster's keys the ``wanted`` values, and remove other keys that
     begin with ``prune`` (None: none). Raises Unauthorized if a limit on reading may hide keys that
     are to be pruned, and ConfigError for the deletion of a group of workers that is in use."""
-    grant = grant_held_by(client.driver)
+    grant = await known_grant(client.driver)
     if prune is not None and not may_read(grant, prune):
         what = f"all of {prune!r}, which --prune needs unless --prefix narrows it"
         raise Unauthorized(why_unreadable(grant, what))

@@ -13,6 +13,7 @@ from trex_paxos.listeners.etcd.store.errors import denied
 from trex_paxos.listeners.etcd.wire.calls import Admit, CallerInfo
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.http.authorities import Authorities
+from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Presented
 from trex_paxos.runtime.http.logins import Logins
@@ -28,11 +29,13 @@ def admitting(
     authorities: Authorities | None = None,
     is_plain: bool = False,
     needs_certificate: bool = False,
+    tls: Tls | None = None,
 ) -> Admit:
     """Make the function that admits each caller of the etcd endpoint and returns the caller's
     rights, or refuses the caller by raising :class:`RpcError`. Certificates that ``listener`` knows
     as revoked are refused. ``host`` is the address that is served, and ``is_local`` means that only
-    this machine can connect, without TLS. The other arguments are the fields of :class:`Guard`."""
+    this machine can connect, without TLS. With ``tls``, the cluster's rules admit other
+    authorities. The other arguments are the fields of :class:`Guard`."""
     replica = replica_of(listener)
     guard = RecordingGuard(
         replica.cluster_id,
@@ -45,6 +48,7 @@ def admitting(
         authorities=authorities,
         is_plain=is_plain,
         needs_certificate=needs_certificate,
+        ruled=tls.admit_by(replica.outside_rules) if tls else None,
     )
 
     def admit(visitor: CallerInfo) -> Grant | None:

@@ -179,6 +179,7 @@ async def serve(
             authorities=tls.authorities if tls else None,
             is_plain=callers.is_plain(sock),
             needs_certificate=callers.needs_certificate,
+            tls=tls,
         )
         async with serving(
             endpoint.handlers | (auth.handlers(keyspace, users) if users else {}),

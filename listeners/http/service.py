@@ -89,6 +89,7 @@ async def guarded(
         ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
+        ruled=tls.admit_by(replica.outside_rules) if tls else None,
     )
     async with serving(with_age(Guarded(either, guard, watch.ready), age_at), sock, tls):
         yield

@@ -46,6 +46,7 @@ from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import CatchupLink
+from trex_paxos.runtime.net.gate import Gate
 
 ANSWER_DEADLINE_S: Final = 5.0
 """Seconds to wait for the complete answer to one request."""
@@ -158,6 +159,8 @@ def _why_ignored(
 def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
     """Why the certificate of ``holder`` is not acceptable for ``helper`` (the id of a voter, or
     above VOTER_ID_MAX of a listener); "" if it is acceptable."""
+    if holder.refusal:
+        return f"its certificate is refused here: {holder.refusal}"
     if holder.serial in revoked():
         return f"the certificate of {holder.grant.name!r} was revoked"
     if helper <= VOTER_ID_MAX:
@@ -165,6 +168,15 @@ def why_not_ask(helper: int, revoked: Revoked, holder: Holder) -> str:
     if not holder.grant.has_stream:
         return f"its certificate has the role {holder.grant.role}, not listener"
     return ""
+
+
+def why_failed(error: Exception, link: CatchupLink | None, credentials: Credentials) -> str:
+    """Why a request has ended with ``error``, on ``link`` or (None) while connecting."""
+    if isinstance(error, TimeoutError):
+        return "it did not answer in time"
+    is_mute = link is not None and not link.has_answered and isinstance(error, OSError)
+    why = credentials.why_invalid() or (credentials.why_unanswered if is_mute else "")
+    return why or tls_trouble(error) or str(error) or type(error).__name__
 
 
 class CatchupConnection:
@@ -180,10 +192,13 @@ class CatchupConnection:
         addresses: Mapping[int, tuple[str, int]],
         revoked: Revoked,
         voters: Callable[[], Voters] | None = None,
+        gate: Gate | None = None,
     ) -> None:
         """``addresses`` has the hosts and ports of other listeners, by id. ``revoked`` returns the
         serials of revoked certificates. ``voters`` returns the voters according to the log; the
-        default is the voters of ``cluster``."""
+        default is the voters of ``cluster``. With a ``gate``, other listeners may have
+        certificates of other authorities."""
+        self._gate = gate
         self._voters = voters or (lambda: Voters(cluster))
         self._addresses = addresses
         self._revoked = revoked
@@ -218,9 +233,9 @@ class CatchupConnection:
                 helper, f"it sent something that is no message of this cluster ({error.reason})"
             ) from error
         except (OSError, ConfigError) as error:
+            why = why_failed(error, self._link, self._credentials)
             await self.hang_up()
-            why = tls_trouble(error) or str(error) or type(error).__name__
-            raise CatchupError(helper, self._credentials.why_invalid() or why) from error
+            raise CatchupError(helper, why) from error
         except BaseException:
             # Cancelled in the middle of an answer: the connection cannot be used again.
             await self.hang_up()
@@ -233,10 +248,13 @@ class CatchupConnection:
         if self._link is None or self._helper != helper:
             await self.hang_up()
             check = partial(why_not_ask, helper, self._revoked)
+            gate = self._gate if helper > VOTER_ID_MAX else None
             self._link = await CatchupLink.open(
-                self._places(helper), self._credentials.client, self._identity, check
+                self._places(helper), gate or self._credentials.client, self._identity, check
             )
             self._helper = helper
+            if gate is not None:
+                gate.watch(self._link.holder, self._link.abort)
         return self._link
 
     def _places(self, helper: int) -> tuple[tuple[str, int], ...]:
@@ -255,6 +273,8 @@ class CatchupConnection:
         """Close the connection, if there is one."""
         link, self._link = self._link, None
         if link is not None:
+            if self._gate is not None:
+                self._gate.forget(link.abort)
             await link.aclose()
 
 
@@ -282,7 +302,9 @@ class CatchupClient(CatchupConnection):
         """``name`` is the listener's name, ``directory`` the folder for downloads (if any), and
         ``trust`` checks the voters' signatures. With ``past``, requests are for history, and
         archives give them the lowest priority."""
-        super().__init__(cluster, credentials, counters, addresses, revoked, lambda: trust.voters)
+        super().__init__(
+            cluster, credentials, counters, addresses, revoked, lambda: trust.voters, trust.gate
+        )
         self._trust = trust
         self._name = name
         self._past = past
@@ -345,6 +367,7 @@ class CatchupClient(CatchupConnection):
         return await self._entries(helper, CatchupRequest(self._name, first, past=self._past))
 
     async def _entries(self, helper: int, request: CatchupRequest) -> CatchupAnswer:
+        await self._trust.has_asked_for_keys.wait()
         first = request.first
         is_reused = self._link is not None and self._helper == helper
         try:
@@ -381,6 +404,9 @@ class CatchupClient(CatchupConnection):
         if good:
             self._counters["dropped_unsigned"] += 1
             if helper <= VOTER_ID_MAX:
+                if self._trust.want_keys is not None:
+                    self._trust.want_keys()
+                    raise CatchupError(helper, "the key of its signature has not been fetched yet")
                 is_new = not self._trust.has_key(helper)
                 raise KeysError(helper, self._credentials.folder, tip if is_new else 0)
             raise CatchupError(helper, "its answer is not signed by a voter of this cluster")

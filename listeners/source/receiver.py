@@ -55,6 +55,7 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     is_from_voter,
 )
+from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import (
     CHAIN_BYTES,
     LISTENER_REPORT_TAG,
@@ -70,6 +71,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupConnection, values_good
 from trex_paxos.listeners.source.echo import ReportEcho
+from trex_paxos.listeners.source.key_fetcher import KeyFetcher
 from trex_paxos.listeners.source.multicast import (
     CARRIED,
     REPAIR,
@@ -87,7 +89,7 @@ from trex_paxos.runtime.aio.lazy_timers import run_due_timers
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import spell_out
+from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.runtime.net.fanout import NAMED_MAX, Detail, Fanout
 from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.runtime.portable import clock_ms
@@ -224,12 +226,26 @@ class Sockets:
         prefetch(seat.host for seat in voters.seats if seat.host)
 
     async def help(self, revoked: Revoked) -> None:
-        """Run the unicast subscription and, if enabled, the relay, until cancelled."""
+        """Fetch keys, and run the unicast subscription and any relay, until cancelled."""
         assert self._source is not None, "stream() comes first"
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._source.keys.run(revoked))
             tasks.create_task(self._source.follow(revoked))
             if self._source.relay is not None:
                 tasks.create_task(self._source.relay.serve(revoked))
+
+
+def _can_relay(credentials: Credentials) -> bool:
+    """False, and a line in the log, if the listener's certificate is only for clients."""
+    certificate = credentials.holder.certificate
+    if certificate is None or certificate.is_for_servers:
+        return True
+    why = (
+        "this listener relays the stream to no other, because its certificate is only for clients. "
+        "A large fleet without multicast needs relays: add the extended key usage serverAuth"
+    )
+    log_event(LOG, logging.WARNING, "listener.relay.unavailable", {"why": why})
+    return False
 
 
 def _sane(message: StreamBody) -> bool:
@@ -333,8 +349,12 @@ class Source:
         self._echo = ReportEcho(self.instance)
         self._identity = Identity(self._cluster_id, incarnation=self.instance)
         ring = credentials.keys.stream
-        if ring is None:
+        if ring is None and not credentials.grant.has_stream:
             raise ConfigError(why_no_listener(credentials))
+        # Until the voters give the key, this one decrypts nothing, and nothing is sent.
+        ring = ring or KeyRing((Key(EPOCH_MAX, secrets.token_bytes(KEY_BYTES)),))
+        self._epoch = ring.first.epoch
+        self.keys: Final = KeyFetcher(credentials, self.trust, self._use_keys)
         salt = secrets.token_bytes(STREAM_SALT_BYTES)
         marks = self.trust.marks
         self._sealer = Sealer(Channel.STREAM, self._identity, ring.first, salt, marks)
@@ -372,25 +392,30 @@ class Source:
             self._fanout.moved,
             lambda: self._group.joined,
             self.freshness,
+            self.trust.gate,
         )
         self._repairs = RepairSender(
             self.trust, self._sealer, lambda data: self._group.send(data, STREAM, "repairs_told")
         )
-        if helps:
+        if helps and _can_relay(credentials):
             moved = self._following.relay_at
-            self.relay = Relay(cluster, credentials, self.trust, counters, self._fanout, moved)
+            self.relay = Relay(cluster, self.trust, counters, self._fanout, moved)
         self._group.resume()
 
     @property
     def helps(self) -> str:
         """The ``address:port`` at which this listener serves catch-up; "" if the listener serves
-        none.
+        none that all listeners can accept.
         """
-        return self.relay.address if self.relay is not None else ""
+        if self.relay is None or self._credentials.holder.is_outside:
+            return ""
+        return self.relay.address
 
     @property
     def way(self) -> str:
         """How the stream reaches this listener now, and why, as text for users."""
+        if why := self.keys.trouble:
+            return f"catch-up only: {why}"
         return self._following.way
 
     def upstream(self) -> int:
@@ -506,17 +531,22 @@ class Source:
         self._refresh_s = self._loop.time() + REFRESH_S
         has_changed = self._credentials.reload(LOG, "listener")
         self._expiry.look(self._credentials)
-        if not has_changed:
-            return
+        if has_changed:
+            self._use_keys()
+
+    def _use_keys(self) -> None:
         ring = self._credentials.keys.stream
         if ring is not None:
             self._opener.use(ring)
             self._sealer.use(ring.first)
-        self.trust.use(self.trust.voters)  # keys.toml may name other voters
+            self._epoch = ring.first.epoch
+            self.keys.has_stream_key.set()
+        self.trust.use(self.trust.voters)  # the keys may name other voters
 
     async def follow(self, revoked: Revoked) -> None:
         """Receive the stream by unicast whenever multicast does not work, until cancelled."""
         if self._has_unicast:
+            await self.keys.has_stream_key.wait()
             await self._following.run(revoked)
 
     def wake(self) -> None:
@@ -570,6 +600,8 @@ class Source:
                 heard = self._decode(data, origin)
             except FrameError as error:
                 self._count(f"dropped_{error.reason}")
+                if error.reason in ("epoch", "tag") and is_from_voter(data):
+                    self.keys.undecrypted()
                 continue
             if heard is None:
                 continue
@@ -652,6 +684,8 @@ class Source:
             case StreamTip():
                 if not self._is_new_heartbeat(whole.sender, message, body, origin):
                     return None
+                if whole.epoch == self._epoch:
+                    self._repairs.streamed = max(self._repairs.streamed, message.tip_slot)
             case ListenerReport():
                 message = incoming(message)
                 self._note_address(message)
@@ -689,6 +723,8 @@ class Source:
             self._verify_heartbeat(sender, message, body)
         if message.leading and not twice:
             self._hear_leader(message)
+            if digest.boot >= newest.boot:  # a replay must not bring an old key back
+                self.keys.heard(sender, digest.stream_epochs, digest.listeners.known)
         if origin != CARRIED:
             self._note_multicast(message)
         elif not twice or self._following.has_multicast:  # multicast is usually the faster way
@@ -762,11 +798,13 @@ class Source:
 
     def report(self, report: ListenerReport) -> None:
         """Send a report to voters and other listeners. Best effort: send errors are counted."""
-        if self._following.feed is None:
+        if self._following.feed is None and self.keys.has_stream_key.is_set():
             self._echo.sent(self._loop.time())
         self._send(outgoing(report), "reports_sent")
 
     def _send(self, message: RepairRequest | ListenerReport, counter: str) -> None:
+        if not self.keys.has_stream_key.is_set():
+            return
         (data,) = self._sealer.datagrams(encode_body(message))
         feed = self._following.feed
         if feed is not None:

@@ -1,7 +1,7 @@
 """A listener's services for other listeners: catch-up from memory, repairs, and the stream by
 unicast.
 
-Cached entries are served over TLS to holders of the cluster's certificates. Each answer ends at a
+Cached entries are served over TLS to holders who may receive the stream. Each answer ends at a
 tip signed by a voter, so clients need not trust this listener. For older entries and snapshots the
 answer is "ask another": voters have that data. Every request is answered.
 
@@ -48,7 +48,6 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
-from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
@@ -127,7 +126,6 @@ class Relay:
     def __init__(
         self,
         cluster: ClusterConfig,
-        credentials: Credentials,
         trust: Trust,
         counters: Counter[str],
         fanout: Fanout,
@@ -141,7 +139,6 @@ class Relay:
         self._moved = moved
         self._cluster_id = cluster.cluster_id_bytes
         self._identity = Identity(self._cluster_id)
-        self._credentials = credentials
         self._trust = trust
         self._fanout = fanout
         self._counters = counters
@@ -190,10 +187,11 @@ class Relay:
     async def serve(self, revoked: Revoked) -> None:
         """Serve until cancelled; then the port is closed."""
         self._revoked = revoked
+        gate = self._trust.gate
 
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             tasks.create_task(
-                serve_connection(self, self._cluster_id, reader, writer, graceful=False)
+                serve_connection(self, self._cluster_id, gate, reader, writer, graceful=False)
             )
 
         def protocol() -> asyncio.StreamReaderProtocol:
@@ -204,8 +202,7 @@ class Relay:
         limits = HandshakeLimits(HANDSHAKES_PER_S)
         async with asyncio.TaskGroup() as tasks:
             while True:
-                context = self._credentials.server
-                port = TlsAcceptor(self._socket, protocol, context, limits, self.count)
+                port = TlsAcceptor(self._socket, protocol, gate.server, limits, self.count)
                 try:
                     await self._until_moved()
                 finally:
@@ -221,7 +218,8 @@ class Relay:
             if len(self._served) > CONNECTIONS_MAX:
                 self.count("too_many")
                 why = "this listener is busy: ask another"
-                await self._send(session.writer, AskOther(0, why, self._fanout.relays()))
+                relays = self._fanout.relays(has_rules=session.holder.is_outside)
+                await self._send(session.writer, AskOther(0, why, relays))
                 return False
         return True
 
@@ -236,7 +234,8 @@ class Relay:
         writer, holder, revoked = session.writer, session.holder, self._revoked
         if not _helped(holder, revoked):
             self.count("denied")
-            await self._send(writer, AskOther(0, f"role {holder.grant.role} may not use catch-up"))
+            why = holder.refusal or f"role {holder.grant.role} may not use catch-up"
+            await self._send(writer, AskOther(0, why))
             return False
         if isinstance(request, Follow):
             self._served.discard(session)  # followers have their own limit
@@ -286,10 +285,16 @@ class RepairSender:
         self._loop = asyncio.get_running_loop()
         self._next: asyncio.Handle | None = None
         self._closed = False
+        self.streamed = 0
+        """The newest slot of a signed heartbeat that came under the key with which this listener
+        encrypts. Later slots may have come by catch-up after a rotation that this listener has
+        missed. Sending those under the old key would show them to a stolen machine."""
 
     def request(self, wanted: RepairRequest) -> None:
         """Queue a request that is addressed to this listener."""
-        self._trust.cache.request(wanted.first, wanted.last, held_parts(wanted))
+        if wanted.first > self.streamed:
+            return
+        self._trust.cache.request(wanted.first, min(wanted.last, self.streamed), held_parts(wanted))
         if self._next is None and not self._closed:
             self._next = self._loop.call_soon(self._repair)
 

@@ -14,6 +14,7 @@ The newest slots are kept in a repair cache, to serve other listeners.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import random
 import time
@@ -40,6 +41,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.gate import Gate
 
 FAILURES_PER_S: Final = 200
 """Maximum number of failed signature checks of datagrams, per second and in a burst."""
@@ -78,6 +80,13 @@ class Trust:
         self.ask: Callable[[int, int], None] | None = None
         """A callback that asks a voter for its address mark, given the voter and the unknown
         mark."""
+        self.want_keys: Callable[[], None] | None = None
+        """Has the voters asked for their public keys. None if these keys come from a file."""
+        self.has_asked_for_keys: Final = asyncio.Event()
+        """Set unless the first request for the voters' public keys is under way."""
+        self.has_asked_for_keys.set()
+        self.gate: Final = Gate(credentials)
+        """Admits relays and followers of other authorities."""
         self._ask_again = dict.fromkeys(cluster.voter_ids, (0.0, ASK_AGAIN_S))
         """Voter -> when the voter may be asked for its mark again, and how long to wait after
         that.

@@ -21,6 +21,7 @@ from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, Follow
 from trex_paxos.listeners.source.catchup import why_not_ask
+from trex_paxos.listeners.source.feed_renewal import FeedRenewal, leave_unused
 from trex_paxos.listeners.source.mode import ModeSelector
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
@@ -29,6 +30,7 @@ from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.fanout import AskedOtherError, FollowerFeed, open_feed
+from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.portable import clock_ms
 
@@ -38,12 +40,6 @@ UNFED_S: Final = 5.0
 """Seconds without a voter's heartbeat after which the upstream node is dropped. That node may be
 sending other data to keep its followers from receiving the voters."""
 LOG: Final = logging.getLogger("trex.listener")
-
-
-def _leave(asked: asyncio.Task[FollowerFeed | ConnectionError]) -> None:
-    """Close a feed that lost the race to another feed."""
-    if not asked.cancelled() and isinstance(answer := asked.result(), FollowerFeed):
-        answer.leave()
 
 
 class UnicastSubscriber:
@@ -63,6 +59,7 @@ class UnicastSubscriber:
         moved: Callable[[], None],
         joined: Callable[[], bool],
         freshness: ListenerFreshness,
+        gate: Gate,
     ) -> None:
         self.feed: FollowerFeed | None = None
         """The upstream connection; None if there is none."""
@@ -75,6 +72,9 @@ class UnicastSubscriber:
         self._joined = joined
         self._freshness = freshness
         self._credentials = credentials
+        self._gate = gate
+        self._shown = credentials.holder
+        """The own certificate with which the last connection was opened."""
         self._identity = Identity(cluster.cluster_id_bytes, incarnation=instance)
         self._follow = Follow(name, instance)
         self._voters = voters
@@ -171,7 +171,9 @@ class UnicastSubscriber:
             if not self._is_unicast():
                 self._choice.rest()
                 await self._waker.wait(self._mode.lost_s)
-            elif (feed := await self._find_upstream(revoked)) and await self._receive(feed):
+            elif (feed := await self._find_upstream(revoked)) and await self._receive(
+                feed, revoked
+            ):
                 self._choice.rest()
             elif self._mode.unicast:
                 self._announce_way()
@@ -193,7 +195,7 @@ class UnicastSubscriber:
             level = logging.WARNING if self._mode.is_unheard else logging.INFO
             log_event(LOG, level, "listener.stream.changed", {"way": self._logged_way})
 
-    async def _receive(self, feed: FollowerFeed) -> bool:
+    async def _receive(self, feed: FollowerFeed, revoked: Revoked) -> bool:
         """Receive from ``feed`` for as long as unicast is chosen and the feed works, then close the
         feed. Returns True if the feed delivered a voter's heartbeat."""
         self.feed = feed
@@ -201,9 +203,12 @@ class UnicastSubscriber:
         self._announce_way()
         self._fed_s = since_s = self._loop.time()
         self._freshness.feed_opened(clock_ms())
+        renewal = FeedRenewal(feed, self._shown, self._credentials, self._gate)
+        connect = partial(self._ask, self.place, revoked)
         try:
             while self._is_unicast() and not self._choice.is_bad(feed.path):
                 path = feed.path
+                feed = self.feed = renewal.current(connect)
                 datagrams = await feed.receive()
                 if self._take(datagrams) and self._loop.time() - self._fed_s > UNFED_S:
                     raise ConnectionError("it brings no heartbeats of voters")
@@ -214,6 +219,8 @@ class UnicastSubscriber:
                     self._announce_way()
         except ConnectionError as error:
             self._trouble = f"{self.place}: {error}"
+        finally:
+            renewal.close()
         self.feed = None
         await feed.aclose()
         return self._fed_s > since_s
@@ -246,7 +253,7 @@ class UnicastSubscriber:
                     choice.refused(place, named)
         finally:
             for task in asked:
-                task.add_done_callback(_leave)
+                task.add_done_callback(leave_unused)
                 task.cancel()
         of_others = "; ".join(troubles[: len(self._voters().ids)])
         self._trouble = self._credentials.why_invalid() or of_others
@@ -255,9 +262,14 @@ class UnicastSubscriber:
     async def _ask(self, place: Upstream, revoked: Revoked) -> FollowerFeed | ConnectionError:
         """Try to follow ``place``. Returns the feed or the error."""
         check = partial(why_not_ask, place.voter or VOTER_ID_MAX + 1, revoked)
-        context, own = self._credentials.client, self._identity
-        follow = replace(self._follow, helps=self.helps)
+        context = self._credentials.client if place.voter else self._gate
+        self._shown = self._credentials.holder
+        follow = replace(self._follow, has_rules=bool(self._gate.rules.rules))
+        if self._shown.is_outside:
+            follow = replace(follow, outside_helps=self.helps)
+        else:
+            follow = replace(follow, helps=self.helps)
         try:
-            return await open_feed(place.host, place.port, context, check, own, follow)
+            return await open_feed(place.host, place.port, context, check, self._identity, follow)
         except ConnectionError as error:
             return error

@@ -12,12 +12,13 @@ like the voters in the child's files.
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from operator import attrgetter
 
 import msgspec
 
 from trex_paxos.core.addresses import why_no_host
-from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.wire.keys import KEY_BYTES
 from trex_paxos.core.wire.messages import Eras, Genesis, Seat
 
@@ -54,13 +55,22 @@ class Voters(msgspec.Struct, frozen=True, dict=True):
         """The possible hosts and ports of ``voter``'s archive, most likely first. The address in
         the cluster file comes last, and helps if voters moved while they could not record that in
         the log."""
+        return self._places(voter, attrgetter("archive_port"))
+
+    def client_ports(self, voter: int) -> tuple[tuple[str, int], ...]:
+        """As :meth:`archives`, for the port at which ``voter`` serves clients."""
+        return self._places(voter, attrgetter("client_port"))
+
+    def _places(
+        self, voter: int, port_of: Callable[[Seat | VoterEntry], int]
+    ) -> tuple[tuple[str, int], ...]:
         from_log = [
-            (seat.host, seat.archive_port)
+            (seat.host, port_of(seat))
             for seat in reversed(self.told + self.seats)
-            if seat.id == voter and not why_no_host(seat.host) and 0 < seat.archive_port < 1 << 16
+            if seat.id == voter and not why_no_host(seat.host) and 0 < port_of(seat) < 1 << 16
         ]
         from_files = [
-            (each.host, each.archive_port) for each in self.cluster.voters if each.id == voter
+            (each.host, port_of(each)) for each in self.cluster.voters if each.id == voter
         ]
         return tuple(dict.fromkeys(from_log + from_files))
 

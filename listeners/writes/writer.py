@@ -15,15 +15,14 @@ import anyio.abc
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.credentials import CERTIFICATE_FILE
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.certificate_expiry import Expiry
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.credentials import Credentials, own_files
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.connection_state import ConnectionState
-from trex_paxos.voters.driver.driver import Driver, also_try, open_driver, vouch_with
+from trex_paxos.voters.driver.driver import Driver, also_try, grant_held_by, open_driver, vouch_with
 
 LOOK_S: Final = 1.0
 """Interval between checks for new credentials, in seconds."""
@@ -99,7 +98,8 @@ class FolderWriter:
             return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS
         if time.time() >= holder.not_after_s or holder.serial in self._replica.revoked():
             return EtcdState.BAD_CREDENTIALS
-        if holder.grant.role in ("reader", "listener"):
+        driver = self._user.driver
+        if (grant_held_by(driver) if driver else holder.grant).role in ("reader", "listener"):
             return EtcdState.ONLY_READS
         return EtcdState.CUT_OFF if self._missed >= CUT_OFF_LOOKS else EtcdState.SERVES
 
@@ -132,7 +132,11 @@ class FolderWriter:
             self._expiry.look(self._in_use)
 
     def _refused(self, error: ConfigError) -> None:
-        why = str(error) if os.path.lexists(self._folder / CERTIFICATE_FILE) else ""
+        why = (
+            str(error)
+            if os.path.lexists(self._folder / own_files(self._folder).certificate)
+            else ""
+        )
         if why and why != self._trouble:
             self._log(logging.ERROR, "refused", {"why": why})
         elif why != self._trouble and self.holder is None:

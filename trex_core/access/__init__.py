@@ -25,7 +25,7 @@ The queries of a service are reads, and its commands are commands. A certificate
 call neither, because TRex cannot know what a method reads or changes.
 
 This package is pure. TLS proves who holds a certificate, and callers check the validity period.
-Start reading with ``grants``, then ``roles``.
+Start reading with ``grants``, then ``roles``. ``outside`` has the rules for other authorities.
 """
 
 from trex_paxos.core.access.grants import (

@@ -10,6 +10,8 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 import msgspec
 from cryptography import x509
 
+from trex_paxos.core.access.chains import UNREADABLE
+from trex_paxos.core.access.outside_certificates import OutsideCertificate
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.errors import quoted
 from trex_paxos.core.metadata.commands import ConfigEntry, range_of
@@ -39,6 +41,8 @@ class Grant(msgspec.Struct, frozen=True):
     prefixes: tuple[str, ...] = ()
     read_prefixes: tuple[str, ...] = ()
     follows: bool = False
+    rule: str = ""
+    """The rule that has given these rights to a certificate of another authority (``outside``)."""
 
     def __post_init__(self) -> None:
         if not 0 < len(self.name) <= NAME_CHARS_MAX or not self.name.isprintable():
@@ -138,11 +142,18 @@ def why_unreadable(grant: Grant, what: str) -> str:
     "may not read", as in "the key 'a'" or "the stream".
     """
     reach = ", ".join(map(repr, grant.readable or ()))
+    limit = f"{grant.name!r} may only read what begins with {reach}, and not {what}"
+    if grant.rule:
+        return f"{limit}. {from_rule(grant)}"
     return (
-        f"{grant.name!r} may only read what begins with {reach}, and not {what}. That needs a "
-        "certificate from `trex cert issue` (or a user from `trex user add`) with another "
-        "--read-prefix, or with none"
+        f"{limit}. That needs a certificate from `trex cert issue` (or a user from `trex user "
+        "add`) with another --read-prefix, or with none"
     )
+
+
+def from_rule(grant: Grant) -> str:
+    """Advice for a holder whose rule gives too few rights, without a full stop."""
+    return f"These rights come from the rule {grant.rule!r}, which `trex cert trust` can change"
 
 
 def issue_command(grant: Grant) -> str:
@@ -159,6 +170,11 @@ def why_no_stream(grant: Grant) -> str:
     """
     if grant.has_stream:
         return ""
+    if grant.rule:
+        return (
+            f"{grant.name!r} may not receive the stream, which needs the role listener, or a "
+            f"writer with --follow. {from_rule(grant)}"
+        )
     if grant.read_prefixes:
         return (
             f"{grant.name!r} has the role {grant.role} with --read-prefix, so it may not receive "
@@ -195,6 +211,7 @@ def grant_of(uris: Sequence[str], cluster_id: bytes) -> Grant:
         # An unknown key may be a limit that this release cannot enforce.
         good = all(pair[0] in ("prefix", "read") or pair == _FOLLOWS for pair in query)
         good = good and not parts.fragment
+        good = good and "/" not in unquote(name)  # a slash marks a holder of another authority
         # urlsplit leaves out control characters instead of refusing them.
         good = good and ours[0].isascii() and ours[0].isprintable()
     except ValueError:
@@ -221,22 +238,16 @@ class Holder(msgspec.Struct, frozen=True):
     not_after_s: int
     is_outside: bool = False
     """True if the certificate is of another authority than the cluster's."""
-
-
-_NO_CERTIFICATE: Final = (
-    ValueError,
-    x509.DuplicateExtension,
-    x509.ExtensionNotFound,
-    x509.InvalidVersion,
-    x509.UnsupportedGeneralNameType,
-)
-"""All exceptions that parsing a certificate can raise."""
+    certificate: OutsideCertificate | None = None
+    """What such a certificate says, so that changed rules can be applied to an open connection."""
+    refusal: str = ""
+    """Why no rule admits such a certificate; "" for a holder with rights."""
 
 
 def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
     """The grant, serial number and period of validity of a certificate in PEM or DER. The signature
-    is not checked here: TLS does that. Raises :class:`ConfigError` if the bytes are not a
-    certificate of this cluster.
+    is not checked here: the caller must know that the cluster's authority has made it. Raises
+    :class:`ConfigError` if the bytes are not a certificate of this cluster.
     """
     try:
         if certificate.lstrip().startswith(b"-----BEGIN"):
@@ -246,7 +257,7 @@ def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
         names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
         begins, ends = read.not_valid_before_utc, read.not_valid_after_utc
-    except _NO_CERTIFICATE as error:
+    except (*UNREADABLE, x509.ExtensionNotFound) as error:
         raise ConfigError("the certificate cannot be read, or names no holder") from error
     return Holder(
         grant_of(uris, cluster_id),

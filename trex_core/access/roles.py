@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 
-from trex_paxos.core.access.grants import RESERVED_PREFIX, ROLES, Grant, voter_of
+from trex_paxos.core.access.grants import (
+    RESERVED_PREFIX,
+    ROLES,
+    Grant,
+    from_rule,
+    voter_of,
+    why_no_stream,
+)
 from trex_paxos.core.levels import TXN_LEVEL
 from trex_paxos.core.metadata.calls import is_for_admins, is_service
 from trex_paxos.core.metadata.commands import Named, level_of, prefix_end
@@ -14,6 +21,7 @@ from trex_paxos.core.wire.messages import (
     Await,
     AwaitEnd,
     HandOverRequest,
+    KeysRequest,
     Kind,
     LeaseQuery,
     LevelQuery,
@@ -49,7 +57,9 @@ _WRITERS: Final = frozenset({"writer", "admin"})
 _ADMINS: Final = frozenset({"admin"})
 
 
-def why_denied(grant: Grant, request: object, names: Names, voters: Collection[int] = ()) -> str:
+def why_denied(  # noqa: C901 - one case for each kind of request
+    grant: Grant, request: object, names: Names, voters: Collection[int] = ()
+) -> str:
     """Why ``grant`` does not allow a client's ``request``; "" if the request is allowed.
 
     ``names`` returns the rows that an encoded command would change. ``voters`` are the ids of the
@@ -79,6 +89,8 @@ def why_denied(grant: Grant, request: object, names: Names, voters: Collection[i
             return _lacks(grant, "read anything", _READERS)
         case LeaseQuery() | ListenerQuery():
             return _lacks(grant, "read anything", _READERS)
+        case KeysRequest():
+            return why_no_stream(grant)
         case RevokeRequest():
             changes_list = request.serials or request.expired
             return _lacks(grant, "revoke certificates", _ADMINS if changes_list else _READERS)
@@ -114,6 +126,10 @@ def _no_writer(grant: Grant, voters: Collection[int]) -> str:
 def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
     if grant.role in roles:
         return ""
+    if grant.rule and roles == _ADMINS:
+        return f"{grant.name!r} may not {what}: only a certificate of the cluster can be an admin's"
+    if grant.rule:
+        return f"{grant.name!r} has the role {grant.role}, and may not {what}. {from_rule(grant)}"
     needed = " or ".join(role for role in ROLES if role in roles)
     return (
         f"{grant.name!r} has the role {grant.role}. To {what}, it needs the role {needed}: "

@@ -26,9 +26,11 @@ def vouched(stream: KeyRing | None, writer: Grant, caller: str) -> Vouched | Non
 def is_proven(stream: KeyRing | None, writer: Grant, caller: Vouched) -> bool:
     """True if a listener has named ``caller`` for a command that came with the certificate of
     ``writer``. A writer that follows the stream has the stream key too, so a proof from such a
-    writer does not count.
+    writer does not count. A holder of another authority names no caller either.
     """
     name = caller.name
+    if writer.rule:
+        return False
     if stream is None or writer.follows or not 0 < len(name) <= NAME_CHARS_MAX:
         return False
     proofs = (_proof(key, writer, name) for key in stream.keys)

@@ -47,6 +47,11 @@ class KeyRing(msgspec.Struct, frozen=True):
         """The key used for encryption."""
         return self.keys[0]
 
+    @property
+    def epochs(self) -> tuple[int, ...]:
+        """The epochs of the keys, in their order."""
+        return tuple(key.epoch for key in self.keys)
+
     def secret(self, epoch: int) -> bytes | None:
         """The secret of ``epoch``; None if the ring has no key of that epoch."""
         for key in self.keys:

@@ -23,6 +23,8 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.wire.keys import KeyRing
+
 # --- limits ---------------------------------------------------------------------------------
 
 COMMAND_BYTES_MAX: Final = 1 << 20
@@ -969,6 +971,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first of ``Status.member_troubles``, without prefixes and names."""
     is_certificate_due: bool | None = None
     """True if the voter's certificate is due for renewal. None: not reported."""
+    stream_epochs: tuple[Number, ...] = ()
+    """The epochs of the leader's stream keys, the one that encrypts first. Empty: not reported."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1115,6 +1119,11 @@ class Follow(msgspec.Struct, frozen=True, array_like=True, tag=66):
     instance: Number
     own: bool = False
     helps: str = ""
+    outside_helps: str = ""
+    """Replaces ``helps`` if the subscriber's certificate is of another authority. So an older
+    version, which cannot accept that certificate, never passes the address on."""
+    has_rules: bool = False
+    """True if the subscriber can accept a relay whose certificate is of another authority."""
 
 
 class FollowAccepted(msgspec.Struct, frozen=True, array_like=True, tag=67):
@@ -1386,6 +1395,26 @@ class ListenerQuery(msgspec.Struct, frozen=True, array_like=True, tag=95):
     after: tuple[str, Number] = ("", 0)
 
 
+class KeysRequest(msgspec.Struct, frozen=True, array_like=True, tag=96):
+    """Ask for the keys with which a listener follows (body: the encoded :class:`GivenKeys`).
+
+    Any voter replies at once, without the stream keys. With ``stream``, only the leader replies,
+    after a linearizable read has shown that the certificate may follow. An older voter closes the
+    connection.
+    """
+
+    id: int
+    stream: bool = False
+
+
+class GivenKeys(msgspec.Struct, frozen=True, array_like=True):
+    """The voters' ``public`` keys, the ``leader`` (0: unknown), and perhaps the stream's keys."""
+
+    public: dict[int, bytes]
+    leader: int
+    stream: KeyRing | None = None
+
+
 ClientRequest: TypeAlias = (
     Submit
     | Query
@@ -1403,6 +1432,7 @@ ClientRequest: TypeAlias = (
     | RevokeRequest
     | LeaseQuery
     | ListenerQuery
+    | KeysRequest
 )
 
 
@@ -1625,6 +1655,10 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """True if the voter knows ``RevokeRequest.expired``."""
     is_certificate_due: bool | None = None
     """True if the voter's certificate is due for renewal. None: not reported."""
+    has_rules: bool = False
+    """True if the voter admits other authorities by rules, and answers a :class:`KeysRequest`."""
+    grant: bytes = b""
+    """For a client with a certificate of another authority: its ``access.Grant``, as JSON."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

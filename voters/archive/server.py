@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.access import voter_of, why_no_stream
+from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.core.wire.frames import Channel, encode_body, frame
 from trex_paxos.core.wire.messages import (
@@ -27,6 +28,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import TlsAcceptor
 from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
+from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
@@ -80,7 +82,7 @@ class ArchiveServer:
         self.relay: Final = StreamRelay(
             voter_of(credentials.grant), cluster_id, credentials, pair, self.count
         )
-        self._credentials = credentials
+        self._gate = Gate(credentials)
         self._cluster_id = cluster_id
         self._open: dict[CatchupPeer, None] = {}
         """Sessions that count against CONNECTIONS_MAX, oldest first."""
@@ -111,9 +113,7 @@ class ArchiveServer:
         """
         sock = await port_in_time(host, port, "archive_port")
         sock.listen(BACKLOG)
-        self._acceptor = accept_tls(
-            "tcp", sock, self._credentials.server, self._protocol, self.count
-        )
+        self._acceptor = accept_tls("tcp", sock, self._gate.server, self._protocol, self.count)
 
     def _protocol(self) -> asyncio.StreamReaderProtocol:
         reader = request_reader()
@@ -136,8 +136,10 @@ class ArchiveServer:
         return self._revoked
 
     def take(self, settings: ArchiveSettings) -> None:
-        """Apply the voter's settings: close connections of revoked certificates, and update the
-        addresses of other archives."""
+        """Apply the voter's settings: close connections that have lost their rights, and update
+        the addresses of other archives."""
+        if settings.rules != self._gate.rules.keys:
+            self._gate.use(OutsideRules(settings.rules, self._cluster_id))
         serials = frozenset(settings.revoked)
         self._revoked, self._machine = serials, settings.machine
         self.relay.use(settings.archives)
@@ -161,7 +163,9 @@ class ArchiveServer:
         task = asyncio.current_task()
         self._tasks.add(task)
         try:
-            await serve_connection(self, self._cluster_id, reader, writer, graceful=True)
+            await serve_connection(
+                self, self._cluster_id, self._gate, reader, writer, graceful=True
+            )
         finally:
             self._tasks.discard(task)
 
@@ -175,7 +179,8 @@ class ArchiveServer:
         grant = session.holder.grant
         if not grant.has_stream or session.holder.serial in self._revoked:
             self.count("denied")
-            why = why_no_stream(grant) or "a revoked certificate may not use catch-up"
+            why = session.holder.refusal or why_no_stream(grant)
+            why = why or "a revoked certificate may not use catch-up"
             await self._send(session.writer, AskOther(0, why))
             return False
         self._sessions.add(session)
@@ -190,7 +195,8 @@ class ArchiveServer:
         if len(self._open) >= CONNECTIONS_MAX and not self._evict_for(session.holder.serial):
             self.count("too_many")
             why = "too many followers use this archive"
-            await self._send(session.writer, AskOther(0, why, self.relay.relays()))
+            relays = self.relay.fanout.relays(has_rules=session.holder.is_outside)
+            await self._send(session.writer, AskOther(0, why, relays))
             return False
         self._open[session] = None
         return True

@@ -202,10 +202,7 @@ class StreamRelay:
                 pause_s = min(AGAIN_S_MAX, 2 * pause_s)
 
     async def _open(self, voter: int, places: Places) -> tuple[FollowerFeed, Holder]:
-        shown: list[Holder] = []
-
         def why_not(holder: Holder) -> str:
-            shown.append(holder)
             if holder.serial in self._revoked:
                 return f"the certificate of {holder.grant.name!r} was revoked"
             return why_not_voter(holder.grant, voter)
@@ -220,7 +217,7 @@ class StreamRelay:
             except ConnectionError as error:
                 failed = error
             else:
-                return feed, shown[-1]
+                return feed, feed.holder
         raise failed
 
     # --- up ---------------------------------------------------------------------------------
@@ -282,10 +279,6 @@ class StreamRelay:
     @property
     def _now_ms(self) -> int:
         return int(self._loop.time() * 1000)
-
-    def relays(self) -> tuple[str, ...]:
-        """Addresses of some listeners that can relay the stream."""
-        return self.fanout.relays()
 
     def _reported_relays(self) -> list[str]:
         able = self._roster.relays(self._now_ms)

@@ -67,7 +67,7 @@ from trex_paxos.voters import do, when
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.marked import keeping_marks, why_state_ends
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
-from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.driver import Driver, known_grant
 from trex_paxos.voters.driver.errors import (
     Fenced,
     OutcomeUnknown,
@@ -376,7 +376,7 @@ class BaseClient:
         """End a lease now. The members on the lease leave. Raises Rejected with the reason
         lease_not_found if the lease is gone. A writer with prefixes gets Unauthorized if the lease
         holds anything outside those prefixes."""
-        if not (prefixes := grant_held_by(self.driver).prefixes):
+        if not (prefixes := (await known_grant(self.driver, deadline_s)).prefixes):
             return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
         try:
             return await revoke_within(self, lease, prefixes, deadline_s)

@@ -12,7 +12,7 @@ import anyio
 from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.locks import HeldClaim
-from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.driver import known_grant
 from trex_paxos.voters.driver.errors import NotGranted, Rejected, Unauthorized
 
 
@@ -49,7 +49,7 @@ class Barrier:
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
-        grant = grant_held_by(self._client.driver)
+        grant = await known_grant(self._client.driver)
         # The list of locks is cut, so the barrier would seem open.
         if not may_read(grant, self._name):
             raise Unauthorized(why_unreadable(grant, f"the barrier {self._name!r}"))

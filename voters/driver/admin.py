@@ -152,7 +152,7 @@ class Admin:
         async with anyio.create_task_group() as group:
             ask_all()
         if refusal:
-            raise revoked(refusal)
+            raise revoked(refusal, is_outside=self._credentials.holder.is_outside)
         late = f"no answer in {loop_time() - began:.1f} s"
         return {
             entry.id: found[entry.id] if entry.id in found else unreachable(entry, late)

@@ -16,7 +16,7 @@ from typing import Final
 
 import anyio
 
-from trex_paxos.core.access import voter_of, why_not_voter
+from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
 from trex_paxos.core.wire.frames import (
@@ -72,7 +72,7 @@ class _LinkLost(Exception):  # noqa: N818 - named after the event
 
 class _TurnedAway(_LinkLost):
     """The voter refuses every request of this client, because the client's certificate was
-    revoked.
+    revoked, or no rule admits that certificate.
     """
 
 
@@ -85,7 +85,11 @@ class _Link(asyncio.BufferedProtocol):
     replies.
     """
 
-    def __init__(self, cluster_id: bytes) -> None:
+    def __init__(self, cluster_id: bytes, shown: Holder | None = None, why_mute: str = "") -> None:
+        """``shown`` is the client's own certificate. ``why_mute`` is the reason to give if the
+        voter closes the connection before any reply."""
+        self.shown: Final = shown
+        self._why_mute = why_mute
         self._loop = asyncio.get_running_loop()
         self.now: Final = self._loop.time
         self._framer = Framer(Identity(cluster_id), Channel.CLIENT)
@@ -131,6 +135,7 @@ class _Link(asyncio.BufferedProtocol):
         self.data_received(self._read[:nbytes].tobytes())
 
     def data_received(self, data: bytes) -> None:
+        self._why_mute = ""
         try:
             replies = [decode_reply(each.body) for each in self._buffer.feed(data)]
         except FrameError as error:
@@ -146,7 +151,7 @@ class _Link(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         trouble = "" if exc is None else tls_trouble(exc)
-        self._lost = self._lost or trouble or "it closed the connection"
+        self._lost = self._lost or self._why_mute or trouble or "it closed the connection"
         self._drained.set()
         self.wake()
 
@@ -235,7 +240,7 @@ async def _link_at(
 ) -> _Link:
     """A connection to the voter of ``entry`` at one of its addresses. Raises ``OSError``, or
     :class:`_LinkLost` if the other end is not that voter."""
-    link = _Link(cluster_id)
+    link = _Link(cluster_id, credentials.holder, credentials.why_unanswered)
     try:  # a caller that is cancelled while connecting may also leave a connection open
         await asyncio.get_running_loop().create_connection(
             lambda: link,
@@ -323,6 +328,8 @@ async def _ask_at(
         raise unreachable(entry, why) from error
     if isinstance(reply, Refusal):
         raise _refused(reply)
+    if isinstance(reply, Status):
+        credentials.learn_grant(reply.grant)
     return reply
 
 

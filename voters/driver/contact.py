@@ -47,6 +47,8 @@ class Contact:
     states: StateRecord
     why_invalid: Callable[[], str] = str
     """Returns why the client's own certificate is not valid now; "" for a valid certificate."""
+    is_outside: bool = False
+    """True if the client's certificate is of another authority."""
     has_leader: bool = False
     """True if the driver is working with a leader now."""
     answered_at: float = -1.0
@@ -89,7 +91,7 @@ class Contact:
             return Unavailable("the client was closed before this request was sent")
         refused_at, why = self.turned_away
         if refused_at >= since:
-            return revoked(why)
+            return revoked(why, is_outside=self.is_outside)
         if self.has_leader:
             return late_at_leader(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
@@ -110,8 +112,11 @@ class Contact:
         )
 
 
-def revoked(why: str) -> Unauthorized:
-    """The error for a client whose certificate was revoked. ``why`` is the voter's message."""
+def revoked(why: str, *, is_outside: bool = False) -> Unauthorized:
+    """The error for a client whose certificate was revoked, or is of another authority and admitted
+    by no rule. ``why`` is the voter's message."""
+    if is_outside:
+        return Unauthorized(why)
     return Unauthorized(f"{why}. An admin can issue a new one: `trex cert issue`")
 
 

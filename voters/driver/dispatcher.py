@@ -37,6 +37,7 @@ from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Attempt, Dialer
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
+from trex_paxos.voters.driver.renewal import Renewal
 from trex_paxos.voters.driver.topology import Mismatch, Topology
 
 REST_S_MIN: Final = 0.5
@@ -231,6 +232,22 @@ class Dispatcher:
         ``mismatch`` is set if the leader runs another state machine than this client needs:
         requests for that machine are then refused.
         """
+        try:
+            while True:
+                renewal = Renewal(link, place, self._credentials, self._greet_again)
+                hint, successor = await self._serve_on(link, place, mismatch, renewal)
+                if successor is None:
+                    return hint
+                link.close()
+                link = successor
+        finally:
+            link.close()
+
+    async def _serve_on(
+        self, link: _Link, place: VoterEntry, mismatch: Mismatch | None, renewal: Renewal
+    ) -> tuple[int, _Link | None]:
+        """:meth:`_serve` on one connection. Also returns the connection that takes over after a
+        ``renewal`` of the certificate, if that is why this one has ended."""
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
@@ -250,19 +267,23 @@ class Dispatcher:
         contact.trouble = f"voter {place.id} leads, but has not answered in time"
         contact.has_leader = True
         contact.states.connected()
-        try:
-            hint = await connection.run()
-        except _LinkLost as lost:
-            self._lost(place, str(lost))
-            hint = 0
+        successor = None
+        async with renewal.watching(connection.retire):
+            try:
+                hint = await connection.run()
+                successor = renewal.take() if connection.is_retired else None
+            except _LinkLost as lost:
+                self._lost(place, str(lost))
+                hint = 0
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
         self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up
-        contact.has_leader = False
-        contact.states.suspended()
-        self._cut_off = True
+        if successor is None:
+            contact.has_leader = False
+            contact.states.suspended()
+            self._cut_off = True
         connection.end()
-        return hint
+        return hint, successor
 
     async def _wait_for_work(self) -> bool:
         """Wait for a reason to visit a voter. Returns True if a caller needs the leader or the
@@ -305,6 +326,7 @@ class Dispatcher:
             self._contact.look_at = now + self._pacing.look_s
             self._cut_off = False
             self._topology.update(reply)
+            self._credentials.learn_grant(reply.grant)
             return reply
         raise _LinkLost("it does not answer")
 

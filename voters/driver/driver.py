@@ -45,6 +45,7 @@ from trex_paxos.core.wire.messages import (
     Kind,
     LeaseHolder,
     LeaseQuery,
+    LevelQuery,
     Levels,
     ListenerPage,
     Outcome,
@@ -145,8 +146,17 @@ def _checked_ids(numbers: Iterable[int], what: str) -> tuple[int, ...]:
 
 
 def grant_held_by(driver: Driver) -> Grant:
-    """What the certificate of ``driver`` allows."""
+    """What the certificate of ``driver`` allows. Before the driver's first request, use
+    :func:`known_grant` wherever a limit matters."""
     return driver._identity.grant  # noqa: SLF001 - not part of the public class
+
+
+async def known_grant(driver: Driver, deadline_s: float | None = None) -> Grant:
+    """As :func:`grant_held_by`, but first ask the leader if only the voters know the rights, as
+    with a certificate of another authority. Raises the errors of a read."""
+    if not driver._identity.is_grant_known:  # noqa: SLF001 - as above
+        await driver._ask(LevelQuery, deadline_s)  # noqa: SLF001 - connecting brings the rights
+    return grant_held_by(driver)
 
 
 def credentials_of(driver: Driver) -> Path:
@@ -282,7 +292,7 @@ class Driver:
         pacing = Pacing(silence_s, LOOK_S, LOOK_IDLE_S, PAUSE_S_MIN, PAUSE_S_MAX, _random)
         topology = self._topology = Topology(cluster, machine)
         states = StateRecord(sure_s=LOOK_S + 2 * silence_s)
-        contact = self._contact = Contact(states, identity.why_invalid)
+        contact = self._contact = Contact(states, identity.why_invalid, identity.holder.is_outside)
         self._pipeline = Pipeline(session, next_sequence)
         self._dispatcher = Dispatcher(
             self._pipeline, topology, contact, identity, pacing, self._end_waits

@@ -108,6 +108,8 @@ class LeaderConnection:
         """The next pause after a refusal."""
         self._leaving = False
         """True if the voter has stopped leading, or is lost. Nothing more is sent."""
+        self.is_retired = False
+        """True if the connection has ended only by :meth:`retire`."""
         self._leave_at = 0.0
         """When to leave a voter that has stopped leading, even if answers are missing."""
         self._hint = 0
@@ -162,6 +164,14 @@ class LeaderConnection:
                 self.was_mute = not self._has_answered
                 raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
             await self._link.receive(wait_s)
+
+    def retire(self) -> None:
+        """Let :meth:`run` return once the answers that are due have come. The voter still leads,
+        and another connection to it is ready."""
+        if not self._leaving:
+            self.is_retired = self._leaving = True
+            self._leave_at = self._link.now() + self._link.silence_s(DRAIN_S)
+            self._link.wake()
 
     def end(self) -> None:
         """Stop sending, and queue everything that is unanswered for the next connection."""
@@ -298,6 +308,7 @@ class LeaderConnection:
             away = self._take(reply)
             if away is not None:
                 self._hint = away or self._hint
+                self.is_retired = False
                 if not self._leaving:
                     self._contact.states.suspended()
                     self._leaving = True

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.access.outside import RuleKeys
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.freshness import Confirmation
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
@@ -101,12 +102,14 @@ def decode_confirmation(data: bytes) -> Confirmation | None:
 
 class ArchiveSettings(msgspec.Struct, frozen=True):
     """Settings that a voter sends to the archive: the serials of revoked certificates, the
-    addresses of the other voters' archives, and the name of the voter's state machine.
+    addresses of the other voters' archives, the name of the voter's state machine, and the rules
+    for other authorities.
     """
 
     revoked: tuple[str, ...] = ()
     archives: dict[int, Places] = {}
     machine: str = ""
+    rules: RuleKeys = RuleKeys()
 
     def encode(self) -> bytes:
         """Encode as one line of JSON."""

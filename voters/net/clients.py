@@ -15,6 +15,7 @@ retries without a further handshake.
 from __future__ import annotations
 
 import asyncio
+import logging
 import resource
 import socket
 import ssl
@@ -52,6 +53,8 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.acceptor import HandshakeLimits, QueueingAcceptor
+from trex_paxos.runtime.net.gate import Gate
+from trex_paxos.voters.logs import log
 from trex_paxos.voters.machines import command_bytes_max, is_command_of_metadata, why_not_for
 from trex_paxos.voters.net.frame_server import GREETINGS_BURST, Count, FrameConnection, FrameServer
 from trex_paxos.voters.net.machine_check import MachineCheck
@@ -277,6 +280,7 @@ class ClientConnection(FrameConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection and whatever the client was waiting for."""
         super().connection_lost(exc)
+        self.server.gate.forget(self.end_with_rights)
         self.server.batcher.gone(self)
         self.server.on_gone(self)
 
@@ -312,6 +316,11 @@ class ClientConnection(FrameConnection):
         self.reply(Refusal(request_id, RefusalReason.UNAUTHORIZED, 0, why))
         self.flush()
         self.dismiss("revoked")
+
+    def end_with_rights(self) -> None:
+        """Close the connection, because the rights that a rule gave to it have ended or changed.
+        The client connects again, and then gets its new rights or the reason."""
+        self.close("rights_ended")
 
     def hold(self, inbox: Inbox[Any]) -> None:
         """Pause reading from this client until ``inbox`` has free capacity."""
@@ -353,11 +362,12 @@ class ClientServer(FrameServer):
         their certificate is not valid yet."""
         files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         connections_max, self._waiting_max = connection_limits(files_max)
+        self.gate: Final = Gate(credentials)
         super().__init__(
             "client",
             identity.cluster_id,
             Channel.CLIENT,
-            credentials.server,
+            self.gate.server,
             count,
             connections_max=connections_max,
             body_bytes_max=REQUEST_BODY_BYTES_MAX,
@@ -396,6 +406,10 @@ class ClientServer(FrameServer):
         """Called with each client whose connection has ended."""
         self.voters: Callable[[], tuple[int, ...]] = tuple
         """Returns the voters that have a seat now. Their certificates may write."""
+        self.leads: Callable[[], bool] = lambda: False
+        """Returns whether this voter leads."""
+        self.read_rules: Callable[[], None] = lambda: None
+        """Gives :attr:`gate` the rules of the newest applied slot."""
         self.divert: Callable[[ClientConnection, ClientRequest], bool | None] | None = None
         """A hook that may keep a request back, to :meth:`enqueue` the request later. The hook
         returns None if the request is not kept, and False if too many requests are waiting.
@@ -403,6 +417,8 @@ class ClientServer(FrameServer):
         self.machine = MachineCheck()
         """The check that the voter runs the cluster's state machine."""
         self._revoked_before: frozenset[str] = frozenset()
+        self._last_refusal = ""
+        """Why the last certificate was refused, if one was since the last sweep."""
 
     @classmethod
     async def open(
@@ -452,12 +468,38 @@ class ClientServer(FrameServer):
     def refused(self, error: ssl.SSLError) -> None:
         """Count clients whose certificate is not valid yet."""
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == NOT_YET_VALID:
-            self.too_early += 1
+            # With rules, the count proves nothing of this clock, and would let a stranger make the
+            # leader resign: another authority's clock may be the wrong one.
+            self.too_early += not self.gate.rules.authorities
+        if isinstance(error, ssl.SSLCertVerificationError):
+            self._last_refusal = f"TLS rejected a certificate: {error.verify_message}"
+
+    def identify(self, session: ssl.SSLObject | None) -> Holder:
+        """The holder at the other end of ``session``, also one whom the rules refuse."""
+        holder = self.gate.identify(session)
+        if holder.refusal:  # an admin may have changed the rules a moment ago
+            self.read_rules()
+            holder = self.gate.again(holder)
+        return holder
 
     def admit(self, connection: FrameConnection) -> None:
         """Register a client that connected."""
+        assert isinstance(connection, ClientConnection)
         self.too_early = 0
         super().admit(connection)
+        self.gate.watch(connection.holder, connection.end_with_rights)
+
+    def _turn_away(self, client: ClientConnection, request_id: int) -> None:
+        """Reply why the certificate is revoked or admitted by no rule, and close the connection.
+        Only the leader's refusal by the rules is final: another voter may lack the newest ones."""
+        if not client.holder.refusal:
+            client.turn_away(request_id)
+            return
+        why = self._last_refusal = client.holder.refusal
+        reason = RefusalReason.UNAUTHORIZED if self.leads() else RefusalReason.NO_QUORUM
+        client.reply(Refusal(request_id, reason, 0, why))
+        client.flush()
+        client.dismiss("denied")
 
     def overflow(self, connection: FrameConnection, reason: str) -> None:
         """Keep a connection beyond the limits as a guest, which may ask only for a status unless it
@@ -535,6 +577,9 @@ class ClientServer(FrameServer):
             ):
                 connection.turn_away(0)
         self._revoked_before = self.revoked
+        if self._last_refusal:
+            why, self._last_refusal = self._last_refusal, ""
+            log(logging.WARNING, "voter.client.refused", voter=self._entry.id, why=why)
         super().sweep()
         self._largest = None
         self.overload.sum_up()
@@ -544,8 +589,8 @@ class ClientServer(FrameServer):
         client's certificate does not allow the request, if the request is too large or misdirected,
         or if the inbox is full. A client with a revoked certificate is disconnected.
         """
-        if client.holder.serial in self.revoked:
-            client.turn_away(requests[0].id)
+        if client.holder.refusal or client.holder.serial in self.revoked:
+            self._turn_away(client, requests[0].id)
             return
         grant, commands, arrived = client.holder.grant, 0, len(requests)
         voters = self.voters() if grant.role == "voter" else ()

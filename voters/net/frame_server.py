@@ -29,7 +29,7 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
 from trex_paxos.runtime.credentials import other_end
-from trex_paxos.runtime.net.acceptor import GOODBYE_S, HandshakeLimits, TlsAcceptor
+from trex_paxos.runtime.net.acceptor import GOODBYE_S, ContextSource, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import address_of
 from trex_paxos.runtime.net.sockets import AddressError, server_socket
@@ -124,7 +124,7 @@ async def port_in_time(host: str, port: int, key: str) -> socket.socket:
 def accept_tls(
     name: str,
     sock: socket.socket,
-    context: ssl.SSLContext,
+    context: ContextSource,
     factory: Callable[[], asyncio.BaseProtocol],
     count: Count,
     refused: Callable[[ssl.SSLError], None] | None = None,
@@ -169,8 +169,7 @@ class FrameConnection(asyncio.Protocol):
         self.open = True
         keep_alive(transport)
         try:
-            session = transport.get_extra_info("ssl_object")
-            self.holder = other_end(session, self.server.cluster_id)
+            self.holder = self.server.identify(transport.get_extra_info("ssl_object"))
         except ConfigError:
             self.close("denied")
             return
@@ -256,7 +255,7 @@ class FrameServer:
         name: str,
         cluster_id: bytes,
         channel: int,
-        context: ssl.SSLContext,
+        context: ContextSource,
         count: Count,
         *,
         connections_max: int,
@@ -300,6 +299,11 @@ class FrameServer:
 
     def refused(self, error: ssl.SSLError) -> None:
         """Called when a TLS handshake was rejected. May be overridden."""
+
+    def identify(self, session: ssl.SSLObject | None) -> Holder:
+        """The holder at the other end of ``session``. Raises :class:`ConfigError`. Must be
+        overridden if the context lets other authorities pass."""
+        return other_end(session, self.cluster_id)
 
     def why_denied(self, holder: Holder) -> str:
         """Why ``holder`` may not connect here at all; "" if the holder may connect."""

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from trex_paxos.core.access.outside import RuleKeys
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.runtime.supervisor import Supervisor
 from trex_paxos.voters.config import ArchiveSetup
@@ -46,6 +47,10 @@ class ArchiveChild(Supervisor):
     def revoke(self, serials: frozenset[str]) -> None:
         """Send the archive the revoked certificates, now and after each restart."""
         self._update(replace(self._settings, revoked=tuple(sorted(serials))))
+
+    def use_rules(self, rules: RuleKeys) -> None:
+        """Send the archive the rules for other authorities, now and after each restart."""
+        self._update(replace(self._settings, rules=rules))
 
     def use_archives(self, archives: Mapping[int, Places]) -> None:
         """Send the archive the addresses of the other archives, now and after each restart."""

@@ -22,6 +22,7 @@ from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.server.admin.revocations import RevocationFile
+from trex_paxos.voters.server.admission import RuleCheck
 
 TOO_EARLY_MAX: Final = 3
 """If this many clients in a row have a certificate that is not valid yet, the voter assumes that
@@ -205,4 +206,5 @@ class Checks(NamedTuple):
     seat: SeatCheck
     credentials: CredentialCheck
     revocations: RevocationCheck
+    rules: RuleCheck
     disk: DiskCheck

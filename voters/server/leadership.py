@@ -43,6 +43,7 @@ from trex_paxos.core.wire.messages import (
     Await,
     AwaitEnd,
     ClientRequest,
+    KeysRequest,
     Kind,
     LeaseQuery,
     Outcome,
@@ -57,6 +58,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
+from trex_paxos.voters.server.admission import KeyGiver
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.lease_clock import LeaseClock
 from trex_paxos.voters.server.members.lease_guard import LeaseGuard
@@ -134,9 +136,10 @@ class Leadership:
         clock: Callable[[], float],
         took: Callable[[int, int], None] = lambda _us, _commits: None,
         ring_reads: RingReads | None = None,
+        keys: KeyGiver | None = None,
     ) -> None:
         """``took`` is called with a commit time in microseconds and the number of slots in that
-        commit.
+        commit. ``keys`` is needed if a caller may ask for the stream keys.
         """
         self.ballot: Final = role.ballot
         self.barrier: Final = max(role.barrier, role.next_slot - 1)
@@ -165,6 +168,7 @@ class Leadership:
         self._clock = clock
         self._took = took
         self._ring_reads = ring_reads
+        self._keys = keys
         self._lease_round = 0
         self._began_s = clock()
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
@@ -396,6 +400,11 @@ class Leadership:
                     self._refuse(caller, request.id, RefusalReason.UNAUTHORIZED, why)
                     return
                 body = self._replica.next_sequence(session)
+            case KeysRequest():
+                assert self._keys is not None
+                slot, me = self._replica.applied, self._config.voter
+                caller.reply(self._keys.secret(caller.holder, request, slot, me))
+                return
             case Renew():
                 body = encode_body(self._renew(request))
             case LeaseQuery(lease=lease):

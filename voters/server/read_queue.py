@@ -14,7 +14,15 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.wire.messages import Await, AwaitEnd, LeaseQuery, Query, Renew, SessionQuery
+from trex_paxos.core.wire.messages import (
+    Await,
+    AwaitEnd,
+    KeysRequest,
+    LeaseQuery,
+    Query,
+    Renew,
+    SessionQuery,
+)
 from trex_paxos.voters.net.clients import bytes_of
 from trex_paxos.voters.server.callers import Caller
 
@@ -33,7 +41,7 @@ client then learns that the leader is busy, and the leader does not work for cal
 up.
 """
 
-Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd
+Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd | KeysRequest
 """A request that is answered only after a later heartbeat round has been acknowledged."""
 
 

@@ -21,6 +21,7 @@ from trex_paxos.core.wire.messages import (
     ClientReply,
     ClientRequest,
     HandOverRequest,
+    KeysRequest,
     LeaseQuery,
     LevelQuery,
     LevelRequest,
@@ -40,6 +41,7 @@ from trex_paxos.voters.net.clients import ClientConnection, ClientServer, Inbox
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admission import KeyGiver
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.leadership import Leadership, Reply, answer_query
 from trex_paxos.voters.server.listener_pages import ListenerPages
@@ -86,6 +88,7 @@ class RequestDispatcher:
         refuse: Refuse,
         fold: Callable[[Event], State],
         revoke: Callable[[RevokeRequest], ClientReply],
+        keys: KeyGiver,
     ) -> None:
         self.deferred_reads: deque[tuple[Caller, Read]] = deque()
         """Reads that arrived during an election, or were left over when a leadership ended."""
@@ -107,8 +110,9 @@ class RequestDispatcher:
         self._refuse = refuse
         self._fold = fold
         self._revoke = revoke
+        self._keys = keys
 
-    def dispatch(
+    def dispatch(  # noqa: C901 - one case for each kind of request
         self, inbox: Inbox[ClientRequest], state: State, leadership: Leadership | None
     ) -> bool:
         """Handle the requests in ``inbox``. Returns True if the inbox's budget for this turn was
@@ -124,7 +128,18 @@ class RequestDispatcher:
                     client.reply(status_within(client.holder.grant, self._status(client, request)))
                 case Query(linearizable=False):
                     answer_query(self._replica, client, request, self._refuse, self.ring_reads)
-                case Query() | SessionQuery() | Renew() | LeaseQuery() | Await() | AwaitEnd():
+                case KeysRequest(stream=False):
+                    slot, leader = self._replica.applied, state.leader.voter
+                    client.reply(self._keys.public(request, slot, leader))
+                case (
+                    Query()
+                    | SessionQuery()
+                    | Renew()
+                    | LeaseQuery()
+                    | Await()
+                    | AwaitEnd()
+                    | KeysRequest()
+                ):
                     self._take_read(state, leadership, client, request)
                 case HandOverRequest():
                     state = self._hand_over(state, client, request)

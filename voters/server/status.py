@@ -357,6 +357,7 @@ class StatusReporter:
             ending_certificates=self.certificates.ending,
             keeps_members=True,
             lists_listeners=True,
+            has_rules=True,
             prunes_revoked=True,
             member_troubles=self._replica.member_watch.report().troubles,
         )
@@ -412,7 +413,7 @@ class StatusReporter:
         since_s = time.monotonic()
         voters = voters_now(config, state)
         service = self._service if isinstance(role, Leader) else None
-        now_ms = clock_ms()
+        now_ms, stream = clock_ms(), self._credentials.keys.stream
         return VoterDigest(
             role=self._role(state),
             promised=state.promised,
@@ -431,6 +432,7 @@ class StatusReporter:
             quorum_age_ms=self._quorum_age_ms(state) if state.leader != NO_BALLOT else -1,
             age_ms=self.age.age_ms(now_ms),
             clock_ms=now_ms,
+            stream_epochs=stream.epochs if stream and isinstance(role, Leader) else (),
             member_troubles=tuple(
                 msgspec.structs.replace(each, prefix="", names=())
                 for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]

@@ -43,7 +43,7 @@ from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.metadata.state import MetadataState, StateError
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
@@ -98,6 +98,7 @@ from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.administration import Administration
 from trex_paxos.voters.server.admin.replay_check import ReplayCheck
 from trex_paxos.voters.server.admin.revocations import RevocationFile
+from trex_paxos.voters.server.admission import KeyGiver, RuleCheck
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.callers import Caller
 from trex_paxos.voters.server.checks import (
@@ -299,6 +300,8 @@ class Voter(OwnClients):
         self._clients.on_gone = self._forget
         self._clients.machine = self._seats.machine
         self._clients.voters = lambda: voters_now(self.config, self.state)
+        self._clients.leads = lambda: self._leadership is not None
+        self._key_giver = KeyGiver(self._credentials, self._clients.gate, self._enforce_rights)
         if service := self.replica.service:
             long_calls = load_add_on("service.voter").LongCalls
             self._clients.divert = long_calls(self._clients, service, self._turns.schedule).take
@@ -314,6 +317,7 @@ class Voter(OwnClients):
             refuse=self._refuse,
             fold=self._fold_now,
             revoke=self._revoke,
+            keys=self._key_giver,
         )
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
@@ -331,11 +335,13 @@ class Voter(OwnClients):
             SeatCheck(self.config, self.state, self._seats, clients),
             CredentialCheck(me, credentials, clients),
             RevocationCheck(me, credentials, parts, self._revocation_file),
+            RuleCheck(me, credentials.cluster_id, self._metadata, clients.gate, archive.use_rules),
             DiskCheck(me, self.cluster.journal.free_bytes_min),
         )
+        clients.read_rules = self._checks.rules.run
         self._update_archive()
         self._run_aside(archive.run())
-        self._checks.revocations.run(self.replica.machine)  # before the first message is read
+        self._enforce_rights()  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._run_aside(self._catchup.run())
         self._running = True
@@ -781,6 +787,7 @@ class Voter(OwnClients):
                 self._loop.time,
                 self._report.commits.add,
                 self._requests.ring_reads,
+                self._key_giver,
             )
 
     def _refuse(self, caller: Caller, request_id: int, reason: int, detail: str = "") -> None:
@@ -975,7 +982,18 @@ class Voter(OwnClients):
         if why and (resignation := handovers.resign(self.state, self._loop.time(), why)):
             self._fold_now(resignation)
         self._transport.use(self._credentials.keys)
+        self._enforce_rights()
+
+    def _enforce_rights(self) -> frozenset[str]:
+        """Enforce the revocations, and the rules for other authorities, of the newest applied slot.
+        Returns the revoked serials."""
         self._checks.revocations.run(self.replica.machine)
+        self._checks.rules.run()
+        return self._clients.revoked
+
+    def _metadata(self) -> MetadataState | None:
+        machine = self.replica.metadata
+        return None if machine is None else machine.state
 
     def _each_second_as_leader(self, leadership: Leadership) -> None:
         leadership.each_second()
@@ -998,7 +1016,10 @@ class Voter(OwnClients):
 
     def _status_for(self, client: ClientConnection, request: StatusRequest) -> Status:
         self._report.certificates.client_asked(client, request, wall_ms())
-        return self.status(request.id)
+        status = self.status(request.id)
+        if client.holder.is_outside:  # its certificate does not say what it may do
+            return msgspec.structs.replace(status, grant=msgspec.json.encode(client.holder.grant))
+        return status
 
     def status(self, request_id: int = 0) -> Status:
         """This voter's view of itself and the cluster, as shown by ``trex status``."""

@@ -2,7 +2,7 @@
 
 ``trex init`` or ``trex cert issue`` writes the folder; ``trex_core.credentials`` describes the
 files. A running process notices when the files change, and uses the renewed certificate and rotated
-keys.
+keys. The certificate may also be of another authority, whose agent renews the files.
 """
 
 from __future__ import annotations
@@ -11,38 +11,61 @@ import logging
 import os
 import ssl
 import time
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from trex_paxos.core.access import Grant, Holder, holder_of
+from trex_paxos.core.access.outside_certificates import subject_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import (
     AUTHORITY_FILE,
+    CERT_MANAGER_FILES,
     CERTIFICATE_FILE,
     KEYS_FILE,
-    PRIVATE_FILE,
+    NODE_FILES,
     ExpiredError,
     ExposedError,
     Keys,
     NotYetValidError,
+    OwnFiles,
     assembled,
     why_another,
     why_not_good,
 )
 from trex_paxos.core.errors import quoted
+from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.runtime.files import how_to_own, read_regular
 from trex_paxos.runtime.logs import log_event
 
-_FILES: Final = (AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, KEYS_FILE)
+RENEWAL_S: Final = 5.0
+"""Another authority's agent replaces the certificate and the key one after the other. So for this
+many seconds after a change, files that do not fit together are no fault."""
+RENEWAL_LOOK_S: Final = 0.05
 
 
 def date(seconds: int) -> str:
     """Format seconds since 1970 as a UTC date and time, to the minute."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(seconds))
+
+
+def own_files(folder: Path) -> OwnFiles:
+    """The names of the certificate and the key in ``folder``."""
+    has_node_files = os.path.lexists(folder / NODE_FILES.certificate)
+    if not has_node_files and os.path.lexists(folder / CERT_MANAGER_FILES.certificate):
+        return CERT_MANAGER_FILES
+    return NODE_FILES
+
+
+class MismatchError(ConfigError):
+    """A private key is not that of its certificate."""
 
 
 class Credentials:
@@ -53,25 +76,89 @@ class Credentials:
     :class:`ExpiredError` if the certificate has expired.
     """
 
+    holder: Holder
+    keys: Keys
+    """The keys of the folder, and those that the voters have given."""
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+    """The contexts that trust only the cluster's authority."""
+
     def __init__(self, folder: Path, cluster_id: bytes) -> None:
         self.folder: Final = folder.absolute()
-        self._cluster_id = cluster_id
+        self.files: Final = own_files(folder)
+        self.cluster_id: Final = cluster_id
+        self.authorities: frozenset[bytes] = frozenset()
+        """The certificates of the cluster's authority that this process has read, as DER."""
+        self.are_files_refused = False
+        """True if the folder has changed into something unusable, so older files are in use."""
+        self._told_grant: Grant | None = None
+        self._given_public: Mapping[int, bytes] = {}
+        self._given_stream: KeyRing | None = None
+        self._unfit_since_s: float | None = None
+        for _ in range(int(RENEWAL_S / RENEWAL_LOOK_S)):
+            try:
+                self._open()
+                return
+            except MismatchError:
+                if not (self.holder.is_outside and self._has_just_changed()):
+                    raise
+            time.sleep(RENEWAL_LOOK_S)
+        self._open()
+
+    def _open(self) -> None:
         self._stamp = self._file_stamps()
-        self.holder, self.keys = self._read()
+        self.holder, self._folder_keys = self._read()
+        self.keys = self._folder_keys
         now_s = time.time()
         if why := why_not_good(self.holder, now_s, date):
             early = now_s < self.holder.not_before_s
-            raise (NotYetValidError if early else ExpiredError)(f"{folder}: {why}")
-        self.server: Final = self._context(ssl.PROTOCOL_TLS_SERVER)
-        self.client: Final = self._context(ssl.PROTOCOL_TLS_CLIENT)
-        self._authority_until_s = self._read_authority_end()
-        self.are_files_refused = False
-        """True if the folder has changed into something unusable, so older files are in use."""
+            raise (NotYetValidError if early else ExpiredError)(f"{self.folder}: {why}")
+        self.server = self._context(ssl.PROTOCOL_TLS_SERVER)
+        self.client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        self._read_authority()
+
+    def _has_just_changed(self) -> bool:
+        changed_ns = max((stamp[-1] for stamp in self._file_stamps() if stamp), default=0)
+        return time.time() - changed_ns / 1e9 < RENEWAL_S
 
     @property
     def grant(self) -> Grant:
-        """The holder's name, role and prefixes."""
-        return self.holder.grant
+        """The holder's name, role and prefixes. See :attr:`is_grant_known`."""
+        return self._told_grant or self.holder.grant
+
+    @property
+    def is_grant_known(self) -> bool:
+        """False for a certificate of another authority, until a voter has said what the rules give.
+        Meanwhile :attr:`grant` has no limits."""
+        return not self.holder.is_outside or self._told_grant is not None
+
+    def learn_grant(self, told: bytes) -> None:
+        """Take the rights that a voter has named in ``Status.grant``."""
+        if told and self.holder.is_outside:
+            self._told_grant = msgspec.json.decode(told, type=Grant)
+
+    @property
+    def stream_keys_known(self) -> tuple[Key, ...]:
+        """The stream keys of the folder, and then those of the voters."""
+        rings = (self._folder_keys.stream, self._given_stream)
+        return tuple(key for ring in rings if ring is not None for key in ring.keys)
+
+    def give_public(self, public: Mapping[int, bytes]) -> None:
+        """Take the voters' public keys from a voter. They count where the folder has none."""
+        self._given_public = public
+        self._join_keys()
+
+    def give_stream(self, ring: KeyRing) -> None:
+        """Use the stream keys that the voters use, until the folder gets other ones."""
+        self._given_stream = ring
+        self._join_keys()
+
+    def _join_keys(self) -> None:
+        self.keys = msgspec.structs.replace(
+            self._folder_keys,
+            public={**self._given_public, **self._folder_keys.public},
+            stream=self._given_stream or self._folder_keys.stream,
+        )
 
     @property
     def until_s(self) -> int:
@@ -95,9 +182,29 @@ class Credentials:
     @property
     def how_to_renew(self) -> str:
         """Advice for a certificate that ends, without a full stop."""
+        if self.holder.is_outside and self.until_s == self.holder.not_after_s:
+            return (
+                f"Check the program that renews the files in {self.folder}, and its issuer. New "
+                "files are used without a restart"
+            )
+        if self.holder.is_outside:
+            return f"Bring the cluster's new {AUTHORITY_FILE} to {self.folder}"
         return (
             f"Run `trex cert renew {quoted(self.grant.name)}` where the authority is, and copy all "
             f"new files to {self.folder}. They are used without a restart"
+        )
+
+    @property
+    def why_unanswered(self) -> str:
+        """Why a node has closed a new connection without an answer, as far as the certificate is a
+        likely cause; else "". TLS does not tell a client why its certificate was rejected."""
+        if self.holder.certificate is None:
+            return ""
+        return (
+            "it closed the connection when it saw the certificate. Either no rule trusts the "
+            f"authority {self.holder.certificate.issuer!r} (`trex cert trust`), an intermediate "
+            f"in {self.files.certificate} is missing or has expired, or it runs TRex 0.5.0 or "
+            "older. A voter logs the cause as voter.client.refused"
         )
 
     def why_invalid(self) -> str:
@@ -111,16 +218,54 @@ class Credentials:
         )
 
     def refresh(self, *, same_name: bool = False) -> bool:
-        """Reload the folder if the files changed, and return True if they did. The TLS contexts
-        stay the same objects. Raises :class:`ConfigError` if the new files are invalid, are of
-        another role or another voter, or, with ``same_name``, have another holder's name. The
-        object then keeps the old credentials."""
+        """Reload the folder if the files changed, and return True if they did. Raises
+        :class:`ConfigError` if the new files are invalid, are of another role or another voter, or,
+        with ``same_name``, have another holder's name. The object then keeps the old credentials.
+        """
         stamp = self._file_stamps()
         if stamp == self._stamp:
             return False
-        self._stamp = stamp  # so that a fault is reported only once
-        self.are_files_refused = True  # unless this method succeeds
+        try:
+            self._take_files(same_name=same_name)
+        except ConfigError:
+            if self._may_be_renewing():
+                return False
+            self._stamp = stamp  # so that a fault is reported only once
+            self.are_files_refused, self._unfit_since_s = True, None
+            raise
+        self._stamp = stamp
+        self.are_files_refused, self._unfit_since_s = False, None
+        return True
+
+    def _may_be_renewing(self) -> bool:
+        if self._unfit_since_s is None:
+            self._unfit_since_s = time.monotonic()
+        return self.holder.is_outside and time.monotonic() - self._unfit_since_s < RENEWAL_S
+
+    def _take_files(self, *, same_name: bool) -> None:
         holder, keys = self._read()
+        if holder.is_outside != self.holder.is_outside:
+            raise ConfigError(
+                f"{self.folder}: {self.files.certificate} is now of another authority than at the "
+                "start of this process. Restart the process, or restore the files"
+            )
+        if holder.is_outside:
+            # The new key may be of another kind, and a context keeps one certificate of each kind.
+            server = self._context(ssl.PROTOCOL_TLS_SERVER)
+            self.server, self.client = server, self._context(ssl.PROTOCOL_TLS_CLIENT)
+        else:
+            self._reload_contexts(holder, same_name=same_name)
+        if keys.stream not in (None, self._folder_keys.stream):
+            self._given_stream = None
+        elif keys.stream is None and holder.grant.has_stream:
+            self._given_stream = self.keys.stream
+        self.holder, self._folder_keys = holder, keys
+        self._join_keys()
+        self._read_authority()
+
+    def _reload_contexts(self, holder: Holder, *, same_name: bool) -> None:
+        """Load a new certificate of the cluster. The contexts stay the same objects, because a
+        voter's ports hold them."""
         if why := why_another(self.grant, holder.grant):
             raise ConfigError(f"{self.folder}: {why}")
         if same_name and holder.grant.name != self.grant.name:
@@ -130,10 +275,21 @@ class Credentials:
         self._context(ssl.PROTOCOL_TLS_CLIENT)
         for context in (self.server, self.client):
             self._load(context)
-        self.holder, self.keys = holder, keys
-        self._authority_until_s = self._read_authority_end()
-        self.are_files_refused = False
-        return True
+
+    def context_trusting(self, protocol: int, others: Collection[bytes]) -> ssl.SSLContext | None:
+        """A new context that lets the certificates of the authorities ``others`` (DER) pass too.
+        Such a certificate may claim anything: see ``runtime.net.gate``. None while the folder has
+        other files than those in use."""
+        if self.are_files_refused or self._file_stamps() != self._stamp:
+            return None
+        try:
+            context = self._context(protocol)
+        except ConfigError:  # the files have changed just now
+            return None
+        if self.authorities:
+            context.load_verify_locations(cadata=b"".join(self.authorities))
+        trust_also(context, others, self.authorities)
+        return context
 
     def reload(self, logger: logging.Logger, process: str, **fields: object) -> bool:
         """Call :meth:`refresh`, and log ``PROCESS.credentials.read`` or
@@ -152,7 +308,7 @@ class Credentials:
 
     def _file_stamps(self) -> tuple[tuple[int, ...], ...]:
         found: list[tuple[int, ...]] = []
-        for name in _FILES:
+        for name in (AUTHORITY_FILE, *self.files, KEYS_FILE):
             try:
                 stat = (self.folder / name).stat()
                 when = (stat.st_mtime_ns, stat.st_ctime_ns)
@@ -171,17 +327,20 @@ class Credentials:
             return data, stat.st_mode, stat.st_uid
 
         try:
-            return assembled(str(self.folder), read, os.getuid(), self._cluster_id)
+            return assembled(str(self.folder), read, os.getuid(), self.cluster_id, self.files)
         except ExposedError as error:
             raise ConfigError(f"{error}. {how_to_own(self.folder)}") from None
 
-    def _read_authority_end(self) -> int:
-        """When the last certificate in ``ca.pem`` ends; 0 if only OpenSSL can read the file."""
+    def _read_authority(self) -> None:
+        """Note the certificates in ``ca.pem`` and the end of the last one, unless only OpenSSL can
+        read the file."""
+        self._authority_until_s = 0
         try:
             found = x509.load_pem_x509_certificates(read_regular(self.folder / AUTHORITY_FILE)[0])
         except (OSError, ValueError, x509.InvalidVersion):
-            return 0
-        return max(int(each.not_valid_after_utc.timestamp()) for each in found)
+            return
+        self.authorities |= {each.public_bytes(Encoding.DER) for each in found}
+        self._authority_until_s = max(int(each.not_valid_after_utc.timestamp()) for each in found)
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
@@ -194,14 +353,31 @@ class Credentials:
         return context
 
     def _load(self, context: ssl.SSLContext) -> None:
+        certificate, key = self.files
         try:
             context.load_verify_locations(self.folder / AUTHORITY_FILE)
-            context.load_cert_chain(self.folder / CERTIFICATE_FILE, self.folder / PRIVATE_FILE)
+            # With a password, OpenSSL never asks at the terminal.
+            context.load_cert_chain(self.folder / certificate, self.folder / key, password="")
         except (ssl.SSLError, OSError) as error:
-            raise ConfigError(
-                f"{self.folder}: {PRIVATE_FILE} is not the key of {CERTIFICATE_FILE}, or one of "
-                "them is damaged. `trex cert issue` makes new ones"
+            advice = "`trex cert issue` makes new ones"
+            if self.holder.is_outside:
+                advice = "Check the program that writes them. The key must have no password"
+            raise MismatchError(
+                f"{self.folder}: {key} is not the key of {certificate}, or one of them is damaged. "
+                f"{advice}"
             ) from error
+
+
+def trust_also(context: ssl.SSLContext, others: Collection[bytes], own: Collection[bytes]) -> None:
+    """Let the certificates of the authorities ``others`` pass TLS. They need not be roots. ``own``
+    are the certificates of the cluster's authority. All are DER."""
+    own_names = {subject_of(each) for each in own}
+    for authority in others:
+        # OpenSSL finds an issuer by name, so a namesake could lock out the cluster's own nodes.
+        if subject_of(authority) not in own_names:
+            with suppress(ssl.SSLError):  # one rule must not close the port for all
+                context.load_verify_locations(cadata=authority)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 def etcd_hosts(
@@ -221,9 +397,9 @@ def etcd_hosts(
 
 
 def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) -> Holder:
-    """The holder of the peer's certificate on a TLS connection. TLS has already verified the
-    issuer. Raises :class:`ConfigError` if the peer has shown no certificate, or the certificate
-    does not belong to this cluster."""
+    """The holder of the peer's certificate on a TLS connection, whose context must trust only the
+    cluster's authority. Raises :class:`ConfigError` if the peer has shown no certificate, or the
+    certificate does not belong to this cluster."""
     certificate = session.getpeercert(binary_form=True) if session is not None else None
     if not certificate:
         raise ConfigError("no certificate was shown")

@@ -14,7 +14,7 @@ from typing import Final
 
 import anyio
 
-from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.core.access import Grant, may_read, why_unreadable
 from trex_paxos.core.metadata.commands import (
     LEASE_TTL_MS_MAX,
     WEIGHT_MAX,
@@ -41,7 +41,7 @@ from trex_paxos.voters.client.partitions.worker import (
     worker,
 )
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.driver import grant_held_by, known_grant
 from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
 
 STOP_S: Final = 30.0
@@ -239,7 +239,7 @@ class Partitions:
         removed. The deadline limits the time without progress: NotGranted is raised if other
         clients keep changing the names for that long."""
         client, changed = self._client, 0
-        _check_readable(client, keys)
+        _check_readable(await known_grant(client.driver), keys)
         patience_s = client.driver.deadline_s if deadline_s is None else deadline_s
         ends_s = anyio.current_time() + patience_s
         while anyio.current_time() < ends_s:
@@ -321,7 +321,7 @@ def checked_settings(
     _warn_of_spaces(keys, [name])
     if address != "":
         _check_name(address, "an address")
-    _check_readable(client, keys)
+    _check_readable(grant_held_by(client.driver), keys)
     grace_ms = math.ceil(grace_s * 1000)
     return Settings(keys, name, count or 0, address, weight, grace_ms, ttl_ms)
 
@@ -367,10 +367,9 @@ def _keys_of(group: str) -> Keys:
     return Keys(group)
 
 
-def _check_readable(client: BaseClient, keys: Keys) -> None:
-    """Raise Unauthorized if the client may not read the group. A list leaves out what the client
+def _check_readable(grant: Grant, keys: Keys) -> None:
+    """Raise Unauthorized if ``grant`` may not read the group. A list leaves out what the client
     may not read, so the group would only seem empty."""
-    grant = grant_held_by(client.driver)
     if not may_read(grant, keys.prefix):
         raise Unauthorized(why_unreadable(grant, f"the group in {keys.prefix!r}"))
 
@@ -383,7 +382,7 @@ async def _read_group(
     client: BaseClient, group: str, deadline_s: float | None, *, is_overview: bool
 ) -> GroupInfo:
     keys = _keys_of(group)
-    _check_readable(client, keys)
+    _check_readable(await known_grant(client.driver), keys)
     entries = (await client.list(keys.prefix, deadline_s=deadline_s)).rows
     found = info_of(group, entries, is_overview=is_overview)
     if found is None:

@@ -23,7 +23,7 @@ from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.node_plans import LOOK_S, has_held, node_in
 from trex_paxos.voters.client.plans.view import look, refused
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.driver import known_grant
 from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
 
 NO_REASON: Final = "no reason was given"
@@ -38,7 +38,7 @@ async def hold_out(
     """Take the node ``name`` out of the writes and reads, and wait until the node is down; see
     :meth:`Plans.hold_out`. ``report`` gets the reason for the wait. Raises Behind at the time
     ``ends``."""
-    by = grant_held_by(client.driver).name
+    by = (await known_grant(client.driver)).name
     await _take_step(client, name, lambda view: holding_out(view, name, by, why, now_ms()))
     view = await look(client, name)
     while waits_for := why_not_out(view.nodes, name):

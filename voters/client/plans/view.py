@@ -47,7 +47,7 @@ from trex_paxos.core.metadata.rings.specs import (
 from trex_paxos.voters import when
 from trex_paxos.voters.client.base import BaseClient, Rows, unknown_ring
 from trex_paxos.voters.client.rings import Rings
-from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.driver.driver import grant_held_by, known_grant
 from trex_paxos.voters.driver.errors import Rejected, Unauthorized
 
 
@@ -192,7 +192,7 @@ async def read_plans(
     ranges. With a limit on reading, "all" are the readable rings. Raises Unauthorized if their
     plans are not readable, and Rejected if there is no such ring, or a plan is damaged."""
     infos: Iterable[RingInfo] = ()
-    if name is not None or grant_held_by(client.driver).read_prefixes:
+    if name is not None or (await known_grant(client.driver, deadline_s)).read_prefixes:
         infos = await Rings(client).list(deadline_s=deadline_s)
         rings = infos if name is None else [ring_among(client, infos, name)]
         for prefix in [each.prefix for each in rings] or [""]:

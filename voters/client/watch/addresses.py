@@ -27,8 +27,15 @@ from urllib.parse import urlsplit
 from trex_paxos.core.access import SCHEME, Grant, holder_of
 from trex_paxos.core.addresses import is_loopback
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_not_good
-from trex_paxos.runtime.credentials import Credentials, TlsFault, date, tls_fault, tls_trouble
+from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, why_not_good
+from trex_paxos.runtime.credentials import (
+    Credentials,
+    TlsFault,
+    date,
+    own_files,
+    tls_fault,
+    tls_trouble,
+)
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
 from trex_paxos.voters.driver.errors import Unauthorized
@@ -103,8 +110,12 @@ def _cluster_of(folder: Path) -> bytes:
     with suppress(OSError, ValueError):  # Credentials says what is wrong with the file
         text = read_regular(folder / CERTIFICATE_FILE)[0].decode()
         if found := _CLUSTER.search(ssl.PEM_cert_to_DER_cert(text.strip())):
-            return bytes.fromhex(found[1].decode())
+            return _id_in(found)
     return b""
+
+
+def _id_in(found: re.Match[bytes]) -> bytes:
+    return bytes.fromhex(found[1].decode())
 
 
 class PortDialer:
@@ -172,7 +183,9 @@ async def _handshake(
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""
     try:
-        grant = holder_of(shown, cluster_id).grant if _CLUSTER.search(shown) else None
+        # A certificate of another authority names no cluster. Its ca.pem then decides alone.
+        named = _CLUSTER.search(shown)
+        grant = holder_of(shown, cluster_id or _id_in(named)).grant if named else None
     except ConfigError:
         writer.transport.abort()
         raise
@@ -188,7 +201,8 @@ def _by_host_name(folder: Path) -> ssl.SSLContext:
     context.hostname_checks_common_name = False
     context.load_default_certs()
     context.load_verify_locations(folder / AUTHORITY_FILE)
-    context.load_cert_chain(folder / CERTIFICATE_FILE, folder / PRIVATE_FILE)
+    own = own_files(folder)
+    context.load_cert_chain(folder / own.certificate, folder / own.key)
     return context
 
 

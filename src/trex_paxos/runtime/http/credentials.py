@@ -6,17 +6,21 @@ import hmac
 import logging
 import os
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE, why_exposed
+from trex_paxos.core.credentials import AUTHORITY_FILE, why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
-from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.credentials import Credentials, trust_also
 from trex_paxos.runtime.http.authorities import LOG, Authorities
 from trex_paxos.runtime.http.current import read_current, stamp_of
+from trex_paxos.runtime.http.ruled_callers import RuledCallers
 from trex_paxos.runtime.http.validity import Validity
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.tls_chains import KeptChains
 
 TOKEN_CHARS_MIN: Final = 16
 TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
@@ -94,14 +98,27 @@ class Tls:
         self.has_tls12: Final = is_named or certificate is not None
         self._credentials = credentials
         self._certificate = certificate
+        self.chains: Final = KeptChains()
+        self._ruled: RuledCallers | None = None
         self.authorities: Authorities | None = None
         if client_ca:
             own = (credentials.folder / AUTHORITY_FILE).read_bytes()
-            self.authorities = Authorities(Path(client_ca), own)
+            self.authorities = Authorities(Path(client_ca), own, self.chains)
         self._loaded = self._sources()
         self.context, self.validity = self._load()
         """The context for new connections, and the certificate's dates. :meth:`refresh` may replace
         them."""
+
+    def admit_by(self, rules: Callable[[], OutsideRules]) -> RuledCallers:
+        """Let the authorities of the cluster's ``rules`` pass TLS too. The port's guard must get
+        the result, because their certificates can claim anything."""
+        self._ruled = RuledCallers(self._credentials, self.chains, rules)
+        return self._ruled
+
+    @property
+    def knows_others(self) -> bool:
+        """True if other authorities than the cluster's may pass TLS."""
+        return any(self._loaded[1:])
 
     def _load(self) -> tuple[ssl.SSLContext, Validity]:
         """Build a new TLS context, and return it with the certificate's dates. Raises
@@ -114,10 +131,11 @@ class Tls:
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
         context.num_tickets = 0
         context.verify_mode = ssl.CERT_OPTIONAL
-        file = self._certificate or folder / CERTIFICATE_FILE
+        own = self._credentials.files
+        file = self._certificate or folder / own.certificate
         try:
             pem, _ = read_current(file)  # OpenSSL would read a pipe or a device without end
-            key = None if self._certificate else folder / PRIVATE_FILE
+            key = None if self._certificate else folder / own.key
             context.load_cert_chain(file, key, password="")  # never ask at the terminal
             validity = Validity(pem, file, self.option)
         except (OSError, ValueError) as error:
@@ -128,17 +146,21 @@ class Tls:
                 "password, as PEM"
             ) from error
         context.load_verify_locations(folder / AUTHORITY_FILE)
-        _, trusted = self._loaded
+        _, trusted, of_rules = self._loaded
         if trusted:
             context.load_verify_locations(cadata=b"".join(trusted))
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in etcd, no root is needed
+        if of_rules:
+            trust_also(context, of_rules, self._credentials.authorities)
         return context, validity
 
-    def _sources(self) -> tuple[tuple[int, ...], frozenset[bytes]]:
+    def _sources(self) -> tuple[tuple[int, ...], frozenset[bytes], frozenset[bytes]]:
         """Values that change when the TLS context must be rebuilt: the file status of the port's
-        certificate, and the certificates of the ``--client-ca`` authorities."""
+        certificate, and the certificates of the authorities of ``--client-ca`` and of the rules."""
         stamp = stamp_of(self._certificate) if self._certificate else ()
-        return stamp, self.authorities.trusted() if self.authorities else frozenset()
+        of_option = self.authorities.trusted() if self.authorities else frozenset()
+        of_rules = self._ruled.rules().authorities if self._ruled else frozenset()
+        return stamp, of_option, of_rules
 
     def refresh(self) -> None:
         """Load renewed certificates. Raises :class:`ConfigError` if they are unusable, and then

@@ -6,7 +6,8 @@ listening on       allowed callers
 a unix socket      the socket's owner
 a loopback address any local process, but no web page (``Host`` and ``Origin`` are checked)
 plain text         as on loopback, but from any machine (``--http-insecure``, ``--etcd-insecure``)
-TLS                holders of a token, or of a cluster certificate that is valid and not revoked
+TLS                holders of a token, of a cluster certificate that is valid and not revoked, or
+                   of a certificate that a rule of the cluster admits (``core.access.outside``)
 =================  ============================================================================
 
 If there is a file of tokens or users, every caller needs a token, a password or a certificate. A
@@ -33,6 +34,7 @@ from typing import Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from trex_paxos.core.access import Grant, holder_of
+from trex_paxos.core.access.chains import vouched_until_s
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
@@ -40,6 +42,7 @@ from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.logins import CHALLENGE, Logins, name_of
 from trex_paxos.runtime.http.refusals import RefusalLog
+from trex_paxos.runtime.http.ruled_callers import RuledCallers
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
@@ -108,6 +111,8 @@ class Guard:
     """True if other machines can connect without TLS. Then ``is_local`` is false."""
     needs_certificate: bool = False
     """The value of ``--client-cert-auth``."""
+    ruled: RuledCallers | None = None
+    """The rules for other authorities, if TLS passes their certificates."""
     refusals: RefusalLog = field(default_factory=RefusalLog)
 
     def admit(self, shown: Presented) -> Admitted:
@@ -167,7 +172,11 @@ class Guard:
         certificate. Raises :class:`RefusedError` if the certificate is not accepted, or the port
         requires a certificate and there is none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
-            return self._foreigner(certificate, shown.session) or self._grant(certificate)
+            return (
+                self._by_rule(shown.session)
+                or self._foreigner(certificate, shown.session)
+                or self._grant(certificate)
+            )
         if self.needs_certificate:
             why = "this port has --client-cert-auth. Connect with a certificate of its --client-ca"
             raise RefusedError(403, "forbidden", why)
@@ -218,6 +227,32 @@ class Guard:
         if not foreigner.name:
             why = "your certificate needs exactly one common name, which is that of a user"
         raise RefusedError(403, "forbidden", why)
+
+    def _by_rule(self, session: ssl.SSLObject) -> Grant | None:
+        """The rights that a rule gives to the caller. None for a certificate of the cluster, and
+        for one of ``--client-ca``, which keeps the rights that the port's operator has chosen.
+        Raises :class:`RefusedError` if no rule admits the caller, or its name is shut out."""
+        if self.ruled is None:
+            return None
+        try:
+            certificate = self.ruled.certificate_of(session)
+        except ConfigError as error:
+            if self.authorities is not None:
+                return None  # --client-ca needs less of a certificate
+            raise RefusedError(403, "forbidden", str(error)) from error
+        if certificate is None:
+            return None
+        rules = self.ruled.rules()
+        if why := rules.why_shut_out(certificate):
+            raise RefusedError(403, "forbidden", why, {"connection": "close"})
+        if self.authorities is not None:
+            is_of_rule = vouched_until_s(certificate.chain, rules.authorities) > 0
+            if self.authorities.until_s(session) or not is_of_rule:
+                return None
+        holder = self.ruled.holder_for(certificate)
+        if holder.refusal:
+            raise RefusedError(403, "forbidden", holder.refusal, {"connection": "close"})
+        return holder.grant
 
     def _foreigner(self, certificate: bytes, session: ssl.SSLObject) -> Foreigner | None:
         """The holder of a certificate of ``--client-ca``; None for a certificate of the cluster.

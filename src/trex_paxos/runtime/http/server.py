@@ -75,8 +75,8 @@ class _RenewedAcceptor(Acceptor):
         """Note the client's certificates, even without a request: the client may resume the session
         later."""
         session = transport.get_extra_info("ssl_object")
-        if session and self._tls and self._tls.authorities:
-            self._tls.authorities.chain_of(session)
+        if session and self._tls and self._tls.knows_others:
+            self._tls.chains.of(session)
 
     def handshake_failed(self, error: OSError, address: str) -> None:
         """Log the failure, unless the caller has only left, as a load balancer's check does."""

@@ -10,11 +10,12 @@ from typing import NamedTuple
 
 from cryptography import x509
 
+from trex_paxos.core.access.chains import UNREADABLE
 from trex_paxos.core.access.grants import SCHEME
 from trex_paxos.core.monitoring.certificates import Standing, standing_of
 from trex_paxos.runtime.certificate_expiry import AGAIN_S
 from trex_paxos.runtime.credentials import date
-from trex_paxos.runtime.http.authorities import LOG, UNREADABLE, certificates_in
+from trex_paxos.runtime.http.authorities import LOG, certificates_in
 from trex_paxos.runtime.logs import log_event
 
 

@@ -14,7 +14,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import anyio
 
@@ -40,6 +40,9 @@ clients thus slow the acceptor down, instead of losing their handshakes."""
 CROWD: Final = 16
 """This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
+
+ContextSource: TypeAlias = ssl.SSLContext | Callable[[], ssl.SSLContext]
+"""A TLS context, or a function that returns the context for the next connection."""
 
 
 async def accept(listening: socket.socket) -> socket.socket:
@@ -68,7 +71,7 @@ class Acceptor:
         self,
         listening: socket.socket,
         factory: Callable[[], asyncio.BaseProtocol],
-        context: ssl.SSLContext | None = None,
+        context: ContextSource | None = None,
         goodbye_s: float | None = None,
     ) -> None:
         listening.setblocking(False)
@@ -155,7 +158,7 @@ class Acceptor:
             transport, _ = await self._loop.connect_accepted_socket(
                 self._factory,
                 sock,
-                ssl=self._context,
+                ssl=self._context() if callable(self._context) else self._context,
                 ssl_handshake_timeout=self.handshake_s() if self._context else None,
                 ssl_shutdown_timeout=self._goodbye_s,
             )
@@ -188,7 +191,7 @@ class TlsAcceptor(Acceptor):
         self,
         listening: socket.socket,
         factory: Callable[[], asyncio.BaseProtocol],
-        context: ssl.SSLContext,
+        context: ContextSource,
         limits: HandshakeLimits,
         count: Callable[[str], None],
         refused: Callable[[ssl.SSLError], None] | None = None,
@@ -236,7 +239,7 @@ class QueueingAcceptor(TlsAcceptor):
         self,
         listening: socket.socket,
         factory: Callable[[], asyncio.BaseProtocol],
-        context: ssl.SSLContext,
+        context: ContextSource,
         limits: HandshakeLimits,
         count: Callable[[str], None],
         refused: Callable[[ssl.SSLError], None] | None,

@@ -26,9 +26,10 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     frame,
 )
-from trex_paxos.core.wire.messages import CatchupMessage
+from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
+from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.net.tls_streams import open_tls
 
@@ -42,11 +43,17 @@ certificate."""
 
 
 async def connect_checked(
-    host: str, port: int, context: ssl.SSLContext, cluster_id: bytes, check: Check, timeout_s: float
+    host: str,
+    port: int,
+    context: ssl.SSLContext | Gate,
+    cluster_id: bytes,
+    check: Check,
+    timeout_s: float,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
     """Open a TLS connection, and return the streams and the holder of the server's certificate.
     Raises ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if the certificate is
-    rejected. ``check`` returns why that certificate is rejected, or ""."""
+    rejected. ``check`` returns why that certificate is rejected, or "". Only with a gate in
+    place of a ``context`` can the certificate be of another authority."""
     await until_known([host])
     connect = partial(_connect_at, port=port, context=context, cluster_id=cluster_id, check=check)
     try:
@@ -57,11 +64,14 @@ async def connect_checked(
 
 
 async def _connect_at(
-    address: str, port: int, context: ssl.SSLContext, cluster_id: bytes, check: Check
+    address: str, port: int, context: ssl.SSLContext | Gate, cluster_id: bytes, check: Check
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
+    identify: Callable[[ssl.SSLObject], Holder] = partial(other_end, cluster_id=cluster_id)
+    if isinstance(context, Gate):
+        identify, context = context.identify, context.client()
     reader, writer = await open_tls(address, port, context)
     try:
-        holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
+        holder = identify(writer.get_extra_info("ssl_object"))
         if why := check(holder):
             raise ConfigError(why)
     except BaseException:
@@ -87,31 +97,36 @@ class CatchupLink:
         writer: asyncio.StreamWriter,
         holder: Holder,
         identity: Identity,
+        channel: int = Channel.CATCHUP,
     ) -> None:
         self.holder: Final = holder
         """The holder of the server's certificate."""
         self._reader = reader
         self._writer = writer
         self._identity = identity
-        self._buffer = FrameBuffer(identity.cluster_id, Channel.CATCHUP)
+        self._channel = channel
+        self._buffer = FrameBuffer(identity.cluster_id, channel)
+        self.has_answered = False
         self._aborted = False
 
     @classmethod
     async def open(
         cls,
         places: Sequence[tuple[str, int]],
-        context: ssl.SSLContext,
+        context: ssl.SSLContext | Gate,
         identity: Identity,
         check: Check,
+        channel: int = Channel.CATCHUP,
     ) -> CatchupLink:
         """Connect to the first of ``places`` (at least one host and port) that answers and passes
-        ``check``. If none does, raises the error of the last, as :func:`connect_checked` does."""
+        ``check``. If none does, raises the error of the last, as :func:`connect_checked` does.
+        Another ``channel`` is for a voter's client port, where a listener asks for keys."""
 
         async def connect(host: str, port: int) -> CatchupLink:
             opened = await connect_checked(
                 host, port, context, identity.cluster_id, check, CONNECT_S
             )
-            return cls(*opened, identity)
+            return cls(*opened, identity, channel)
 
         for place in places[:-1]:
             with suppress(OSError, ConfigError):
@@ -120,7 +135,7 @@ class CatchupLink:
 
     async def ask(
         self,
-        request: CatchupMessage,
+        request: CatchupMessage | KeysRequest,
         timeout_s: float,
         on_read: Callable[[int], None] = lambda _size: None,
     ) -> Frame:
@@ -130,12 +145,13 @@ class CatchupLink:
         # No drain(): a request is small, and a server that has refused and closed the connection
         # has left a reason to be read.
         if not self._writer.is_closing():
-            self._writer.write(frame(self._identity, Channel.CATCHUP, encode_body(request)))
+            self._writer.write(frame(self._identity, self._channel, encode_body(request)))
         async with asyncio.timeout(timeout_s):
             while True:
                 data = await self._reader.read(_READ_BYTES)
                 if not data or self._aborted:
                     raise ConnectionResetError("it closed the connection")
+                self.has_answered = True
                 on_read(len(data))
                 frames = self._buffer.feed(data)
                 if len(frames) > 1:

@@ -16,8 +16,8 @@ from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import CatchupMessage
-from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.catchup_requests import read_request
+from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.tls_streams import close_once
 
 
@@ -63,15 +63,19 @@ class CatchupService(Protocol):
 async def serve_connection(
     service: CatchupService,
     cluster_id: bytes,
+    gate: Gate,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     *,
     graceful: bool,
 ) -> None:
     """Serve one accepted TLS connection to the end, then close the connection: with a TLS shutdown
-    if ``graceful`` and all answers were sent, otherwise by an abort."""
+    if ``graceful`` and all answers were sent, otherwise by an abort. ``gate`` has made the
+    connection's context."""
+    abort = writer.transport.abort
     try:
-        holder = other_end(writer.get_extra_info("ssl_object"), cluster_id)
+        holder = gate.identify(writer.get_extra_info("ssl_object"))
+        gate.watch(holder, abort)
         # With these limits drain() waits until an answer is sent, so answers never pile up.
         # (High is 1 because asyncio's TLS pauses at that size, not above it.)
         writer.transport.set_write_buffer_limits(high=1, low=0)
@@ -87,6 +91,7 @@ async def serve_connection(
     except OSError as error:
         service.io_failed(error)
     finally:
+        gate.forget(abort)
         if graceful and not writer.transport.get_write_buffer_size():
             close_once(writer.transport)
         else:

@@ -23,6 +23,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Final
 
+from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.stream.roster import helper_address
@@ -48,6 +49,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import tls_trouble
 from trex_paxos.runtime.net.catchup_client import Check, connect_checked
+from trex_paxos.runtime.net.gate import Gate
 
 FOLLOW_RENEW_S: Final = 3.0
 """Maximum seconds between two messages from a follower."""
@@ -136,6 +138,7 @@ class _Follower:
     def __init__(self, transport: asyncio.WriteTransport, follow: Follow, now_s: float) -> None:
         self.follow = follow
         self.helps = follow.helps if helper_address(follow.helps) else ""
+        self.outside_helps = follow.outside_helps if helper_address(follow.outside_helps) else ""
         self.is_quiet = False
         """True if the follower has asked for no details."""
         self.written_s = now_s
@@ -212,9 +215,12 @@ class Fanout:
         """True if no follower wants the datagrams that only monitors need."""
         return all(each.is_quiet for each in self._followers)
 
-    def relays(self) -> tuple[str, ...]:
-        """Addresses of listeners to suggest to a refused follower."""
+    def relays(self, *, has_rules: bool = False) -> tuple[str, ...]:
+        """Addresses of listeners to suggest to a refused follower. Only one that ``has_rules`` can
+        accept a relay of another authority."""
         followers = [each.helps for each in self._followers if each.helps]
+        if has_rules:
+            followers += [each.outside_helps for each in self._followers if each.outside_helps]
         return referral(followers, self._others, _random)
 
     def _count_of(self, *, own: bool) -> int:
@@ -227,6 +233,8 @@ class Fanout:
             return "it gets no stream itself now"
         if follow.instance in path:
             return "it gets the stream through you"
+        if sum(each.follow.instance == follow.instance for each in self._followers) == 1:
+            return ""  # a follower with a renewed certificate is about to close its old connection
         most = ARCHIVES_MAX if follow.own else self._followers_max
         full = self._count_of(own=follow.own) >= most
         return f"it has {most} followers already" if full else ""
@@ -247,7 +255,8 @@ class Fanout:
         path = self._path()
         if why := self._why_not(follow, path):
             self._count("follower.refused")
-            writer.write(self._framed(AskOther(0, why, self.relays())))
+            relays = self.relays(has_rules=follow.has_rules)
+            writer.write(self._framed(AskOther(0, why, relays)))
             async with asyncio.timeout(CONNECT_S):
                 await writer.drain()
             return
@@ -341,8 +350,14 @@ class FollowerFeed:
     from one task at a time."""
 
     def __init__(
-        self, identity: Identity, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        identity: Identity,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        holder: Holder,
     ) -> None:
+        self.holder: Final = holder
+        """The holder of the other node's certificate."""
         self.path: tuple[int, ...] = ()
         """The nodes between this follower and the voters, nearest first. The path may change while
         the feed runs. A follower that finds itself in the path must leave."""
@@ -442,7 +457,7 @@ class FollowerFeed:
 async def open_feed(
     host: str,
     port: int,
-    context: ssl.SSLContext,
+    context: ssl.SSLContext | Gate,
     check: Check,
     identity: Identity,
     follow: Follow,
@@ -451,12 +466,12 @@ async def open_feed(
     node's certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure,
     or :class:`AskedOtherError` if the node refuses and may suggest others."""
     try:
-        reader, writer, _ = await connect_checked(
+        reader, writer, holder = await connect_checked(
             host, port, context, identity.cluster_id, check, CONNECT_S
         )
     except (OSError, ConfigError) as error:
         raise ConnectionError(_why(error)) from error
-    feed = FollowerFeed(identity, reader, writer)
+    feed = FollowerFeed(identity, reader, writer, holder)
     try:
         async with asyncio.timeout(CONNECT_S):
             await feed.begin(follow)

@@ -1,0 +1,209 @@
+"""Fetching the stream key and the voters' public keys from the voters, over TLS.
+
+``trex_core.stream.key_requests`` decides when to ask. The keys stay in memory, in the process's
+``Credentials``. A listener whose folder has the current keys never asks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.stream.key_requests import KeyRequests, ring_of
+from trex_paxos.core.stream.turns import turns_ms
+from trex_paxos.core.wire.frames import Channel, FrameError, Identity, decode_reply
+from trex_paxos.core.wire.keys import KEY_BYTES
+from trex_paxos.core.wire.messages import Answer, GivenKeys, KeysRequest, Refusal, RefusalReason
+from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S, why_failed, why_not_ask
+from trex_paxos.listeners.source.relay import Revoked
+from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.runtime.aio.waker import Waker
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.net.catchup_client import CatchupLink
+
+LOG: Final = logging.getLogger("trex.listener").getChild("keys")
+LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
+_TOO_OLD: Final = (
+    "it runs TRex 0.5.0 or older, and gives no keys. Upgrade the voters, or bring a folder with "
+    "the current keys.toml"
+)
+
+
+class _NoKeysError(Exception):
+    """A voter has given no stream key. ``leader`` is the voter to ask next, or 0. A refusal
+    ``is_final`` if no other voter can answer otherwise."""
+
+    def __init__(self, why: str, leader: int = 0, *, is_final: bool = False) -> None:
+        super().__init__(why)
+        self.leader = leader
+        self.is_final = is_final
+
+
+class KeyFetcher:
+    """Keeps the keys in ``credentials`` current. ``changed`` is called after each change."""
+
+    def __init__(self, credentials: Credentials, trust: Trust, changed: Callable[[], None]) -> None:
+        self.has_stream_key: Final = asyncio.Event()
+        """Set once there is a stream key, which may be outdated."""
+        self._credentials = credentials
+        self._trust = trust
+        self._changed = changed
+        self._identity = Identity(credentials.cluster_id)
+        self._loop = asyncio.get_running_loop()
+        self._requests = KeyRequests(random.random)
+        self._waker = Waker()
+        self._spread_s = 0.0
+        self._leader = 0
+        self._why_failed = ""
+        self._logged = ""
+        if credentials.keys.stream is None:
+            self._requests.want(self._loop.time())
+        else:
+            self.has_stream_key.set()
+        if not credentials.keys.public:
+            trust.has_asked_for_keys.clear()
+            trust.want_keys = self._want_public
+
+    @property
+    def trouble(self) -> str:
+        """Why the listener cannot decrypt the stream; "" if it can, as far as is known."""
+        has_key = self._credentials.keys.stream is not None
+        if has_key and (not self._why_failed or self._requests.hears_leader(self._loop.time())):
+            return ""
+        state = "its stream key may be outdated" if has_key else "it has no stream key"
+        if not self._why_failed:
+            return f"{state} yet, and asks the voters"
+        return f"{state}, and the voters give none: {self._why_failed}"
+
+    def heard(self, leader: int, epochs: Sequence[int], listeners: int) -> None:
+        """Note a verified heartbeat of ``leader``, and use the keys with the ``epochs`` that the
+        heartbeat lists. A voter of 0.5.0 lists none."""
+        self._leader = leader
+        # Only the leader gives the key, so all listeners take turns at one voter.
+        self._spread_s = turns_ms(listeners, voters=1) / 1000
+        held, lacks_key = self._credentials.keys.stream, False
+        if epochs and held is not None and held.epochs != epochs:
+            ring = ring_of(epochs, self._credentials.stream_keys_known)
+            lacks_key = ring is None
+            if ring is not None:
+                self._credentials.give_stream(ring)
+                self._changed()
+        self._requests.heard(self._loop.time(), self._spread_s, lacks_key=lacks_key)
+        if lacks_key:
+            self._waker.wake()
+        else:
+            self._why_failed = self._logged = ""
+
+    def undecrypted(self) -> None:
+        """Note a datagram in a voter's name that no key here decrypts. It may be forged."""
+        due_s = self._requests.due_s
+        self._requests.undecrypted(self._loop.time(), self._spread_s)
+        if self._requests.due_s != due_s:
+            self._waker.wake()
+
+    def _want_public(self) -> None:
+        self._requests.want(self._loop.time())
+        self._waker.wake()
+
+    async def run(self, revoked: Revoked) -> None:
+        """Ask for the keys whenever that is due, until cancelled."""
+        while True:
+            due_s = self._requests.due_s
+            if due_s is None or self._loop.time() < due_s:
+                await self._waker.wait(due_s)
+                continue
+            self._why_failed = await self._fetch(revoked)
+            self._trust.has_asked_for_keys.set()
+            self._requests.asked(self._loop.time(), has_failed=bool(self._why_failed))
+            if self._why_failed and self._why_failed != self._logged:
+                self._logged = self._why_failed
+                why = f"the voters give this listener no stream key: {self._why_failed}"
+                log_event(LOG, logging.WARNING, "listener.keys.missing", {"why": why})
+
+    async def _fetch(self, revoked: Revoked) -> str:
+        """Ask one voter after another, the leader first. Returns why none has given the stream key;
+        "" after a success."""
+        left = list(self._trust.voters.ids)
+        random.shuffle(left)
+        failures: dict[int, str] = {}
+        while left:
+            voter = self._leader if self._leader in left else left[0]
+            left.remove(voter)
+            try:
+                await self._ask(voter, revoked)
+            except _NoKeysError as error:
+                if error.is_final:
+                    return str(error)
+                failures[voter], self._leader = str(error), error.leader
+            else:
+                return ""
+        return self._credentials.why_invalid() or _summary(failures)
+
+    async def _ask(self, voter: int, revoked: Revoked) -> None:
+        """Get the keys from ``voter``. Raises :class:`_NoKeysError`."""
+        places = self._trust.voters.client_ports(voter)
+        if not places:
+            raise _NoKeysError("neither the log nor the cluster file says where it is")
+        link = None
+        try:
+            check = partial(why_not_ask, voter, revoked)
+            context = self._credentials.client
+            link = await CatchupLink.open(places, context, self._identity, check, Channel.CLIENT)
+            # The public keys need no quorum, so the listener can catch up without a leader.
+            given = await _given(link, KeysRequest(1))
+            self._credentials.give_public(given.public)
+            self._changed()
+            self._trust.has_asked_for_keys.set()
+            if given.leader != voter:
+                why = "it does not lead" if given.leader else "it knows no leader"
+                raise _NoKeysError(why, given.leader)
+            given = await _given(link, KeysRequest(2, stream=True))
+        except (OSError, ConfigError, FrameError) as error:
+            raise _NoKeysError(why_failed(error, link, self._credentials)) from error
+        finally:
+            if link is not None:
+                await link.aclose()
+        if given.stream is None:
+            raise _NoKeysError("it has no stream key itself")
+        self._credentials.give_stream(given.stream)
+        self._changed()
+        self.has_stream_key.set()
+        fields: dict[str, object] = {"voter": voter, "epochs": list(given.stream.epochs)}
+        log_event(LOG, logging.INFO, "listener.keys.fetched", fields)
+
+
+async def _given(link: CatchupLink, request: KeysRequest) -> GivenKeys:
+    """The answer to ``request``. Raises :class:`_NoKeysError` for a refusal."""
+    reply = decode_reply((await link.ask(request, ANSWER_DEADLINE_S)).body)
+    match reply:
+        case Refusal(reason=RefusalReason.MALFORMED):
+            raise _NoKeysError(_TOO_OLD)
+        case Refusal():
+            is_final = reply.reason == RefusalReason.UNAUTHORIZED
+            raise _NoKeysError(reply.detail or "it does not lead", reply.leader, is_final=is_final)
+        case Answer():
+            try:
+                given = msgspec.msgpack.decode(reply.body, type=GivenKeys)
+            except ValueError as error:
+                raise FrameError("body") from error
+            if all(len(key) == KEY_BYTES for key in given.public.values()):
+                return given
+        case _:
+            pass
+    raise FrameError("body")
+
+
+def _summary(failures: dict[int, str]) -> str:
+    """The reasons of all voters, each reason once."""
+    voters_by_reason: dict[str, list[str]] = {}
+    for voter, why in sorted(failures.items()):
+        voters_by_reason.setdefault(why, []).append(str(voter))
+    return "; ".join(f"voter {', '.join(ids)}: {why}" for why, ids in voters_by_reason.items())

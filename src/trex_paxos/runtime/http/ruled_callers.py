@@ -1,0 +1,49 @@
+"""The callers of a listener's port whom the cluster's rules for other authorities admit.
+
+These rules and ``--client-ca`` stay apart: a rule's authority never counts as one of
+``--client-ca``, whose certificates may have all rights of the write credentials.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
+
+from trex_paxos.core.access import Holder
+from trex_paxos.core.access.chains import is_signed_by
+from trex_paxos.core.access.outside import OutsideRules
+from trex_paxos.core.access.outside_certificates import OutsideCertificate, outside_certificate
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.tls_chains import KeptChains
+
+CERTIFICATES_KEPT: Final = 4096
+"""Number of certificates that are kept in parsed form. A port checks each piece of a stream."""
+_is_signed_by: Final = lru_cache(CERTIFICATES_KEPT)(is_signed_by)
+_outside_certificate: Final = lru_cache(CERTIFICATES_KEPT)(outside_certificate)
+
+
+class RuledCallers:
+    """Applies the rules that ``rules`` returns to the callers of one port. ``credentials`` have the
+    cluster's authority."""
+
+    def __init__(
+        self, credentials: Credentials, chains: KeptChains, rules: Callable[[], OutsideRules]
+    ) -> None:
+        self.rules: Final = rules
+        self._credentials = credentials
+        self._chains = chains
+
+    def certificate_of(self, session: ssl.SSLObject) -> OutsideCertificate | None:
+        """The caller's certificate; None if the cluster's key has signed that certificate. Raises
+        :class:`ConfigError` if the certificate cannot be read."""
+        shown = session.getpeercert(binary_form=True) or b""
+        if _is_signed_by(shown, self._credentials.authorities):
+            return None
+        return _outside_certificate(shown, self._chains.of(session))
+
+    def holder_for(self, certificate: OutsideCertificate) -> Holder:
+        """The holder of ``certificate`` by the present rules and time."""
+        return self.rules().holder_for(certificate, time.time())

@@ -1,0 +1,48 @@
+"""The chains of certificates that TLS has verified for a port's clients."""
+
+from __future__ import annotations
+
+import hashlib
+import ssl
+from typing import Any, Final, cast
+from weakref import WeakKeyDictionary
+
+from trex_paxos.core.access.chains import Chain, ChainLink
+
+CHAINS_KEPT: Final = 20_480
+"""Number of clients whose chains are kept for resumed sessions. OpenSSL keeps as many sessions."""
+
+
+def verified_chain(session: ssl.SSLObject) -> Chain:
+    """The chain that TLS has verified; empty for a resumed session. Python has a public method for
+    this only from 3.13 on."""
+    chain = cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
+    return tuple(
+        ChainLink(
+            ssl.PEM_cert_to_DER_cert(each.public_bytes()),
+            ssl.cert_time_to_seconds(each.get_info()["notAfter"]),
+        )
+        for each in chain
+    )
+
+
+class KeptChains:
+    """The chains of a port at which clients can resume their sessions."""
+
+    def __init__(self) -> None:
+        self._by_connection: WeakKeyDictionary[ssl.SSLObject, Chain] = WeakKeyDictionary()
+        self._by_client: dict[bytes, Chain] = {}
+
+    def of(self, session: ssl.SSLObject) -> Chain:
+        """The certificates that TLS has verified, the client's first. A resumed session has only
+        the client's certificate, so call this method after every handshake, to remember the
+        others."""
+        chain = self._by_connection.get(session)
+        if chain is None:
+            client = hashlib.sha256(session.getpeercert(binary_form=True) or b"").digest()
+            earlier = self._by_client.pop(client, ())
+            chain = verified_chain(session) or earlier
+            self._by_connection[session] = self._by_client[client] = chain
+            if len(self._by_client) > CHAINS_KEPT:
+                del self._by_client[next(iter(self._by_client))]
+        return chain

@@ -1,0 +1,69 @@
+"""Moving to a new connection with the leader when another authority has renewed the certificate.
+
+A voter ends such a connection when the certificate that the connection has shown expires. So the
+client opens the next connection first, and only then leaves the old one. No lease notices that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.runtime.aio.lazy_timers import sleep_about
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.driver.connection import _Link, _LinkLost
+from trex_paxos.voters.driver.dialer import Greet
+from trex_paxos.voters.driver.own_certificate import look_at
+
+LOOK_S: Final = 1.0
+"""Seconds between two looks at the files. The pause doubles while a new certificate is refused."""
+LOOK_S_MAX: Final = 16.0
+
+
+class Renewal:
+    """Opens the successor of ``link``, a connection to the leader at ``place``."""
+
+    def __init__(
+        self, link: _Link, place: VoterEntry, credentials: Credentials, greet: Greet
+    ) -> None:
+        self._shown = link.shown
+        self._place = place
+        self._credentials = credentials
+        self._greet = greet
+        self._successor: _Link | None = None
+
+    def take(self) -> _Link | None:
+        """The new connection, which the caller must close; None if there is none."""
+        successor, self._successor = self._successor, None
+        return successor
+
+    @asynccontextmanager
+    async def watching(self, ready: Callable[[], None]) -> AsyncIterator[None]:
+        """Watch the files during the block, and call ``ready`` when the new connection is open. A
+        connection that was not taken is closed at the end of the block."""
+        if not self._credentials.holder.is_outside:
+            yield
+            return
+        task = asyncio.create_task(self._connect_again(ready))
+        try:
+            yield
+        finally:
+            task.cancel()
+            if (unused := self.take()) is not None:
+                unused.close()
+
+    async def _connect_again(self, ready: Callable[[], None]) -> None:
+        pause_s = LOOK_S
+        while self._successor is None:
+            await sleep_about(pause_s)
+            look_at(self._credentials)
+            if self._credentials.holder == self._shown:
+                continue
+            # While the new certificate is refused, the old connection goes on.
+            with suppress(_LinkLost):
+                self._successor, _ = await self._greet(self._place)
+            pause_s = min(2 * pause_s, LOOK_S_MAX)
+        ready()
