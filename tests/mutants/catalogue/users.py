@@ -103,7 +103,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),
     ("token-stream", "a removed token gets no further change", AUTH, "if caller.proof is not None:", "if caller.grant is not None:", "listeners/http/test_service.py::test_a_removed_token_gets_no_further_change"),
     ("port-expired", "a port with an expired certificate is not ready", CREDENTIALS, "if tls and not tls.validity.is_valid():", "if False:", DATES),
-    ("port-intermediate", "the intermediates of a port's certificate expire", VALIDITY, "self.until_s = min(", "self.until_s = max(", DATES),
+    ("port-intermediate", "the intermediates of a port's certificate expire", VALIDITY, "self._first_to_end = min(", "self._first_to_end = max(", DATES),
     ("starts-unusable", "a listener does not start with a file that it cannot use", PORTS_SETUP, "        read_users(users)\n", "        pass\n", USELESS),
 ))
 # fmt: on
