@@ -150,7 +150,7 @@ def test_a_bundle_may_have_comments_keys_and_the_marks_of_windows(tmp_path):
 @pytest.mark.parametrize(
     ("shown", "event", "words"),
     [
-        (Issued("server", left_s=29 * DAY_S), "ends", "expires on"),
+        (Issued("server", left_s=4 * DAY_S, from_s=-86 * DAY_S), "ends", "expires on"),
         (Issued("server", left_s=-1), "invalid", "has expired"),
         (Issued("server", Issued("old", ROOT, -1)), "invalid", "has expired"),
         (Issued("server", from_s=DAY_S), "invalid", "not valid before"),
