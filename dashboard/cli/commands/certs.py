@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from trex_paxos.dashboard.cli.commands.revoke import cert_revoke
+from trex_paxos.dashboard.cli.commands.trust import cert_rules, cert_shut_out, cert_trust
 from trex_paxos.dashboard.cli.common import USAGE, Call, end, on_cluster, say
 
 if TYPE_CHECKING:
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.credentials import Keys
 
-cert_app = typer.Typer(help="Certificates: issue, renew, list, revoke.", no_args_is_help=True)
+cert_app = typer.Typer(
+    help="Certificates: issue, renew, list, revoke, trust.", no_args_is_help=True
+)
 keys_app = typer.Typer(help="Keys that encrypt datagrams: list, rotate.", no_args_is_help=True)
 
 REVOKED_S: Final = 1.0
@@ -285,6 +288,9 @@ def _state(holder: Holder, revoked: frozenset[str]) -> str:
 
 
 cert_app.command("revoke")(cert_revoke)
+cert_app.command("trust")(cert_trust)
+cert_app.command("rules")(cert_rules)
+cert_app.command("shut-out")(cert_shut_out)
 
 
 @keys_app.command("show")

@@ -71,7 +71,8 @@ def cert_revoke(
         end(
             REFUSED,
             f"no certificate was issued here to {who!r}, none is in {base / FOLDER}, and it is no "
-            "serial number (32 to 40 hexadecimal digits). `trex cert show` lists names and serials",
+            "serial number (32 to 40 hexadecimal digits). `trex cert show` lists names and "
+            "serials. For a certificate of another authority, use `trex cert shut-out`",
         )
     authority_is_here = (base / AUTHORITY_FOLDER / ISSUED_FOLDER).is_dir()
     if not authority_is_here:

@@ -1,0 +1,397 @@
+"""Commands for other authorities: ``trex cert trust``, ``rules`` and ``shut-out``."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from trex_paxos.dashboard.cli.common import REFUSED, USAGE, Call, Rows, end, on_cluster, say
+
+if TYPE_CHECKING:
+    from trex_paxos.core.access.outside import OutsideRules, Rule
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.voters.client import Client
+    from trex_paxos.voters.driver.errors import Unavailable
+
+WRITES_MAX: Final = 100
+"""How often a command tries to write a rule. An attempt fails only if another has succeeded."""
+APPLIED_S: Final = 2.0
+"""How long a command that takes rights away waits for each voter to apply that."""
+LOOK_S: Final = 0.05
+
+
+@on_cluster()
+def cert_trust(
+    call: Call,
+    name: Annotated[str, typer.Argument(metavar="RULE", help="Name of the rule.")],
+    ca: Annotated[
+        Path | None,
+        typer.Option(
+            "--ca",
+            metavar="FILE",
+            help="The certificates of the other authority, as PEM. Alone, this replaces only the "
+            "rule's authorities.",
+        ),
+    ] = None,
+    match: Annotated[
+        str | None,
+        typer.Option(
+            "--match",
+            metavar="PATTERN",
+            help="The DNS name or SPIFFE URI that a certificate must have. A * stands for one "
+            "label or segment.",
+        ),
+    ] = None,
+    role: Annotated[str | None, typer.Option("--role", help="reader, writer or listener.")] = None,
+    prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--prefix",
+            help="A writer may only change keys and member ids that begin with this (default: "
+            "all). {name}/ stands for the part that fits the *. May be repeated.",
+        ),
+    ] = None,
+    read_prefix: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--read-prefix",
+            help="A reader or writer may only read what begins with this or with a --prefix "
+            "(default: all). May be repeated.",
+        ),
+    ] = None,
+    follow: Annotated[
+        bool,
+        typer.Option("--follow", help="A writer may also receive the stream, with all data."),
+    ] = False,
+    common_name: Annotated[
+        bool, typer.Option("--common-name", help="PATTERN is for the common name.")
+    ] = False,
+    confirm: Annotated[
+        bool, typer.Option("--confirm", help="Turn the rule on again after a restore.")
+    ] = False,
+    remove: Annotated[bool, typer.Option("--remove", help="Remove the rule.")] = False,
+) -> None:
+    """Give rights to the certificates of another authority, such as Vault or cert-manager.
+
+    With --ca, --match and --role, this makes or replaces the rule. A holder is then called
+    RULE/NAME. After a restore, a rule stays off until you give --confirm.
+    """
+    from msgspec.structs import replace
+
+    from trex_paxos.core.access.outside import RULE_ROLES, Rule, why_no_rule_name
+    from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.dashboard.admin.trust import bundle_in
+    from trex_paxos.runtime.credentials import Credentials
+
+    has_rights = any(
+        (match is not None, role is not None, prefix, read_prefix, follow, common_name)
+    )
+    if [ca is not None or has_rights, confirm, remove].count(True) != 1:
+        end(USAGE, "give --ca with the rule's options, or only --confirm, or only --remove")
+    if remove:  # also a key whose name is not that of a rule
+        call.run(lambda client: _remove(call, client, name))
+        return
+    if why := why_no_rule_name(name):
+        end(USAGE, why)
+    cluster, base = call.read_cluster()
+    here = cluster.cluster_id_bytes.hex()
+    if confirm:
+        _change(call, name, lambda old: replace(_existing(name, old), cluster=here))
+        return
+    if ca is None or (has_rights and (match is None or role is None)):
+        end(USAGE, "a rule is always written whole. Give --ca, --match and --role")
+    own = Credentials(call.credentials_folder(base), cluster.cluster_id_bytes).authorities
+    bundle = bundle_in(ca, own, time.time())
+    if match is None:
+        _change(call, name, lambda old: replace(_existing(name, old), ca=bundle))
+        return
+    known = next((each for each in RULE_ROLES if each == role), None)
+    if known is None:
+        end(USAGE, f"--role of a rule is reader, writer or listener, not {role!r}")
+    prefixes, read_prefixes = tuple(prefix or ()), tuple(read_prefix or ())
+    try:
+        new = Rule(here, bundle, match, known, prefixes, read_prefixes, follow, common_name)
+    except ConfigError as error:
+        end(USAGE, str(error))
+    # A script that sets up the rules knows nothing of the shut-outs that a restore has lost.
+    _change(call, name, lambda old: replace(new, cluster=old.cluster) if old else new)
+
+
+def _existing(name: str, rule: Rule | None) -> Rule:
+    if rule is None:
+        end(
+            REFUSED,
+            f"there is no readable rule {name!r}. `trex cert rules` lists the rules. To make one, "
+            "give --ca, --match and --role",
+        )
+    return rule
+
+
+def _change(call: Call, name: str, change: Callable[[Rule | None], Rule]) -> None:
+    """Replace the rule ``name`` by the result of ``change``, which gets the present rule."""
+
+    async def work(client: Client) -> Rows:
+        _check_versions(await _voters_for_admin(call, client))
+        rules = await _write_rule(client, name, change)
+        _say_competitors(name, rules)
+        if not rules.is_on(rules.rules[name]):
+            say(_off_words(name))
+        return [_rule_row(call, name, rules)]
+
+    call.run(work)
+
+
+async def _write_rule(
+    client: Client, name: str, change: Callable[[Rule | None], Rule]
+) -> OutsideRules:
+    """Write the rule, and return all rules after that."""
+    from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
+    from trex_paxos.dashboard.admin.trust import RULES_MAX
+    from trex_paxos.dashboard.health.trust_rules import read_rules
+    from trex_paxos.voters.driver.errors import Rejected, TrexError
+
+    for _ in range(WRITES_MAX):
+        rules, slots = await read_rules(client)
+        text = rule_text(change(rules.rules.get(name)))
+        if text == rules.keys.rules.get(name):
+            return rules
+        if name not in slots and len(slots) >= RULES_MAX:
+            end(
+                REFUSED,
+                f"the cluster has {len(slots)} rules, and takes at most {RULES_MAX}. Remove one "
+                "with `trex cert trust RULE --remove`, or use a * in the patterns",
+            )
+        try:
+            await client.cas(RULE_PREFIX + name, slots.get(name, 0), text)
+        except Rejected as error:
+            if error.reason != "cas_failed":
+                raise
+        else:
+            keys = RuleKeys(rules.keys.rules | {name: text})
+            return OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
+    raise TrexError(f"another command keeps changing the rule {name!r}. Stop it, and repeat this")
+
+
+async def _voters_for_admin(call: Call, client: Client) -> dict[int, Status | Unavailable]:
+    """The status of each voter. Exits unless the user is an admin of a cluster that has keys."""
+    from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
+    from trex_paxos.dashboard.health.revoked import has_own_machine
+    from trex_paxos.voters.driver.driver import grant_held_by
+
+    # A certificate with read prefixes would get an empty list, and no refusal.
+    if (grant := grant_held_by(client.driver)).role != "admin":
+        end(REFUSED, f"{grant.name!r} is no admin. Give an admin's folder with --credentials")
+    found = await ask_statuses(client.driver, call.deadline_s)
+    if has_own_machine(found.values()):
+        end(
+            REFUSED,
+            "rules for other authorities are keys, and these voters run a `Machine` of your own, "
+            "which has no keys. Use `trex cert issue` and `trex cert revoke`",
+        )
+    return found
+
+
+def _check_versions(found: dict[int, Status | Unavailable]) -> None:
+    from trex_paxos.core.wire.messages import Status
+
+    answered = {voter: each for voter, each in found.items() if isinstance(each, Status)}
+    if old := [
+        f"voter {v} runs {each.version}" for v, each in answered.items() if not each.has_rules
+    ]:
+        end(
+            REFUSED,
+            f"nothing was changed: {', '.join(old)}, which is too old for rules, and would refuse "
+            "these certificates. Upgrade all voters first",
+        )
+    for voter in sorted(found.keys() - answered.keys()):
+        say(
+            f"Voter {voter} did not answer, so its version was not checked. A voter of 0.5.0 or "
+            "older refuses these certificates."
+        )
+
+
+def _say_competitors(name: str, rules: OutsideRules) -> None:
+    from trex_paxos.dashboard.admin.trust import may_compete
+
+    order = list(rules.rules)
+    for other, rule in rules.rules.items():
+        if other != name and may_compete(rule, rules.rules[name]):
+            first, second = sorted((name, other), key=order.index)
+            say(
+                f"The rule {first!r} decides before {second!r}. A certificate that fits both gets "
+                f"only the rights of {first!r}."
+            )
+
+
+def _off_words(name: str) -> str:
+    return (
+        f"The rule {name!r} is off since a restore. Shut out again each name that was shut out "
+        f"after the backup. Then run `trex cert trust {name} --confirm`."
+    )
+
+
+async def _remove(call: Call, client: Client, name: str) -> Rows:
+    from trex_paxos.core.access.outside import RULE_PREFIX
+    from trex_paxos.dashboard.admin.trust import may_compete
+    from trex_paxos.dashboard.health.trust_rules import read_rules
+
+    await _voters_for_admin(call, client)
+    rules, slots = await read_rules(client)
+    if name not in slots:
+        end(REFUSED, f"there is no rule {name!r}. `trex cert rules` lists the rules")
+    slot = (await client.delete(RULE_PREFIX + name)).slot
+    await _say_who_lacks(client, slot)
+    if removed := rules.rules.get(name):
+        for other, rule in rules.rules.items():
+            if other != name and may_compete(rule, removed):
+                say(f"The rule {other!r} ({rule.match}) may still admit some of these holders.")
+        if _follows(removed):
+            say("The holders keep the stream key. To replace it: `trex keys rotate --ring stream`.")
+    return [{"removed": name, "slot": slot}]
+
+
+async def _say_who_lacks(client: Client, slot: int) -> None:
+    """Wait briefly until all voters have applied ``slot``, and name those that have not."""
+    import anyio
+
+    from trex_paxos.core.wire.messages import Status
+
+    lacking = set(client.driver.cluster.voter_ids)
+    with anyio.move_on_after(APPLIED_S):
+        while True:
+            found = await client.driver.statuses(APPLIED_S / 2)
+            answered = {voter: each for voter, each in found.items() if isinstance(each, Status)}
+            lacking -= {voter for voter, each in answered.items() if each.applied >= slot}
+            if lacking.isdisjoint(answered):
+                break
+            await anyio.sleep(LOOK_S)
+    for voter in sorted(lacking):
+        say(
+            f"Voter {voter} has not confirmed this. If it runs, a holder can still read its older "
+            "data there until that voter has caught up."
+        )
+
+
+def _follows(rule: Rule) -> bool:
+    return rule.follows or rule.role == "listener"
+
+
+@on_cluster()
+async def cert_rules(client: Client, call: Call) -> None:
+    """List the rules for other authorities, in the order in which they decide, and the names that
+    are shut out."""
+    from trex_paxos.dashboard.health.trust_rules import read_rules, read_shut_out
+
+    await _voters_for_admin(call, client)
+    rules, _ = await read_rules(client)
+    rows = [_rule_row(call, name, rules) for name in rules.rules]
+    rows += [
+        {"rule": name, "state": "unreadable", "why": why} for name, why in rules.unreadable.items()
+    ]
+    names = [_shut_out_row(name, slot) for name, slot in (await read_shut_out(client)).items()]
+    if call.as_json:
+        call.show(rows + names)
+        return
+    columns = [column for column in (rows[0] if rows else ()) if column != "why"]
+    rows = [{column: row.get(column) for column in columns} for row in rows]
+    call.show(rows, "no rules. `trex cert trust` makes one")
+    call.show(names, "no name is shut out")
+    for name, rule in rules.rules.items():
+        if not rules.is_on(rule):
+            say(_off_words(name))
+    for name, why in rules.unreadable.items():
+        say(f"The rule {name!r} admits nobody: {why}. Replace or remove it with `trex cert trust`.")
+
+
+def _rule_row(call: Call, name: str, rules: OutsideRules) -> dict[str, object]:
+    from trex_paxos.dashboard.health.trust_rules import authorities_of
+    from trex_paxos.runtime.credentials import date
+
+    rule = rules.rules[name]
+    # A table shows None as "-", which people take for "nothing".
+    unlimited = None if call.as_json else "all"
+    authorities = [
+        {"subject": each.subject, "good until": date(each.not_after_s)}
+        for each in authorities_of(rule)
+    ]
+    lines = "\n".join(f"{each['subject']} until {each['good until']}" for each in authorities)
+    return {
+        "rule": name,
+        "state": "on" if rules.is_on(rule) else "off",
+        "match": rule.match,
+        "common name": rule.by_common_name,
+        "role": rule.role,
+        "prefixes": ", ".join(rule.prefixes) or (unlimited if rule.role == "writer" else None),
+        "read prefixes": ", ".join(rule.read_prefixes) or unlimited,
+        "follows": _follows(rule),
+        "authorities": authorities if call.as_json else lines,
+    }
+
+
+def _shut_out_row(name: str, slot: int) -> dict[str, object]:
+    return {"shut out": name, "slot": slot}
+
+
+@on_cluster()
+async def cert_shut_out(
+    client: Client,
+    call: Call,
+    given: Annotated[
+        str,
+        typer.Argument(
+            metavar="NAME", help="The name in the certificate, or RULE/NAME as in the history."
+        ),
+    ],
+    undo: Annotated[bool, typer.Option("--undo", help="Admit the name again.")] = False,
+) -> Rows:
+    """Refuse every certificate of another authority that has this name, under all rules.
+
+    After a theft: end the machine's login at the issuer, shut its name out, and then replace the
+    stream key (`trex keys rotate --ring stream`).
+    """
+    from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
+    from trex_paxos.dashboard.admin.trust import name_in
+
+    await _voters_for_admin(call, client)
+    name = name_in(given)
+    held = await client.get(SHUT_OUT_PREFIX + name)
+    if undo:
+        if held is None:
+            end(REFUSED, f"the name {name!r} is not shut out. `trex cert rules` lists the names")
+        return [{"admitted": name, "slot": (await client.delete(held.key)).slot}]
+    slot = await _shut_out(client, name) if held is None else held.slot
+    await _say_who_lacks(client, slot)
+    say(
+        "Still to do after a theft: end the machine's login at the issuer, or the thief may get "
+        "another name. If the machine could receive the stream, then replace the stream key: "
+        "`trex keys rotate --ring stream`."
+    )
+    return [_shut_out_row(name, slot)]
+
+
+async def _shut_out(client: Client, name: str) -> int:
+    """Write the key that shuts out ``name``, and return the slot."""
+    from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
+    from trex_paxos.dashboard.admin.trust import SHUT_OUTS_MAX, why_no_holder
+    from trex_paxos.dashboard.health.trust_rules import read_rules, read_shut_out
+
+    rules, _ = await read_rules(client)
+    if why := why_no_holder(name, rules):
+        end(REFUSED, f"nobody was shut out: {why}")
+    if len(await read_shut_out(client)) >= SHUT_OUTS_MAX:
+        end(
+            REFUSED,
+            f"nobody was shut out: the list is full, with {SHUT_OUTS_MAX:,} names. Take off a name "
+            "whose login and certificates have ended: `trex cert shut-out NAME --undo`",
+        )
+    slot = (await client.put(SHUT_OUT_PREFIX + name, "")).slot
+    if not rules.rules:
+        say(
+            "There is no rule, so this only affects later rules. For a certificate of the cluster, "
+            "use `trex cert revoke`."
+        )
+    return slot
