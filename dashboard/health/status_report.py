@@ -277,7 +277,7 @@ def status_json(
         }
         if isinstance(each, Status):
             fields = msgspec.structs.asdict(each)
-            del fields["id"]
+            del fields["id"], fields["grant"]  # these are about the request, not the voter
             fields |= {
                 "chain": each.chain.hex(),
                 "incarnation": f"{each.incarnation:016x}",

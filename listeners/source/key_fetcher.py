@@ -83,7 +83,7 @@ class KeyFetcher:
             return f"{state} yet, and asks the voters"
         return f"{state}, and the voters give none: {self._why_failed}"
 
-    def heard(self, leader: int, epochs: Sequence[int], listeners: int) -> None:
+    def heard(self, leader: int, epochs: Sequence[int] | None, listeners: int) -> None:
         """Note a verified heartbeat of ``leader``, and use the keys with the ``epochs`` that the
         heartbeat lists. A voter of 0.5.0 lists none."""
         self._leader = leader

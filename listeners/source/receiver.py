@@ -353,7 +353,7 @@ class Source:
             raise ConfigError(why_no_listener(credentials))
         # Until the voters give the key, this one decrypts nothing, and nothing is sent.
         ring = ring or KeyRing((Key(EPOCH_MAX, secrets.token_bytes(KEY_BYTES)),))
-        self._epoch = ring.first.epoch
+        self._epoch, self._has_one_key = ring.first.epoch, len(ring.keys) == 1
         self.keys: Final = KeyFetcher(credentials, self.trust, self._use_keys)
         salt = secrets.token_bytes(STREAM_SALT_BYTES)
         marks = self.trust.marks
@@ -539,7 +539,7 @@ class Source:
         if ring is not None:
             self._opener.use(ring)
             self._sealer.use(ring.first)
-            self._epoch = ring.first.epoch
+            self._epoch, self._has_one_key = ring.first.epoch, len(ring.keys) == 1
             self.keys.has_stream_key.set()
         self.trust.use(self.trust.voters)  # the keys may name other voters
 
@@ -570,7 +570,16 @@ class Source:
         conflicting logs."""
         if not self._believed and self._inbox:
             self._take_inbox()
+            self._note_streamed()
         return self._believed.popleft() if self._believed else None
+
+    def _note_streamed(self) -> None:
+        """Allow repairs of the slots that have just come by the stream, if there is only one key
+        under which they can have come."""
+        if self._has_one_key:
+            for _, message in self._believed:
+                if type(message) is StreamRun:
+                    self._repairs.streamed_up_to(message.first + len(message.values) - 1)
 
     def done(self, slot: int) -> None:
         """Record that everything up to ``slot`` was delivered."""
@@ -685,7 +694,7 @@ class Source:
                 if not self._is_new_heartbeat(whole.sender, message, body, origin):
                     return None
                 if whole.epoch == self._epoch:
-                    self._repairs.streamed = max(self._repairs.streamed, message.tip_slot)
+                    self._repairs.streamed_up_to(message.tip_slot)
             case ListenerReport():
                 message = incoming(message)
                 self._note_address(message)

@@ -286,9 +286,13 @@ class RepairSender:
         self._next: asyncio.Handle | None = None
         self._closed = False
         self.streamed = 0
-        """The newest slot of a signed heartbeat that came under the key with which this listener
-        encrypts. Later slots may have come by catch-up after a rotation that this listener has
-        missed. Sending those under the old key would show them to a stolen machine."""
+        """The newest slot that the stream has brought or announced under the key with which this
+        listener encrypts. Later slots may have come by catch-up, after a rotation that this
+        listener has missed. Sending those under the old key would show them to a thief."""
+
+    def streamed_up_to(self, slot: int) -> None:
+        """Raise :attr:`streamed`. A voter's signature must prove ``slot``."""
+        self.streamed = max(self.streamed, slot)
 
     def request(self, wanted: RepairRequest) -> None:
         """Queue a request that is addressed to this listener."""

@@ -20,7 +20,8 @@ from tests.runtime.secured import OLD, client, logged, tls_of
 from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
-from trex_paxos.runtime.http import authorities, guard
+from trex_paxos.runtime import tls_chains
+from trex_paxos.runtime.http import guard
 from trex_paxos.runtime.http.credentials import Tokens, port_trouble
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
@@ -105,7 +106,7 @@ def test_an_open_or_resumed_connection_needs_its_authority(
 
 
 def test_a_resumed_session_whose_chain_is_forgotten_is_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr(authorities, "CHAINS_KEPT", 0)
+    monkeypatch.setattr(tls_chains, "CHAINS_KEPT", 0)
     port = Port(tmp_path, ROOT)
     first = port.connect()
     assert port.verdict(first) == port.verdict(first) == "user app"

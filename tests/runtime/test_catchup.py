@@ -26,6 +26,7 @@ from trex_paxos.runtime.net.acceptor import HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import serve_connection
+from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.sockets import server_socket
 
 CLUSTER = make_cluster()
@@ -72,7 +73,9 @@ class Service:
         self.events.append(error.errno)
 
     async def serve(self, reader, writer):
-        await serve_connection(self, WHO.cluster_id, reader, writer, graceful=True)
+        await serve_connection(
+            self, WHO.cluster_id, Gate(papers(CLUSTER, "voter-1")), reader, writer, graceful=True
+        )
         self.ended.set()
 
     async def link(self, *before, check=lambda _holder: ""):

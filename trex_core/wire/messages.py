@@ -971,8 +971,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first of ``Status.member_troubles``, without prefixes and names."""
     is_certificate_due: bool | None = None
     """True if the voter's certificate is due for renewal. None: not reported."""
-    stream_epochs: tuple[Number, ...] = ()
-    """The epochs of the leader's stream keys, the one that encrypts first. Empty: not reported."""
+    stream_epochs: tuple[Number, ...] | None = None
+    """The epochs of the leader's stream keys, the one that encrypts first. None: not reported."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):

@@ -58,7 +58,7 @@ TROUBLES_PER_TIP: Final = 3
 """Number of the rings' troubles in each tip."""
 WHY_CHARS_MAX: Final = 96
 """Maximum length of the reason for each role change, in ASCII characters."""
-ERROR_BYTES_MAX: Final = 128
+ERROR_BYTES_MAX: Final = 112
 """Maximum length in the stream's heartbeat of the reason why a snapshot failed, in bytes."""
 LATE_LEASES_S: Final = 300.0
 """For how many seconds a status reports a late lease. The log warns at most once in that time."""
@@ -432,7 +432,7 @@ class StatusReporter:
             quorum_age_ms=self._quorum_age_ms(state) if state.leader != NO_BALLOT else -1,
             age_ms=self.age.age_ms(now_ms),
             clock_ms=now_ms,
-            stream_epochs=stream.epochs if stream and isinstance(role, Leader) else (),
+            stream_epochs=stream.epochs if stream and isinstance(role, Leader) else None,
             member_troubles=tuple(
                 msgspec.structs.replace(each, prefix="", names=())
                 for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]

@@ -227,7 +227,14 @@ def test_behind_and_lag_are_of_those_that_are_heard():
     assert digest.rows == ()
 
 
-@pytest.mark.parametrize("bytes_max", [153, 500, 1000])
+def digest_bytes(name):
+    """The least size of a digest that has a row for the listener ``name``."""
+    roster = Roster()
+    roster.heard(report(name), 0)
+    return next(size for size in range(DIGEST_BYTES, 1000) if roster.digest(0, size).rows)
+
+
+@pytest.mark.parametrize("bytes_max", [digest_bytes(f"listener-{'x' * 59}-179"), 500, 1000])
 def test_successive_digests_show_every_listener_in_turn_and_fit(bytes_max):
     roster = Roster()
     names = {f"listener-{'x' * (index % 60)}-{index}" for index in range(200)}
@@ -247,7 +254,7 @@ def test_one_row_too_long_for_a_digest_does_not_stop_the_others():
     roster.heard(report("x" * NAME_BYTES_MAX), 0)
     roster.heard(report("a"), 0)
     for _ in range(3):
-        assert [seen.report.name for seen in roster.digest(0, 83).rows] == ["a"]
+        assert [seen.report.name for seen in roster.digest(0, digest_bytes("a")).rows] == ["a"]
 
 
 def test_the_largest_of_everything_fits_what_its_row_is_counted_for():

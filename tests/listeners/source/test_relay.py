@@ -66,7 +66,7 @@ def relay_of(backbone, trust, counters):
     fanout = Fanout(
         identity, Counter().update, followers_max=8, path=lambda: (HELPER,), up=lambda *_: None
     )
-    return Relay(backbone.cluster, held(backbone.cluster), trust, counters, fanout, lambda _: None)
+    return Relay(backbone.cluster, trust, counters, fanout, lambda _: None)
 
 
 def following(backbone, name, **arguments):
@@ -295,13 +295,14 @@ async def relaying(backbone, trust, counters, *, revoked=frozenset):
 
 def client_of(backbone, relay, *, papers=None, trust=None, revoked=frozenset):
     host, _, port = relay.address.rpartition(":")
+    papers = papers or held(backbone.cluster)
     return CatchupClient(
         backbone.cluster,
-        papers or held(backbone.cluster),
+        papers,
         "me",
         Counter(),
         None,
-        trust or trusting(backbone),
+        trust or Trust(backbone.cluster, papers, Counter()),
         addresses={HELPER: (host, int(port))},
         revoked=revoked,
     )

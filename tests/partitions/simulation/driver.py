@@ -46,7 +46,7 @@ class Driver:
         self.cuts = 0
         self.stalled_until_s = 0.0
         """Until then its commands wait, as at an overloaded leader, but its reads are answered."""
-        self._identity = SimpleNamespace(grant=Grant("simulated", "writer"))
+        self._identity = SimpleNamespace(grant=Grant("simulated", "writer"), is_grant_known=True)
         self._world = world
         self._voters = world.voters
         self._process = process

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 from tests.partitions.simulation.clock import Loop
 from tests.simulator.staleness.network import Followers, LocalClock, Process
+from trex_paxos.core.access import Grant, Holder
 from trex_paxos.core.stream import learner
 from trex_paxos.core.stream.freshness import ListenerFreshness
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, StreamTip
@@ -24,6 +25,7 @@ from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.net import catchup_client
 from trex_paxos.runtime.net.fanout import CONNECT_S, FollowerFeed
+from trex_paxos.runtime.net.gate import Gate
 
 
 @contextmanager
@@ -51,8 +53,13 @@ async def _next_in(queue):
     return item
 
 
+HOLDER = Holder(Grant("simulated", "listener"), "1", 0, 1 << 62)
+
+
 class Feed(FollowerFeed):
     """A connection without a socket. The timeout for a silent feed is the shipped one."""
+
+    holder = HOLDER
 
     def __init__(self, listener):
         self.listener = listener
@@ -96,9 +103,10 @@ class Listener(Process):
         self.run(self._start)
 
     def _start(self):
+        credentials = SimpleNamespace(client=None, holder=HOLDER, why_invalid=lambda: "")
         self._subscriber = unicast.UnicastSubscriber(
             self.world.cluster,
-            SimpleNamespace(client=None, why_invalid=lambda: ""),
+            credentials,
             self.name,
             self.id,
             voters=lambda: Voters(self.world.cluster),
@@ -106,6 +114,7 @@ class Listener(Process):
             moved=self._moved,
             joined=lambda: True,
             freshness=self.freshness,
+            gate=Gate(credentials),
         )
         self._spawn(self._subscriber.run(revoked=frozenset))
         self._learn(learner.TimeIs(self.local.now_ms))

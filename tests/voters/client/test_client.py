@@ -911,8 +911,9 @@ async def test_a_caller_that_is_cancelled_just_when_it_is_connected_leaves_no_co
     monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", connect_and_wait)
     monkeypatch.setattr(link_module, "look_at", lambda _: None)
     entry = VoterEntry(1, "127.0.0.1", 1, 2, 3, "")
+    credentials = SimpleNamespace(client=None, holder=None, why_unanswered="")
     with pytest.raises(_LinkLost, match="no connection in 0 s"):
-        async with link_module._linked(entry, CLUSTER_ID, SimpleNamespace(client=None), 0):
+        async with link_module._linked(entry, CLUSTER_ID, credentials, 0):
             pytest.fail("nobody is there")
     assert wires[0].aborted
 

@@ -94,6 +94,7 @@ def worst_digest(transitions=8):
         agreed=Fingerprints(1 << 31, 1 << 31, *[((MOST, MOST),) * HASHES_SENT] * 2),
         divergence=Divergence(MOST, (0xFFFF,) * 6, True, False, MOST, (MOST,) * 6),
         snapshot_error="e" * ERROR_BYTES_MAX, age_ms=MOST, clock_ms=MOST,
+        stream_epochs=(0xFFFF,) * 4,
     )  # fmt: skip
 
 
