@@ -150,7 +150,7 @@ class Reports:
         replica = self._replica
         counters, kept, storage = replica.counters, replica.kept, replica.storage
         now_ms = replica.now_ms()
-        own = replica.certificate()
+        own, keys = replica.certificate(), replica.stream_keys()
         replica.source.report(
             ListenerReport(
                 name=self._name,
@@ -190,6 +190,7 @@ class Reports:
                 age_ms=replica.age_ms(),
                 is_store_stopped=storage is not None and storage.writer.refusal is not None,
                 has_old_file=self._has_old_file,
+                stream_epochs=keys.epochs if keys else (),
             )
         )
         self._reported = True

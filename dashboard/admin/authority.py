@@ -250,6 +250,11 @@ class Authority:
         name the ``hosts`` of an endpoint. Later certificates in the same folder keep that key type,
         and keep the hosts unless other hosts are given.
         """
+        if "/" in grant.name:
+            raise ConfigError(
+                f"the name {grant.name!r} has a slash, which marks the holders of another "
+                "authority. Choose another name"
+            )
         with self._turn():
             return self._issue(grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=hosts)
 
@@ -504,7 +509,7 @@ class Authority:
             return (
                 "a folder of credentials did not have the current keys (an earlier step was "
                 "interrupted, or an old copy was put there). It has them now, and no step was "
-                "taken. Copy the folders to their machines, then give this command again"
+                "taken. Copy the folders as after a step, then give this command again"
             )
         keys = self.keys
         steps: list[str] = []

@@ -27,11 +27,13 @@ from trex_paxos.core.access import (
     voter_name,
     voter_of,
 )
+from trex_paxos.core.access.outside import OutsideRules, rule_keys_in
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import CERTIFICATE_FILE, FOLDER, issue_command
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import state_from
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.messages import Eras
 from trex_paxos.dashboard.admin.authority import (
     AUTHORITY_DAYS,
@@ -144,11 +146,21 @@ def read_old(place: Path) -> OldCluster:
 def witness_of(replica: Replica) -> Witness:
     """The voters and the revoked certificates in ``replica``, the state restored from a backup. A
     user's own state machine holds no revocations."""
-    revoked = None
-    if machine_name(replica) != OWN_MACHINE:
-        state = state_from(split_state(b"".join(replica.capture().machine))[1])
-        revoked = revoked_in(state.config.get(REVOKED_KEY))
+    state = _metadata_in(replica)
+    revoked = None if state is None else revoked_in(state.config.get(REVOKED_KEY))
     return Witness("the backup", replica.eras, revoked)
+
+
+def rules_in(replica: Replica) -> list[str]:
+    """The names of the rules for other authorities in ``replica``. A restore turns them off."""
+    state = _metadata_in(replica)
+    return [] if state is None else list(OutsideRules(rule_keys_in(state), b"").rules)
+
+
+def _metadata_in(replica: Replica) -> MetadataState | None:
+    if machine_name(replica) == OWN_MACHINE:
+        return None
+    return state_from(split_state(b"".join(replica.capture().machine))[1])
 
 
 def init_like(

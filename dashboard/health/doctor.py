@@ -171,6 +171,13 @@ class Evidence(msgspec.Struct, frozen=True):
     no_stream: str = ""
     """Why the certificate used here may not receive the stream. Then neither the stream nor the
     archives were probed."""
+    key_trouble: str = ""
+    """Why the stream could not be decrypted here."""
+    has_old_key: bool = False
+    """True if the stream key in the credentials folder differs from the one that the voters gave.
+    """
+    rule_findings: tuple[Finding, ...] = ()
+    """The faults of the rules for other authorities."""
     rings: tuple[RingReport, ...] = ()
     """The rings that have nodes of a data store, planned changes or failing members."""
     rings_unread: str = ""
@@ -392,6 +399,7 @@ def _open(evidence: Evidence, reply: Reply) -> str:
 
 def _voters(evidence: Evidence) -> Iterator[Finding]:
     heard = set(evidence.heard)
+    is_deaf = evidence.no_stream or (evidence.key_trouble and not heard)
     for reply in evidence.replies:
         entry = evidence.cluster.voter(reply.voter)
         where = with_port(entry.host, entry.client_port)
@@ -415,7 +423,7 @@ def _voters(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "voters", "warn", subject,
                 f"it does not answer at {where} ({reply.why})"
-                + ("" if evidence.no_stream else " and sends no heartbeats"),
+                + ("" if is_deaf else " and sends no heartbeats"),
                 _start(evidence, reply.voter),
             )  # fmt: skip
     for change in status_report.coming(status_report.eras_of(evidence.statuses)):
@@ -470,6 +478,20 @@ def _stream(evidence: Evidence) -> Iterator[Finding]:
     if evidence.no_stream:
         yield Finding(name, "note", "here", _NOT_ALLOWED, evidence.no_stream)
         return
+    if evidence.key_trouble and not evidence.heard:
+        yield Finding(
+            name, "bad", "here",
+            f"this process cannot decrypt the stream: {evidence.key_trouble}",
+            "Until a leader gives the stream key, listeners with these credentials are late: they "
+            "only catch up.",
+        )  # fmt: skip
+        return
+    if evidence.has_old_key:
+        yield Finding(
+            "stream key", "note", "here",
+            "the stream key in keys.toml is outdated, and the voters gave the current one",
+            "Only a voter, or a process of 0.5.0 or older, needs a new copy of its folder.",
+        )  # fmt: skip
     if evidence.unicast or evidence.cluster.stream.mode == "unicast":
         yield from _by_unicast(evidence, name)
     elif evidence.here.trouble:
@@ -920,6 +942,7 @@ def _certificates(evidence: Evidence) -> Iterator[Finding]:
     if is_reported_due(evidence.certificate_until_s, evidence.is_certificate_due, now_s):
         left_s = evidence.certificate_until_s - now_s
         yield topics.certificate("here", left_s, evidence.how_to_renew)
+    yield from evidence.rule_findings
     if evidence.long_revocation_list:
         yield evidence.long_revocation_list
     for voter, serials in evidence.missed_revocations.items():

@@ -12,7 +12,7 @@ from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.stream.roster import mean_interval_ms
 from trex_paxos.core.wire.messages import FaultyListeners, Status
 from trex_paxos.voters.driver.driver import Driver, listener_pages
-from trex_paxos.voters.driver.errors import TrexError
+from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 SLOW_VOTER_S: Final = 1.0
 """How long a slow voter's status is waited for, once a majority has answered."""
@@ -32,6 +32,8 @@ class Survey:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self.census = Census(now_ms())
+        self.statuses: dict[int, Status | Unavailable] = {}
+        """The voters' answers at the last look."""
         self.newest_slot = 0
         self.level = 0
         self.vanished: list[FaultyListeners] = []
@@ -41,7 +43,7 @@ class Survey:
 
     async def look(self) -> None:
         """Ask each voter once. The leader alone would not do: it may have just been restarted."""
-        found = await self._driver.statuses(enough_s=SLOW_VOTER_S)
+        found = self.statuses = await self._driver.statuses(enough_s=SLOW_VOTER_S)
         self.failures, self.vanished = {}, []
         lists: list[VoterList] = []
         async with anyio.create_task_group() as group:

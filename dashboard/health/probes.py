@@ -42,7 +42,9 @@ from trex_paxos.core.wire.messages import (
     StreamRun,
     StreamTip,
 )
+from trex_paxos.dashboard.health import trust_rules
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
+from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.member_checks import MembersRead
 from trex_paxos.dashboard.health.member_probe import read_members
 from trex_paxos.dashboard.health.revoked import (
@@ -54,7 +56,7 @@ from trex_paxos.dashboard.health.revoked import (
 from trex_paxos.dashboard.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
 from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Silence
-from trex_paxos.dashboard.health.status_report import silence_of, why_silent
+from trex_paxos.dashboard.health.status_report import raise_if_untrusted, silence_of, why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
@@ -109,10 +111,13 @@ async def gather(
     in the report where the cluster file is from, and ``base`` is that file's folder. The disks of
     this machine's voters are measured, and the disk of ``directory`` if given."""
     held = Credentials(credentials, cluster.cluster_id_bytes)
+    await until_known(voter.host for voter in cluster.voters)
+    if not held.is_grant_known:
+        await _learn_grant(cluster, held)
     no_stream = why_no_stream(held.grant)
+    folder_key = held.keys.stream
     mode = cluster.stream.mode
     ways: tuple[Way, ...] = ("multicast", "unicast") if mode == "auto" else (mode,)
-    await until_known(voter.host for voter in cluster.voters)
     receivers = [_StreamProbe(cluster, held, way) for way in ways]
     ends_s = anyio.current_time() + listen_s
     machine = _MachineProbe(cluster)
@@ -153,6 +158,9 @@ async def gather(
         multicast=receivers[0].heard,
         has_copy=any(each.counters[COPY_FOUND] for each in receivers),
         no_stream=no_stream,
+        key_trouble=next(filter(None, (each.key_trouble for each in receivers)), ""),
+        has_old_key=folder_key not in (None, held.keys.stream),
+        rule_findings=await _rule_findings(today, credentials, answers),
         rings=rings,
         rings_unread=rings_unread,
         have_rings_failed=have_rings_failed,
@@ -163,6 +171,16 @@ async def gather(
             each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
         ),
     )
+
+
+async def _learn_grant(cluster: ClusterConfig, held: Credentials) -> None:
+    """Ask the voters which rights their rules give to ``held``, a certificate of another authority.
+    Raises ``Unauthorized`` if they refuse the certificate."""
+    found = await Driver(cluster, held.folder).statuses(STATUS_S, 0)
+    raise_if_untrusted(found, held)
+    for status in found.values():
+        if isinstance(status, Status):
+            held.learn_grant(status.grant)
 
 
 class _VoterProbe:
@@ -343,6 +361,21 @@ async def _members(
         return MembersRead(unread=str(error) if is_failure(error) else "")
 
 
+async def _rule_findings(
+    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
+) -> tuple[Finding, ...]:
+    """The faults of the rules for other authorities. Other checks report a missing leader."""
+    if has_own_machine(answers.values()) or all(each.role != "leader" for each in answers.values()):
+        return ()
+    try:
+        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
+            rules, _ = await trust_rules.read_rules(client)
+    except TrexError as error:
+        words = f"the rules for other authorities were not checked: {error}"
+        return (Finding(trust_rules.CHECK, "note", "cluster", words),) if is_failure(error) else ()
+    return tuple(trust_rules.findings(rules, answers, int(time.time())))
+
+
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:
     """The state machine named in a voter's directory on this machine; "" if there is none."""
     for voter in cluster.voter_ids:
@@ -409,6 +442,7 @@ class _StreamProbe:
         self._view = reduce(View(), self._opened(cluster.voter_ids))
         self.offsets_ms: dict[int, int] = {}
         self.trouble = ""
+        self.key_trouble = ""
         self.counters: Counter[str] = Counter()
         self._source: Source | None = None
         self._listened_ms = self._since_ms
@@ -443,16 +477,21 @@ class _StreamProbe:
         )
         with closing(source):
             until_s = anyio.current_time() + listen_s
+            first_keys, has_new_key = self._credentials.keys.stream, False
             try:
                 async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(source.keys.run, frozenset)
                     tasks.start_soon(source.follow, frozenset)
                     while anyio.current_time() < until_s:
                         await source.wait(until_s)
+                        if not has_new_key and self._credentials.keys.stream != first_keys:
+                            # Heartbeats were lost so far, which must not count against a voter.
+                            until_s, has_new_key = anyio.current_time() + listen_s, True
                         late_s = max(0.0, anyio.current_time() - until_s)
                         self._listened_ms = self._now_ms() - int(late_s * 1000)
                         while (heard := source.take()) is not None:
                             self._take(*heard)
-                    self.way = source.way
+                    self.way, self.key_trouble = source.way, source.keys.trouble
                     tasks.cancel_scope.cancel()
             finally:
                 with anyio.CancelScope(shield=True):

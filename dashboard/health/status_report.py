@@ -28,8 +28,8 @@ from trex_paxos.dashboard.health import (
 )
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.rules import Cause, Health
-from trex_paxos.runtime.credentials import TlsFault, tls_fault
-from trex_paxos.voters.driver.errors import Unavailable
+from trex_paxos.runtime.credentials import Credentials, TlsFault, tls_fault
+from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 
@@ -64,6 +64,17 @@ def why_silent(voter: int, error: Exception) -> str:
     """Why a voter did not answer, to follow "voter 3 ": the first sentence of the error."""
     reason = str(error).removeprefix(f"voter {voter}").lstrip(": ")
     return reason.partition("\n")[0].partition(". ")[0]
+
+
+def raise_if_untrusted(found: Mapping[int, Status | Unavailable], held: Credentials) -> None:
+    """Raise ``Unauthorized`` if the voters that run have hung up at the sight of ``held``, a
+    certificate of another authority. They would otherwise seem to be down."""
+    why = held.why_unanswered
+    if not why or any(isinstance(each, Status) for each in found.values()):
+        return
+    for voter, error in found.items():
+        if why in str(error):
+            raise Unauthorized(f"voter {voter}: {why}")
 
 
 def _problems(found: Mapping[int, Status | Unavailable], judged: Health) -> dict[int, list[Cause]]:

@@ -26,6 +26,7 @@ from trex_paxos.core.addresses import is_address, split_port
 from trex_paxos.core.stream.freshness import NEVER
 from trex_paxos.core.stream.listener_faults import Fault, faults_of, has_old_ring
 from trex_paxos.core.wire.frames import encode_body
+from trex_paxos.core.wire.keys import EPOCH_MAX, KEYS_MAX
 from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     FaultyListeners,
@@ -117,6 +118,8 @@ def sane(report: ListenerReport) -> bool:
         and (not (report.helps or report.helps_ipv6) or _could_help(report))
         and len(report.etcd_address.encode(errors="replace")) <= ETCD_ADDRESS_BYTES_MAX
         and len(report.caller.encode(errors="replace")) <= NAME_BYTES_MAX
+        and len(report.stream_epochs) <= KEYS_MAX
+        and all(0 <= epoch <= EPOCH_MAX for epoch in (report.sent_epoch, *report.stream_epochs))
         and report.stored >= -1
         and NEVER <= (report.age_ms or 0) <= _NUMBER_MAX
         and min(_numbers(report)) >= 0

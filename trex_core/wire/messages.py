@@ -750,6 +750,11 @@ class ListenerReport(
     """The same for the certificate of ``port_certificate_until_s``."""
     is_certificate_outside: bool = False
     """True if the listener's own certificate is of another authority than the cluster's."""
+    stream_epochs: tuple[Number, ...] = ()
+    """The epochs of the listener's stream keys, the one that encrypts first. Empty: not reported.
+    """
+    sent_epoch: Number = 0
+    """Filled in by a voter for a report without ``stream_epochs``: the epoch of its datagram."""
 
 
 class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -1659,6 +1664,9 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """True if the voter admits other authorities by rules, and answers a :class:`KeysRequest`."""
     grant: bytes = b""
     """For a client with a certificate of another authority: its ``access.Grant``, as JSON."""
+    voter_epochs: tuple[int, ...] = ()
+    stream_epochs: tuple[int, ...] = ()
+    """The epochs of the voter's two key rings, the one that encrypts first. Empty: not reported."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

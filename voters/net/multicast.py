@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, address_mark
 from trex_paxos.core.stream.roster import sane
 from trex_paxos.core.wire.address_marks import Marks
@@ -264,7 +266,8 @@ class StreamSockets:
         for data in self._from_listeners(datagrams_max):
             is_report = False
             try:
-                body = self._opener.open(data).body
+                frame = self._opener.open(data)
+                body = frame.body
                 is_report = message_tag(body[:4]) == LISTENER_REPORT_TAG
                 if is_report and reports_max <= 0:
                     self._count("report.too_many")
@@ -275,6 +278,8 @@ class StreamSockets:
                     if message.responder == self._voter:
                         wanted.append(message)
                 elif isinstance(message, ListenerReport) and sane(message):
+                    if not message.stream_epochs:  # all that shows of an older listener's keys
+                        message = replace(message, sent_epoch=frame.epoch)
                     reports.append(message)
                 elif not (isinstance(message, StreamTip) and message.digest.is_detail):
                     raise FrameError("body")

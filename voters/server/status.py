@@ -288,6 +288,7 @@ class StatusReporter:
         p50, p99 = self._sync_figures_us  # cached, because every client polls the status
         if not p99:  # few syncs are cheap to sort, and the cached figures may predate them
             p50, p99 = journal.sync_percentiles_us()
+        keys = self._credentials.keys
         peers = []
         for voter in voters_now(config, state):
             if voter == config.voter:
@@ -358,6 +359,8 @@ class StatusReporter:
             keeps_members=True,
             lists_listeners=True,
             has_rules=True,
+            voter_epochs=keys.voter.epochs if keys.voter else (),
+            stream_epochs=keys.stream.epochs if keys.stream else (),
             prunes_revoked=True,
             member_troubles=self._replica.member_watch.report().troubles,
         )

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.credentials import Keys
+    from trex_paxos.dashboard.health.key_steps import Progress
 
 cert_app = typer.Typer(
     help="Certificates: issue, renew, list, revoke, trust.", no_args_is_help=True
@@ -297,11 +298,41 @@ cert_app.command("shut-out")(cert_shut_out)
 @on_cluster(deadline=None)
 def keys_show(call: Call) -> None:
     """List the encryption keys of voters and of the stream, and which one encrypts. Shows no
-    secrets."""
+    secrets.
+
+    If the cluster answers, this also lists the running voters and listeners that lack the newest
+    step of a rotation.
+    """
+    import anyio
+
     from trex_paxos.dashboard.admin.authority import read_authority
+    from trex_paxos.dashboard.health.key_steps import read_progress
 
     cluster, base = call.read_cluster()
-    call.show(_key_rows(read_authority(base, cluster).keys))
+    keys = read_authority(base, cluster).keys
+    rows = _key_rows(keys)
+    progress = anyio.run(read_progress, cluster, call.credentials_folder(base), keys)
+    if call.as_json:
+        call.show([row | _gaps_of_ring(progress, row["ring"]) for row in rows])
+    else:
+        call.show(rows)
+    if isinstance(progress, str):
+        say(f"The running processes were not checked: {progress}.")
+        return
+    if progress.gaps and not call.as_json:
+        call.show([each._asdict() for each in progress.gaps])
+    if not progress.gaps:
+        say(f"All known voters and listeners have these keys ({progress.processes}).")
+    for doubt in progress.doubts:
+        say(doubt)
+
+
+def _gaps_of_ring(progress: Progress | str, ring: object) -> dict[str, object]:
+    """The JSON of the processes that lack a step of ``ring``; null if none was checked."""
+    if isinstance(progress, str):
+        return {"gaps": None, "doubts": [progress]}
+    gaps = [each._asdict() for each in progress.gaps if each.ring == ring]
+    return {"gaps": gaps, "doubts": progress.doubts if ring == "stream" else []}
 
 
 def _key_rows(keys: Keys) -> list[dict[str, object]]:
@@ -324,10 +355,11 @@ def keys_rotate(
     """Take the next of the three steps of a key rotation. The cluster keeps running.
 
     Step 1: every process can decrypt with the new key. Step 2: every process encrypts with it. Step
-    3: the old key is removed. Each step writes the folders in `credentials`. Copy the folders to
-    their machines, and take the next step when all are there. Running processes read the new keys
-    within seconds. Folders that were issued elsewhere with --out are not written: issue into them
-    again after each step.
+    3: the old key is removed. Each step writes the folders in `credentials`. Copy the voters'
+    folders to their machines, and those of processes of 0.5.0 or older. Newer listeners fetch the
+    key from the voters. Take the next step when `trex keys show` lists no process that lacks this
+    one. Folders that were issued elsewhere with --out are not written: if one needs the copy, issue
+    into it again after each step.
     """
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
@@ -340,6 +372,8 @@ def keys_rotate(
     call.show(_key_rows(authority.keys))
     say(step)
     say(
-        f"The folders in {base / FOLDER} were written. Copy them to their machines before the next "
-        "step. Issue again into folders that were made with --out."
+        f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "
+        "machines, and those of processes of 0.5.0 or older. Issue again into folders that were "
+        "made with --out, if they are among these. Before the next step, check with "
+        "`trex keys show` that no process lacks this one."
     )

@@ -336,7 +336,8 @@ def _seed_encoder(
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
-    from trex_paxos.dashboard.admin.successor import witness_of
+    from trex_paxos.dashboard.admin.successor import rules_in, witness_of
+    from trex_paxos.dashboard.health.trust_rules import how_to_confirm
     from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
@@ -360,11 +361,14 @@ def _seed_encoder(
     with refusing():
         replica = first_life(merged, machine, lambda text: say(f"Warning: {text}"))
         witnesses = [] if old is None else [witness_of(replica)]
+        rules = rules_in(replica)
     if old is not None and merged.newest.tail.cluster_id not in (b"", old.config.cluster_id_bytes):
         say(f"The data is of another cluster than that in {old.base}.")
         witnesses = []
     typer.echo(backup.in_words(merged), err=True)
     typer.echo(backup.slots_in_words(merged), err=True)
+    for rule in rules:
+        say(f"The rule {rule!r} is off in the new cluster. {how_to_confirm(rule)}")
     if not (merged.is_backup or merged.is_whole or accept_loss):
         _confirm_loss()
     return encode, machine_name(replica), witnesses
@@ -428,6 +432,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.dashboard.health.revoked import revoked_voters
     from trex_paxos.dashboard.health.ring_probe import VerdictReader
     from trex_paxos.runtime.cluster_file import reading_credentials
+    from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.driver.driver import Driver
     from trex_paxos.voters.driver.errors import Unavailable
 
@@ -484,6 +489,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
         anyio.run(_watch_status, driver, ask_all, show, *watch, call.as_json)
         return
     found, judged, rings = anyio.run(ask_all)
+    status_report.raise_if_untrusted(found, Credentials(folder, cluster.cluster_id_bytes))
     with reader_may_leave():
         show(found, judged, rings)
     # Rings do not count: scripts wait for exit code 0 before they start a ring's nodes.

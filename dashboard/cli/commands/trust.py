@@ -228,10 +228,9 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
 
 
 def _off_words(name: str) -> str:
-    return (
-        f"The rule {name!r} is off since a restore. Shut out again each name that was shut out "
-        f"after the backup. Then run `trex cert trust {name} --confirm`."
-    )
+    from trex_paxos.dashboard.health.trust_rules import how_to_confirm
+
+    return f"The rule {name!r} is off since a restore. {how_to_confirm(name)}"
 
 
 async def _remove(call: Call, client: Client, name: str) -> Rows:

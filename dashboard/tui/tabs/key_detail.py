@@ -13,6 +13,7 @@ from textual.app import ComposeResult
 from textual.containers import Vertical
 from textual.worker import Worker
 
+from trex_paxos.core.access.patterns import SPIFFE
 from trex_paxos.core.metadata.commands import BytesEntry, text_bytes
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.fmt import count, moment, one_line, size, written_by
@@ -28,7 +29,7 @@ from trex_paxos.dashboard.tui.key_history import (
 )
 from trex_paxos.dashboard.tui.key_values import SHOWN_MAX, ValueLines, key_lines, value_lines
 from trex_paxos.dashboard.tui.widgets.columns import Column
-from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, wrap
+from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, wrap
 from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable
 from trex_paxos.listeners.listener import Listener
 
@@ -56,6 +57,23 @@ HISTORY_COLUMNS: Final = (
 )
 NO_STORE: Final = "No history: this listener keeps no store."
 _NO_LINES: Final = ValueLines("", ())
+
+
+def _short_writer(writer: str, caller: str) -> str:
+    """Who wrote, for the column "by". The slash of a ``RULE/NAME`` stays within the column's least
+    width, so that such a holder never looks like one of the cluster's own."""
+    if "/" in caller:
+        return f"{cut(writer, 4)} for {_short_holder(caller, 5)}"
+    return " for ".join(filter(None, (_short_holder(writer, 8), caller))) or "-"
+
+
+def _short_holder(holder: str, rule_width: int) -> str:
+    rule, slash, name = holder.partition("/")
+    if not slash:
+        return holder
+    if name.startswith(SPIFFE):  # these differ at their end
+        name = "…/" + name.rpartition("/")[2]
+    return f"{cut(rule, rule_width)}/{name}"
 
 
 class KeyDetail(Vertical):
@@ -265,7 +283,7 @@ class KeyDetail(Vertical):
             what = ("(select to see)", "dim")
         if version.op == "delete":
             what = ("✗ deleted", "warn")
-        who = " for ".join(filter(None, (version.writer, version.caller))) or "-"
+        who = _short_writer(version.writer or "", version.caller or "")
         return (count(version.slot), ""), (when, "dim"), (who, "dim"), what
 
     def _title(self, key: str) -> tuple[Line, ...]:

@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
-import pytest
+import time
+from concurrent.futures import ThreadPoolExecutor
 
-from tests.command import Ran
-from tests.company import Issued
+import pytest
+from msgspec.structs import replace
+
+from tests.command import Ran, trex
+from tests.company import Issued, certificate
+from tests.dashboard.admin.restoring import PATIENT
+from trex_paxos.core.access.outside_certificates import certificates_of
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.admin import trust
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import Unavailable
 
 WEB = ("--match", "*.web.example.com", "--role", "writer", "--follow", "--prefix", "web/{name}/")
 
@@ -37,3 +47,102 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
     assert cert("rules", "--json").rows == []
     assert cert("trust", "fleet", "--remove").code == 1
+
+
+def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeypatch):
+    assert "There is no rule" in cert("shut-out", "early.web.example.com").err
+    assert "neither a host name" in cert("shut-out", "a b").err
+    assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
+    for name, why in (
+        ("web1", "*.web.example.com (fleet)"),
+        ("fleet/web1", "fits no rule"),
+        ("*.web.example.com", "--remove"),
+        ("fleet/web~0a1b", "whole name"),
+    ):
+        refused = cert("shut-out", name)
+        assert refused.code == 1 and why in refused.err, name
+    assert cert("shut-out", "web1.web.example.com", "--undo").code == 1
+    assert "trex cert shut-out" in cert("revoke", "web1.web.example.com").err
+    monkeypatch.setattr(trust, "SHUT_OUTS_MAX", 1)
+    assert "the list is full" in cert("shut-out", "web1.web.example.com").err
+    assert "login" in cert("shut-out", "early.web.example.com").err
+    assert len(trex_cluster.client().list("trex/shut-out/")) == 1
+
+
+@pytest.mark.full
+def test_many_names_are_shut_out_at_once(trex_cluster, ca):
+    mesh = ("--match", "spiffe://example.com/sa/*", "--role", "reader")
+    assert cert("trust", "mesh", "--ca", ca, *mesh).code == 0
+    names = [f"spiffe://example.com/sa/Cart{each}" for each in range(6)]
+    with ThreadPoolExecutor(len(names)) as pool:
+        given = [f"mesh/{names[0]}", *names[1:]]
+        ran = list(pool.map(lambda name: trex("cert", "shut-out", name, *PATIENT), given))
+    assert [each.returncode for each in ran] == [0] * len(names)
+    assert [row["shut out"] for row in cert("rules", "--json").rows[1:]] == names
+
+
+def test_a_bundle_that_no_rule_should_trust_is_refused(tmp_path):
+    own = Issued("cluster")
+    good, ended = Issued("good"), Issued("ended", left_s=-60)
+    leaf = certificate(tmp_path, "leaf", certificate(tmp_path, "root").stem)
+    file = tmp_path / "bundle.pem"
+
+    def bundle(*pems: bytes) -> str:
+        file.write_bytes(b"".join(pems))
+        return trust.bundle_in(file, certificates_of(own.pem), time.time())
+
+    assert bundle(good.pem, ended.pem).count("BEGIN") == 2
+    for pems, why in (
+        ((good.pem, own.pem), "it has the cluster's own authority"),
+        ((Issued("cluster").pem,), "also the name of the cluster's own"),
+        ((good.pem, leaf.read_bytes()), "'CN=leaf' is not that of an authority"),
+        ((ended.pem,), "all its authorities have expired"),
+        ((b"text",), "a certificate is missing"),
+        ([Issued(f"n{each}").pem for each in range(150)], "at most 65,536"),
+    ):
+        with pytest.raises(ConfigError, match=why):
+            bundle(*pems)
+
+
+def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca, monkeypatch):
+    def rule(name: str, match: str) -> Ran:
+        return cert("trust", name, "--ca", ca, "--match", match, "--role", "reader")
+
+    assert "decides" not in rule("b", "*.web.example.com").err
+    assert "decides" not in rule("a", "*.db.example.com").err
+    assert "'b' decides before 'c'" in rule("c", "one.*.example.com").err
+    assert "'d' decides before 'b'" in rule("d", "two.web.example.com").err
+    trex_cluster.client().put("trex/trust/e", "nonsense")
+    listed = [(row["rule"], row["state"]) for row in cert("rules", "--json").rows]
+    assert listed == [*((name, "on") for name in "dabc"), ("e", "unreadable")]
+    assert "'e' admits nobody" in cert("rules").err
+    assert "'b' (*.web.example.com) may still admit" in cert("trust", "d", "--remove").err
+    monkeypatch.setattr(trust, "RULES_MAX", 4)
+    assert "at most 4" in rule("f", "f").err
+    assert rule("e", "e").code == 0
+    for words in (["--confirm", "--remove"], [], ["--ca", ca, "--follow"], WEB):
+        assert cert("trust", "b", *words).code == 2
+    assert cert("trust", "b", "--ca", ca, "--match", "x", "--role", "admin").code == 2
+    assert "no readable rule" in cert("trust", "new", "--ca", ca).err
+    listener = trex_cluster.config_path.parent / "credentials" / "listener"
+    assert "is no admin" in cert("rules", "--credentials", listener).err
+
+
+def test_an_old_or_silent_voter_is_named_and_blocks_no_removal(trex_cluster, ca, monkeypatch):
+    real, is_old = Driver.statuses, False
+
+    async def statuses(driver, *limits):
+        (status,) = (await real(driver, *limits)).values()
+        other = replace(status, has_rules=False, version="0.5.0") if is_old else Unavailable("down")
+        return {1: Unavailable("down"), 2: other}
+
+    monkeypatch.setattr(Driver, "statuses", statuses)
+    made = cert("trust", "fleet", "--ca", ca, *WEB)
+    assert made.code == 0 and "Voter 2 did not answer, so its version was not checked" in made.err
+    is_old = True
+    refused = cert("trust", "other", "--ca", ca, *WEB)
+    assert refused.code == 1 and "voter 2 runs 0.5.0" in refused.err
+    for words in (("shut-out", "a.web.example.com"), ("trust", "fleet", "--remove")):
+        done = cert(*words)
+        assert done.code == 0 and "Voter 1 has not confirmed" in done.err
+    assert not trex_cluster.client().list("trex/trust/")

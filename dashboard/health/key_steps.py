@@ -1,0 +1,117 @@
+"""Which running processes lack a step of a key rotation, for ``trex keys show``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+import anyio
+
+from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.credentials import Keys
+from trex_paxos.core.stream.census import Counted, Doubt
+from trex_paxos.core.wire.keys import EPOCH_MAX, KeyRing
+from trex_paxos.core.wire.messages import Status
+from trex_paxos.dashboard.admin.authority import FIRST_EPOCH
+from trex_paxos.dashboard.health.listener_report import doubts
+from trex_paxos.dashboard.health.listener_survey import Survey
+from trex_paxos.runtime.net.resolver import until_known
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.errors import TrexError, Unavailable
+
+ASK_S: Final = 2.0
+"""Time limit of each request. The authority's machine often reaches no voter."""
+
+
+class Gap(NamedTuple):
+    """A process that lacks the newest step of ``ring``, or of which that is not known."""
+
+    process: str
+    ring: str
+    step: Literal["lacks", "unknown"]
+    why: str
+
+
+class Progress(NamedTuple):
+    """The ``gaps`` among a number of ``processes``, and why other processes may exist."""
+
+    processes: int
+    gaps: list[Gap]
+    doubts: list[str]
+
+
+async def read_progress(cluster: ClusterConfig, folder: Path, keys: Keys) -> Progress | str:
+    """Compare the running processes with the authority's ``keys``, or say why that fails.
+    ``folder`` has the credentials for asking."""
+    try:
+        driver = Driver(cluster, folder, deadline_s=ASK_S)
+        with anyio.move_on_after(ASK_S):
+            await until_known(voter.host for voter in cluster.voters)
+        survey = Survey(driver)
+        await survey.look()
+    except (TrexError, ConfigError) as error:
+        return str(error)
+    if not any(isinstance(each, Status) for each in survey.statuses.values()):
+        return "no voter answers"
+    listeners = survey.census.listeners()
+    gaps = [*voter_gaps(survey.statuses, keys), *listener_gaps(listeners, keys)]
+    is_sure = set(survey.census.doubts) <= {Doubt.NOBODY} and not survey.vanished
+    return Progress(
+        len(survey.statuses) + len(listeners), gaps, [] if is_sure else list(doubts(survey))
+    )
+
+
+def voter_gaps(found: Mapping[int, Status | Unavailable], keys: Keys) -> Iterator[Gap]:
+    """The gaps of the voters. A voter's archive reads the same folder as the voter."""
+    for voter, status in sorted(found.items()):
+        process = f"voter {voter}"
+        for name, ring in (("voter", keys.voter), ("stream", keys.stream)):
+            if ring is None:
+                continue
+            if not isinstance(status, Status):
+                yield Gap(process, name, "unknown", "does not answer")
+                continue
+            held = status.voter_epochs if name == "voter" else status.stream_epochs
+            if not held:
+                yield Gap(process, name, "unknown", f"version {status.version} reports no keys")
+            elif held != ring.epochs:
+                yield Gap(process, name, "lacks", f"{_in_words(held)}. Copy its folder")
+
+
+def listener_gaps(listeners: Sequence[Counted], keys: Keys) -> Iterator[Gap]:
+    """The gaps of the listeners, by their last reports."""
+    for each in listeners:
+        if keys.stream is not None and (found := _listener_gap(each, keys.stream)):
+            step, why = found
+            silence = "silent; last report: " if each.is_silent else ""
+            yield Gap(f"listener {each.report.name}", "stream", step, silence + why)
+
+
+def _listener_gap(
+    listener: Counted, ring: KeyRing
+) -> tuple[Literal["lacks", "unknown"], str] | None:
+    report = listener.report
+    if report.stream_epochs == ring.epochs:
+        return None
+    if report.stream_epochs:
+        return "lacks", f"{_in_words(report.stream_epochs)}. It fetches keys from the leader"
+    # An older listener shows only the key with which it has encrypted its report.
+    sent, other = report.sent_epoch, ring.epochs[-1]
+    known = f"version {report.version} encrypts with key {sent}"
+    if sent != ring.first.epoch:
+        return "lacks", f"{known}. Copy its folder"
+    if len(ring.keys) == 1:
+        if sent == FIRST_EPOCH:
+            return None  # there was no rotation yet
+        return "unknown", f"{known}. Whether it has dropped the old key is not reported"
+    if sent == other % EPOCH_MAX + 1:
+        return None  # only step 2 and step 3 encrypt with the new key
+    return "unknown", f"{known}. Whether it has key {other} is not reported: check its log"
+
+
+def _in_words(epochs: Sequence[int]) -> str:
+    first, *others = epochs
+    if not others:
+        return f"has only key {first}"
+    return f"encrypts with key {first}, and also has {', '.join(map(str, others))}"
