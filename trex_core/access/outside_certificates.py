@@ -52,8 +52,8 @@ def outside_certificate(der: bytes, chain: Chain = ()) -> OutsideCertificate:
         issuer = read.issuer.rfc4514_string()
     except UNREADABLE as error:
         raise ConfigError("the certificate cannot be read") from error
-    names = extensions.get(x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
-    assert isinstance(names, x509.SubjectAlternativeName)
+    names = extensions.get(x509.SubjectAlternativeName) or x509.GeneralNames([])
+    assert isinstance(names, x509.SubjectAlternativeName | x509.GeneralNames)
     uses = extensions.get(x509.ExtendedKeyUsage)
     assert uses is None or isinstance(uses, x509.ExtendedKeyUsage)
     constraints = extensions.get(x509.BasicConstraints)
