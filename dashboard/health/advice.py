@@ -451,6 +451,11 @@ def findings_of(view: View, judged: Health, facts: Facts) -> tuple[Finding, ...]
     return tuple(found)
 
 
+def why_no_key(stream: str) -> str:
+    """Why the voters give a listener no stream key, by its ``status.stream``; "" if they do."""
+    return stream.partition(": ")[2] if "the voters give none" in stream else ""
+
+
 def _about_here(view: View) -> Iterator[Finding]:
     newest_ms = _newest_ms(view)
     if view.trouble:

@@ -29,6 +29,7 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     decode_value,
 )
+from trex_paxos.dashboard.health.advice import why_no_key
 from trex_paxos.dashboard.health.past import PastAwaited
 from trex_paxos.dashboard.health.view import (
     SLOTS_MAX,
@@ -399,6 +400,7 @@ class _Live:
             self._note(_followed(now_ms, self.listener))
             is_other = TlsFault.UNTRUSTED.value in (self.listener.status.trouble or "")
             self._inbox.trouble("voters", OTHER_CLUSTER if is_other else "")
+            self._inbox.trouble("key", why_no_key(self.listener.status.stream))
         if self._recorder is not None and self._recorder.trouble:
             self._inbox.trouble("recorder", self._recorder.trouble)
         return (*self._inbox.take(), Clock(self._clock.now_ms()))

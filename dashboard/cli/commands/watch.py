@@ -137,7 +137,7 @@ def _watch_stream(call: Call, since: int | None, kind: str | None, prefix: str, 
 async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, count: int) -> None:
     from trex_paxos.core.machine import OWN_MACHINE
     from trex_paxos.core.monitoring.vitals import NO_METADATA
-    from trex_paxos.listeners.listener import open_listener
+    from trex_paxos.listeners.listener import DeadlineError, open_listener
     from trex_paxos.listeners.options import ListenerOptions
     from trex_paxos.runtime.deliveries import why_ahead
 
@@ -146,7 +146,14 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
     options = ListenerOptions(helps=False)
     name = f"trex-watch-{os.getpid()}"
     async with open_listener(cluster, credentials, name=name, options=options) as listener:
-        await listener.wait_ready(call.deadline_s)
+        try:
+            await listener.wait_ready(call.deadline_s)
+        except DeadlineError:
+            from trex_paxos.dashboard.health.advice import why_no_key
+
+            if why := why_no_key(listener.status.stream):
+                end(NO_QUORUM, f"This process cannot follow the cluster: {why}")
+            raise
         if listener.status.machine == OWN_MACHINE:
             end(REFUSED, f"There is nothing to watch: {NO_METADATA}")
         say(f"following {cluster.name} from slot {listener.applied}")

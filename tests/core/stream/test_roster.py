@@ -320,6 +320,9 @@ def bad(**changes):
         bad(stored=-2),
         bad(etcd_address="a" * 97),
         bad(etcd_group=-1),
+        bad(stream_epochs=(1, 2, 3, 4, 5)),
+        bad(stream_epochs=(1 << 16,)),
+        bad(sent_epoch=-1),
         bad(lease=-1),
         bad(port_certificate_until_s=-1),
         *[

@@ -100,13 +100,15 @@ def test_settings_and_certificates_are_taken_over(old, tmp_path):
     old.issue(Grant("kube", "writer"), for_etcd=True)
     old.issue(Grant("gate", "admin"), for_etcd=True, hosts=["localhost", "127.0.0.1"])
     old.issue(Grant("far", "reader"), out=tmp_path / "elsewhere")
-    odd = old.issue(Grant("../odd", "reader"), out=tmp_path / "odd")
+    odd = old.issue(Grant("..", "reader"), out=tmp_path / "odd")
+    with pytest.raises(ConfigError, match="has a slash"):
+        old.issue(Grant("fleet/web-1", "reader"), out=tmp_path / "slash")
     (old.base / "authority" / "ca.key").unlink()
     ran = old.like()
     assert (ran.code, ran.out) == (0, f"{old.new / 'cluster.toml'}\n"), ran.err
     made, _ = read_cluster(old.new / "cluster.toml")
     assert made == replace(config, cluster_id=made.cluster_id) != config
-    apart = {"far": Grant("far", "reader"), odd: Grant("../odd", "reader")}
+    apart = {"far": Grant("far", "reader"), odd: Grant("..", "reader")}
     assert grants(old.new) == grants(old.base) | apart
     hosts = [etcd_hosts(old.new / "credentials" / name) for name in ("far", "kube", "gate")]
     assert hosts == [None, (), ("localhost", "127.0.0.1")]

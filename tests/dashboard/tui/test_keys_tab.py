@@ -28,6 +28,7 @@ from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.dashboard.tui.tabs import key_detail
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane, KeyTable
 from trex_paxos.dashboard.tui.widgets.pane import Subject
+from trex_paxos.dashboard.tui.widgets.rows import fitted
 from trex_paxos.listeners.sql.queries import QueryResult, SqlDeadlineError, SqlError, SqlMemoryError
 from trex_paxos.testing import open_cluster
 
@@ -204,6 +205,21 @@ async def test_the_history_follows_a_real_cluster_and_shows_older_values():
         assert (await read_past(listener, "never", 0)).versions == ()
         with pytest.raises(SqlError, match="no longer has slot 1"):
             await read_written(listener, "never", 1)
+
+
+@pytest.mark.parametrize(
+    ("writer", "caller", "shown"),
+    [
+        ("fleet/web-1.web.example.com", "", "fleet/web-1.web…"),
+        ("administrators-of-the-fleet/web-1", "", "adminis…/web-1"),
+        ("mesh/spiffe://example.com/ns/shop/sa/cart", "", "mesh/…/cart"),
+        ("listener", "administrators/web-1", "lis… for admi…/…"),
+        ("etcd", "ann", "etcd for ann"),
+    ],
+)
+def test_the_narrowest_history_keeps_the_slash_of_a_rule(writer, caller, shown):
+    (column,) = (each for each in key_detail.HISTORY_COLUMNS if each.name == "by")
+    assert fitted(key_detail._short_writer(writer, caller), column.width).rstrip() == shown
 
 
 async def test_a_replay_has_the_keys_and_their_history(tmp_path):

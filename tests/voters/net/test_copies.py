@@ -40,7 +40,7 @@ async def test_a_voter_repairs_nothing_for_listeners_of_a_copy_and_does_not_list
             lambda name: counted.update([name]),
             on_input,
         )
-        report = ListenerReport("a", 1, 1, 1, 1, 0, True, 0, 0, 0, 0, 1, "1")
+        report = ListenerReport("a", 1, 1, 1, 1, 0, True, 0, 0, 0, 0, 1, "1", stream_epochs=(1,))
         own = address_mark(cluster)
         try:
             for mark, message in (

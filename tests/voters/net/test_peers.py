@@ -604,7 +604,7 @@ async def test_only_repair_requests_that_name_the_voter_are_taken(peers):
 
 
 def report(name, instance=1):
-    return ListenerReport(name, instance, 5, 4, 5, 0, True, 0, 0, 0, 0, 1, "1")
+    return ListenerReport(name, instance, 5, 4, 5, 0, True, 0, 0, 0, 0, 1, "1", stream_epochs=(1,))
 
 
 async def test_reports_are_taken_by_every_voter_and_bad_ones_are_counted(peers):

@@ -1,0 +1,49 @@
+"""The doctor's findings on the rules for other authorities, and on the stream key."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.company import Issued
+from tests.dashboard.health.evidence import evidence, said, status, view
+from trex_paxos.core.access.outside import OutsideRules, Rule, RuleKeys, rule_text
+from trex_paxos.dashboard.health import trust_rules
+
+DAY = 86400
+HERE = b"\1"
+
+
+def rule(*authorities: Issued) -> str:
+    bundle = b"".join(each.pem for each in authorities).decode()
+    return rule_text(Rule(HERE.hex(), bundle, "*.example.com", "reader"))
+
+
+def found(rules: dict[str, str], *, has_rules: bool = True) -> list[tuple[str, str]]:
+    statuses = {1: status(1, has_rules=has_rules)}
+    findings = trust_rules.findings(OutsideRules(RuleKeys(rules), HERE), statuses, int(time.time()))
+    lines, _ = said(evidence(rule_findings=tuple(findings)), trust_rules.CHECK)
+    return [(each.subject, each.level) for each in lines if each.level != "ok"]
+
+
+@pytest.mark.parametrize(
+    ("age_days", "left_days", "level"),
+    [(300, 31, None), (300, 29, "warn"), (5, 4, None), (7, 2, "warn"), (7, -1, "bad")],
+)
+def test_the_last_authority_of_a_bundle_is_named_before_it_expires(age_days, left_days, level):
+    last = Issued("last", left_s=left_days * DAY, from_s=-age_days * DAY)
+    ended = Issued("ended", left_s=-2 * DAY, from_s=-9 * DAY)
+    assert found({"a": rule(last, ended)}) == ([("rule a", level)] if level else [])
+
+
+def test_an_unreadable_rule_is_named_and_an_old_voter_while_there_are_rules():
+    assert found({}, has_rules=False) == []
+    rules = {"a": rule(Issued("good")), "b": "{}"}
+    assert found(rules, has_rules=False) == [("rule b", "warn"), ("voter 1", "warn")]
+
+
+def test_a_missing_stream_key_is_named_instead_of_the_network():
+    deaf = evidence(view=view({}), key_trouble="it has no stream key")
+    (line,), code = said(deaf, "multicast stream")
+    assert code == 1 and "it has no stream key" in line.words and "switches" not in line.advice
