@@ -20,7 +20,7 @@ _SEGMENT: Final = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,200}")
 def plain_name(name: str) -> str:
     """The form in which ``name`` is compared: a host name in lower case, and a URI as it is."""
     # Some other letters become ASCII in lower case, such as the sign for kelvin.
-    return name.lower() if name.isascii() and not name.startswith(SPIFFE) else name
+    return name.lower() if name.isascii() and "://" not in name else name
 
 
 def why_no_pattern(pattern: str) -> str:
