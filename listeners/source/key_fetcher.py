@@ -192,7 +192,7 @@ async def _given(link: CatchupLink, request: KeysRequest) -> GivenKeys:
         case Answer():
             try:
                 given = msgspec.msgpack.decode(reply.body, type=GivenKeys)
-            except ValueError as error:
+            except (ValueError, RecursionError) as error:
                 raise FrameError("body") from error
             if all(len(key) == KEY_BYTES for key in given.public.values()):
                 return given

@@ -17,12 +17,14 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 UNREADABLE: Final = (
     ValueError,
+    KeyError,  # an unknown type of text in a name
+    TypeError,  # bits in place of a text in a name
     x509.DuplicateExtension,
     x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
 """What ``cryptography``, which is stricter than OpenSSL, raises for a certificate."""
-_NOT_SIGNED: Final = (*UNREADABLE, TypeError, InvalidSignature, UnsupportedAlgorithm)
+_NOT_SIGNED: Final = (*UNREADABLE, InvalidSignature, UnsupportedAlgorithm)
 
 
 class ChainLink(NamedTuple):

@@ -76,6 +76,8 @@ def certificates_of(pem: bytes) -> tuple[bytes, ...]:
     cannot be read."""
     try:
         found = x509.load_pem_x509_certificates(pem)
+        for each in found:
+            each.subject.rfc4514_string()  # a name is parsed only at its first use
     except UNREADABLE as error:
         raise ConfigError("it has no certificate in PEM, or a damaged one") from error
     return tuple(each.public_bytes(Encoding.DER) for each in found)
