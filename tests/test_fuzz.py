@@ -127,6 +127,10 @@ KNOWN = {
     "trex_core/snapshot.py": "snapshot.",
     "trex_core/chain.py": "journal.survey",
     "trex_core/access/grants.py": "access.",
+    "trex_core/access/chains.py": "outside.certificate",
+    "trex_core/access/outside.py": "outside.parse_rule",
+    "trex_core/access/outside_certificates.py": "outside.",
+    "listeners/source/key_fetcher.py": "keys.GivenKeys",
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
