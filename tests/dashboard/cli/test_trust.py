@@ -11,8 +11,10 @@ from msgspec.structs import replace
 from tests.command import Ran, trex
 from tests.company import Issued, certificate
 from tests.dashboard.admin.restoring import PATIENT
+from trex_paxos.core.access.outside import parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.dashboard.admin import trust
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.errors import Unavailable
@@ -146,3 +148,24 @@ def test_an_old_or_silent_voter_is_named_and_blocks_no_removal(trex_cluster, ca,
         done = cert(*words)
         assert done.code == 0 and "Voter 1 has not confirmed" in done.err
     assert not trex_cluster.client().list("trex/trust/")
+
+
+def test_only_confirm_turns_on_a_rule_of_an_earlier_cluster(trex_cluster, ca):
+    client = trex_cluster.client()
+    assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
+    rule = parse_rule(client.get("trex/trust/fleet").value)
+    client.put("trex/trust/fleet", rule_text(replace(rule, cluster="00")))
+    for words, state in ((["--ca", ca], "off"), (["--ca", ca, *WEB], "off"), (["--confirm"], "on")):
+        assert cert("trust", "fleet", *words, "--json").rows[0]["state"] == state
+
+
+@pytest.mark.usefixtures("trex_cluster")
+def test_a_cluster_without_keys_takes_no_rule(ca, monkeypatch):
+    real = Driver.statuses
+
+    async def statuses(driver, *limits):
+        return {1: replace((await real(driver, *limits))[1], machine=OWN_MACHINE)}
+
+    monkeypatch.setattr(Driver, "statuses", statuses)
+    refused = cert("trust", "fleet", "--ca", ca, *WEB)
+    assert refused.code == 1 and "a `Machine` of your own" in refused.err

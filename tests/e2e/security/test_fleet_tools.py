@@ -60,13 +60,14 @@ async def until_gaps(cluster, expected):
 async def dash_shows(cluster, folder, place, *steps):
     """Run trex-dash. Each step is the keys to press, and a text to wait for."""
     app = DashApp(lambda: open_feed(config_of(cluster), folder, name="dash", directory=place))
-    async with app.run_test(size=(100, 30)) as pilot:
+    async with app.run_test(size=(150, 30)) as pilot:
         for keys, text in steps:
             await pilot.press(*keys)
             with anyio.move_on_after(DEADLINE_S):
                 while text not in " ".join(screen_text(app).split()):
                     await pilot.pause(0.1)
             assert text in " ".join(screen_text(app).split()), screen_text(app)
+        await app.action_quit()
 
 
 async def test_the_tools_work_with_another_authority_and_name_its_refusal(tmp_path):
@@ -78,6 +79,7 @@ async def test_the_tools_work_with_another_authority_and_name_its_refusal(tmp_pa
         assert "no rule trusts the authority" in doctor(cluster, *web)
         assert "no rule trusts the authority" in trex(cluster, "status", *web, code=1).stderr
         trex(cluster, "cert", "trust", "fleet", "--ca", ca, *WEB)
+        trex(cluster, "config", "list", *web)  # retries until the voter has loaded the authority
         assert "no rule fits the certificate" in doctor(cluster, *reader)
         trex(cluster, "cert", "trust", "r", "--ca", ca, "--match", "*.example.com", "--role=reader")
         found = doctor(cluster, *reader)
@@ -103,11 +105,9 @@ async def test_the_tools_work_with_another_authority_and_name_its_refusal(tmp_pa
 
         trex(cluster, "cert", "shut-out", "fleet/one.web.example.com")
         assert "has shut out the name" in doctor(cluster, *web)
-        assert (
-            "shut out"
-            in trex(cluster, "watch", *web, "--deadline", "8", code=4).stderr.split("trex: ")[1]
-        )
-        await dash_shows(cluster, web[1], tmp_path / "dash", ((), "voters give none"))
+        refused = trex(cluster, "watch", *web, "--deadline", "8", code=4)
+        assert "has shut out the name" in refused.stderr.splitlines()[-1]
+        await dash_shows(cluster, web[1], tmp_path / "refused", ((), "voters give none"))
 
 
 async def test_after_a_restore_the_rules_are_off_until_the_advised_command(tmp_path):
