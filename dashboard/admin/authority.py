@@ -61,7 +61,7 @@ from trex_paxos.core.credentials import (
 )
 from trex_paxos.core.monitoring.certificates import BACKDATED_S
 from trex_paxos.core.wire.crypto import Signer
-from trex_paxos.core.wire.keys import EPOCH_MAX, KEY_BYTES, Key, KeyRing
+from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.durable import make_folder, write_whole
@@ -79,7 +79,6 @@ week). If they are not renewed, the voters then do not all fail at once."""
 DAY: Final = dt.timedelta(days=1)
 CLOCK_SLACK: Final = dt.timedelta(seconds=BACKDATED_S)
 """How far a certificate is backdated, because clocks differ."""
-FIRST_EPOCH: Final = 1
 ISSUED_FOLDER: Final = "issued"
 """The subfolder of the authority with a copy of every issued certificate, as SERIAL.pem."""
 REVOKED_FILE: Final = "revoked.json"

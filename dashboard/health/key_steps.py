@@ -11,9 +11,8 @@ import anyio
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import Keys
 from trex_paxos.core.stream.census import Counted, Doubt
-from trex_paxos.core.wire.keys import EPOCH_MAX, KeyRing
+from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KeyRing
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.dashboard.admin.authority import FIRST_EPOCH
 from trex_paxos.dashboard.health.listener_report import doubts
 from trex_paxos.dashboard.health.listener_survey import Survey
 from trex_paxos.runtime.net.resolver import until_known

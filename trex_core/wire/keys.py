@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 KEY_BYTES: Final = 32
+FIRST_EPOCH: Final = 1
 EPOCH_MAX: Final = 0xFFFF
 KEYS_MAX: Final = 4
 """Maximum number of keys in a key ring: the current one, and those of a rotation in progress."""

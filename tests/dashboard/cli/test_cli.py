@@ -550,6 +550,8 @@ def test_every_flag_can_come_from_the_environment():
     for path, option in options():
         if "ring" in path and "--accept-loss" in option.opts:
             assert not option.envvar, "one that was left set would lose data unasked"
+        elif "cert" in path and {"--confirm", "--remove", "--undo"} & set(option.opts):
+            assert not option.envvar, "one that was left set would change access unasked"
         elif path[1:] == ("config", "import") and str(option.envvar).startswith("ETCDCTL_"):
             assert option.envvar == "ETCDCTL_" + option.opts[0][2:].upper().replace("-", "_")
         elif not skipped & set(option.opts):

@@ -127,6 +127,14 @@ cert issue w --role writer --prefix X
 cert show
 cert renew X
 cert revoke X
+cert trust X --ca X.json
+cert trust r --ca X.json
+cert shut-out X
+config put trex/trust/X X
+config put trex/shut-out/X X
+cert rules
+cert trust X --remove
+cert shut-out X --undo
 call X X
 user add X --users X.users --role writer --prefix X
 user add u --users X.users --role writer --prefix X

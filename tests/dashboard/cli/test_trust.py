@@ -72,7 +72,8 @@ def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeyp
 
 
 @pytest.mark.full
-def test_many_names_are_shut_out_at_once(trex_cluster, ca):
+@pytest.mark.usefixtures("trex_cluster")
+def test_many_names_are_shut_out_at_once(ca):
     mesh = ("--match", "spiffe://example.com/sa/*", "--role", "reader")
     assert cert("trust", "mesh", "--ca", ca, *mesh).code == 0
     names = [f"spiffe://example.com/sa/Cart{each}" for each in range(6)]
