@@ -1,0 +1,253 @@
+"""Every kind of certificate against every door, and in place of every server that is trusted."""
+
+from __future__ import annotations
+
+import ssl
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from cryptography import x509
+from msgspec.structs import replace
+
+from tests.doors.sites import HOST, PATIENT_S, Site, Visit, context_of, open_site
+from tests.outside import CLIENTS, authority, new_key
+from tests.stream_server import StreamServer
+from trex_paxos import connect
+from trex_paxos.core.access import REVOKED_KEY, Grant, uri_of
+from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import CERT_MANAGER_FILES
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, AcceptedRequest, StatusRequest
+from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
+from trex_paxos.listeners.source.key_fetcher import KeyFetcher
+from trex_paxos.listeners.source.trust import Trust
+from trex_paxos.listeners.source.upstream import Upstream
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
+from trex_paxos.voters.driver.connection import ask_voter
+from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
+
+WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"
+SPIFFE_1 = "spiffe://example.com/web/web-1"
+OF_VOTER = ("client", "key", "archive")
+OF_LISTENER = ("relay", "http", "etcd")
+WITH_OPTION = ("http+ca", "etcd+ca")
+BY_RULE = (*OF_VOTER, *OF_LISTENER, *WITH_OPTION)
+DOORS = ("peer", *BY_RULE)
+AS_RELAY = ("followed", "asked-for-slots")
+AS_VOTER = ("client", "barrier", "key-giver", "archive")
+SERVERS = (*AS_RELAY, *AS_VOTER, "watched")
+ONLY_LETTERS = "a * stands for letters, digits, - and _ only"
+
+
+class Kind(NamedTuple):
+    """The ``doors`` that let such a certificate in, the ``servers`` as which it is trusted, and
+    words of its refusal. There are no words if TLS refuses the certificate."""
+
+    doors: tuple[str, ...] = ()
+    servers: tuple[str, ...] = ()
+    words: str = ""
+
+
+ORDINARY = Kind(BY_RULE, AS_RELAY)
+KINDS = {
+    "rsa": ORDINARY,
+    "ecdsa": ORDINARY,
+    "ed25519": ORDINARY,
+    "intermediates": ORDINARY,
+    "bundle-without-root": ORDINARY,
+    "spiffe": ORDINARY,
+    "common-name": ORDINARY,
+    "cert-manager": ORDINARY,
+    "revoked-serial": ORDINARY,
+    "only-for-clients": Kind(BY_RULE),
+    "of-client-ca": Kind(WITH_OPTION),
+    "unknown-authority": Kind(),
+    "namesake-of-rule": Kind(),
+    "namesake-of-cluster": Kind(),
+    "sibling-of-bundle": Kind(),
+    "expired": Kind(),
+    "expired-intermediate": Kind(),
+    "claims-voter": Kind(words="names a role of a cluster, but is of another authority"),
+    "claims-admin": Kind(words="names a role of a cluster, but is of another authority"),
+    "authority": Kind(words="is that of an authority"),
+    "wildcard": Kind(words=ONLY_LETTERS),
+    "slash": Kind(words=ONLY_LETTERS),
+    "line-break": Kind(words=ONLY_LETTERS),
+    "nul": Kind(words=ONLY_LETTERS),
+    "two-names": Kind(words="exactly one name must fit the rule 'fleet'"),
+    "name-of-another-rule": Kind(words="The rule 'db' needs the DNS name *.db.example.com"),
+    "rule-is-off": Kind(words="the rule 'restored' is off since the cluster was restored"),
+    "shut-out": Kind(words="an admin has shut out the name 'stolen.web.example.com'"),
+}
+
+
+async def trusted_folders(site: Site) -> dict[str, Path]:
+    """Write the rules, and return credentials of each kind."""
+    company, db, restored = authority("company"), authority("db"), authority("restored")
+    unlisted_root = authority("unlisted root")
+    listed = authority("listed", unlisted_root)
+    namesake = authority(x509.load_pem_x509_certificate(site.ca).subject)
+    await site.admin.put(SHUT_OUT_PREFIX + "stolen.web.example.com", "")
+    await site.admin.put(REVOKED_KEY, '["1f"]')
+    await site.trust(
+        fleet=site.rule(WEB, company, listed),
+        mesh=site.rule("spiffe://example.com/web/*", company),
+        puppet=site.rule("*.puppet.example.com", company, by_common_name=True),
+        db=site.rule("*.db.example.com", db),
+        restored=replace(site.rule(WEB, restored), cluster="00" * 16),
+        namesake=site.rule(WEB, namesake),
+    )
+    as_voter = [uri_of(Grant("voter-1", "voter"), site.id)]
+    made = {
+        **{kind: company.issue(WEB_1, key=new_key(kind)) for kind in ("rsa", "ecdsa", "ed25519")},
+        "intermediates": authority("lower", authority("upper", company)).issue(WEB_1),
+        "bundle-without-root": listed.issue(WEB_1),
+        "spiffe": company.issue(uris=[SPIFFE_1]),
+        "common-name": company.issue(common_name="web-1.puppet.example.com"),
+        "revoked-serial": company.issue(WEB_1, serial=0x1F),
+        "only-for-clients": company.issue(WEB_1, uses=[CLIENTS]),
+        "of-client-ca": site.of_option.issue(WEB_1),
+        "unknown-authority": authority("unknown").issue(WEB_1),
+        "namesake-of-rule": authority("company").issue(WEB_1),
+        "namesake-of-cluster": namesake.issue(WEB_1, uris=as_voter),
+        "sibling-of-bundle": authority("sibling", unlisted_root).issue(WEB_1),
+        "expired": company.issue(WEB_1, left_s=-60),
+        "expired-intermediate": authority("old", company, left_s=-60).issue(WEB_1),
+        "claims-voter": company.issue(WEB_1, uris=as_voter),
+        "claims-admin": company.issue(WEB_1, uris=[uri_of(Grant("admin", "admin"), site.id)]),
+        "authority": company.issue(WEB_1, is_authority=True),
+        "wildcard": company.issue(WEB),
+        "slash": company.issue("web-1/a.web.example.com"),
+        "line-break": company.issue("web-1\n.web.example.com"),
+        "nul": company.issue("web-1\0.web.example.com"),
+        "two-names": company.issue(WEB_1, "web-2.web.example.com"),
+        "name-of-another-rule": db.issue(WEB_1),
+        "rule-is-off": restored.issue(WEB_1),
+        "shut-out": company.issue("stolen.web.example.com"),
+    }
+    folders = {kind: site.folder(each) for kind, each in made.items()}
+    return folders | {"cert-manager": site.folder(company.issue(WEB_1), CERT_MANAGER_FILES)}
+
+
+@pytest.fixture(scope="module")
+async def site():
+    async with open_site() as opened:
+        opened.folders = await trusted_folders(opened)
+        assert opened.folders.keys() == KINDS.keys()
+        yield opened
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_at_each_door(site, kind):
+    doors, _, words = KINDS[kind]
+    visits = {door: await site.visit(door, site.folders[kind]) for door in DOORS}
+    assert tuple(door for door in DOORS if visits[door].is_in) == doors
+    for door in (each for each in DOORS if each not in doors):
+        if door == "peer" or not words:
+            assert visits[door].why == "", door
+        elif door.startswith("etcd"):  # etcd's clients know the error only by this text
+            assert visits[door].why == "etcdserver: permission denied", door
+        else:
+            assert words in visits[door].why, door
+
+
+async def test_the_clusters_own_certificates_get_in_as_without_rules(site):
+    assert await site.visit("peer", site.cluster.credentials("voter-1")) == Visit(True)
+    assert await site.visit("peer", site.cluster.credentials()) == Visit(False)
+    for door in BY_RULE:
+        assert await site.visit(door, site.cluster.credentials()) == Visit(True), door
+
+
+@pytest.mark.parametrize("door", WITH_OPTION)
+async def test_a_rule_never_gives_the_rights_of_client_ca(site, door):
+    assert await site.put(door, site.folders["of-client-ca"], "elsewhere") == Visit(True)
+    assert not (await site.put(door, site.folders["ecdsa"], "elsewhere")).is_in
+    stolen = site.folder(site.of_option.issue("stolen.web.example.com"))
+    assert not (await site.put(door, stolen, "elsewhere")).is_in
+
+
+@pytest.mark.parametrize("kind", ["spiffe", "common-name", "cert-manager", "intermediates"])
+async def test_a_machine_writes_only_its_own_keys(site, kind):
+    async with connect(site.config, site.folders[kind], deadline_s=PATIENT_S) as client:
+        await client.put("web/web-1/own", kind)
+        for key in ("web/web-10/other", SHUT_OUT_PREFIX + "other"):
+            with pytest.raises(Unauthorized):
+                await client.put(key, kind)
+
+
+async def test_a_machine_without_keys_follows_and_passes_a_barrier(site):
+    await site.admin.put("color", "blue")
+    listener = await site.cluster.listener(credentials=site.folders["cert-manager"])
+    assert listener.state.config["color"].value == "blue"
+
+
+def test_a_folder_that_trusts_the_companys_authority_is_refused(tmp_path):
+    own, company = authority("trex test"), authority("company")
+    folder = company.issue(WEB_1).write(tmp_path / "machine", own.pem + company.pem)
+    with pytest.raises(ConfigError, match="must have only the cluster's own authority"):
+        Credentials(folder, bytes(16))
+
+
+# --- in place of a server -------------------------------------------------------------------
+
+
+async def call(site: Site, server: str, port: int) -> None:
+    """Let the product call ``port`` in the belief that ``server`` is there. The caller is a machine
+    of the fleet, or a listener that knows the rules."""
+    which = "client_port" if server in ("client", "key-giver") else "archive_port"
+    entry = replace(site.config.voter(1), **{which: port})
+    moved, gate = replace(site.config, voters=(entry,)), site.source.trust.gate
+    own, relay = Credentials(site.folders["ecdsa"], site.id), VOTER_ID_MAX + 1
+    match server:
+        case "followed" | "archive":
+            place = Upstream(1 if server == "archive" else 0, HOST, port)
+            await site.source._following._ask(place, frozenset)
+        case "asked-for-slots" | "barrier":
+            others = {relay: (HOST, port)}
+            connection = CatchupConnection(moved, own, Counter(), others, frozenset, gate=gate)
+            with suppress(CatchupError):
+                await connection.ask(1 if server == "barrier" else relay, AcceptedRequest())
+        case "client":
+            with suppress(Unavailable):
+                await ask_voter(moved, own, 1, StatusRequest(1), PATIENT_S)
+        case "key-giver":
+            trust = Trust(moved, own, Counter())
+            trust.gate.use(gate.rules)
+            await KeyFetcher(own, trust, lambda: None)._fetch(frozenset)
+        case _:
+            with suppress(ConfigError, OSError):
+                address = PortAddress("", "", HOST, port, is_tls=True)
+                reader, writer = await PortDialer(own.folder).connect(address)
+                try:
+                    writer.write(b"GET")
+                    await reader.read()
+                finally:
+                    writer.transport.abort()
+
+
+async def servers_trusted_with(site: Site, folder: Path) -> tuple[str, ...]:
+    """The servers to whose stand-in with the certificate in ``folder`` a request is sent."""
+    asked = []
+
+    async def take_request(reader, _writer) -> None:
+        if await reader.read(1):
+            asked.append(server)
+
+    context = context_of(folder, ssl.PROTOCOL_TLS_SERVER)
+    async with StreamServer(take_request, ssl=context) as stand_in:
+        for server in SERVERS:
+            await call(site, server, stand_in.port)
+    return tuple(asked)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_in_place_of_each_server(site, kind):
+    assert await servers_trusted_with(site, site.folders[kind]) == KINDS[kind].servers
+
+
+async def test_a_voter_is_trusted_as_each_server(site):
+    assert await servers_trusted_with(site, site.cluster.credentials("voter-1")) == SERVERS
