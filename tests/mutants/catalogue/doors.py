@@ -59,6 +59,7 @@ _EDITS = (
     ("gate-believes-a-role", "only the cluster's key names a role at a gate", GATE, "if is_signed_by(shown, credentials.authorities):", 'if b"trex://" in shown:', DOOR + "[claims-admin]"),
     ("gate-keeps-old-rules", "changed rules end open connections", GATE, "self._unchecked = list(self._watched)", "pass", ENDS + "[removed]"),
     ("gate-keeps-old-rights", "so do changed rights", GATE, "if after.grant == before.grant:", "if not after.refusal:", ENDS + "[changed]"),
+    ("gate-ends-at-rotation", "an overlapping bundle ends no connection", GATE, "self._watched[end] = after  #", "self._watched[end] = after\n            self._unchecked and end()  #", "doors/test_open_connections.py::test_no_connection_ends_when_an_overlapping_bundle_replaces_the_old_one", "ConnectionResetError"),
     ("gate-outlives-expiry", "a connection ends with its certificate", GATE, "if holder.not_after_s <= now_s]", "if False]", ENDS + "[expired]"),
     ("voter-serves-refused", "a voter serves no refused holder", CLIENTS, "if client.holder.refusal or client.holder.serial in", "if client.holder.serial in", DOOR + "[shut-out]"),
     ("port-believes-a-role", "only the cluster's key names a role at a port", "src/trex_paxos/runtime/http/ruled_callers.py", "if _is_signed_by(shown, self._credentials.authorities):", 'if b"trex://" in shown:', DOOR + "[claims-admin]"),
