@@ -10,6 +10,7 @@ AUTH, BINDING, CERTIFICATES, CREDENTIALS, GUARD, LOGINS, USERS = (
 AUTHORITIES, CURRENT, VALIDITY = (
     f"src/trex_paxos/runtime/http/{name}.py" for name in ("authorities", "current", "validity")
 )
+CHAINS = "trex_core/access/chains.py"
 IN_USE = "runtime/test_authorities.py::test_"
 OPEN = IN_USE + "an_open_or_resumed_connection_needs_its_authority"
 BUNDLE = IN_USE + "no_authority_of_a_bundle_is_skipped_in_silence"
@@ -80,7 +81,7 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("plain-origin", "an insecure port refuses pages of other sites", GUARD, "if origin is not None and origin not in", "if not self.is_plain and origin is not None and origin not in", PAGES),
     ("plain-page-writes", "no page writes at an insecure port", GUARD, "and not shown.only_reads:", "and not shown.only_reads and not self.is_plain:", PAGES),
     ("plain-host", "a page whose name resolves to an insecure port cannot read", GUARD, "not self._is_private(host):", "False:", PAGES),
-    ("foreign-by-guard", "the guard admits a foreign certificate only with --client-ca", GUARD, "is None:\n            return None\n        try:", 'is None:\n            return Foreigner("x", 0)\n        try:', SIGNED),
+    ("foreign-by-guard", "the guard admits a foreign certificate only with --client-ca", GUARD, "self.authorities is None:\n            return None\n        try:", 'self.authorities is None:\n            return Foreigner("x", 0)\n        try:', SIGNED),
     ("foreign-by-tls", "TLS trusts no authority that has left --client-ca", CREDENTIALS, "self.context, self.validity = self._load()\n\n\n", "_, self.validity = self._load()\n\n\n", PORTS + "a_changed_bundle_is_read_again_and_a_bad_one_is_refused"),
     ("foreign-with-role", "a foreign certificate may name no role of the cluster", CERTIFICATES, 'raise ConfigError("the certificate names a role of the cluster, but is of another authority")', 'return Foreigner("x", read.not_valid_after_utc.timestamp())', SIGNED),
     ("foreign-without-tls", "--client-ca is refused where it would protect nothing", PORTS_SETUP, "if client_ca and not has_tls:", "if False:", USELESS),
@@ -91,13 +92,13 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("ceiling-unasked", "without a new option, HTTP reads what it did", PORTS_SETUP, " and web.callers != Callers():", ":", READS + "[as released]"),
     ("authority-unasked", "an open connection needs its authority", GUARD, "if time.time() < until_s:", "if True:", OPEN),
     ("authority-expired", "an authority vouches only until it expires", GUARD, "if time.time() < until_s:", "if until_s:", OPEN),
-    ("intermediate-expired", "every certificate of a chain expires", AUTHORITIES, "until_s = min(until_s, link.not_after_s)", "until_s = link.not_after_s", OPEN),
+    ("intermediate-expired", "every certificate of a chain expires", CHAINS, "        until_s = min(until_s, link.not_after_s)", "        until_s = link.not_after_s", OPEN),
     ("authority-read-once", "the authorities are read again", AUTHORITIES, " or stamp != self._stamp", "", OPEN),
     ("authorities-kept", "an emptied file has no authority", AUTHORITIES, "self._trusted, self._trouble = frozenset(), str(error)", "self._trouble = str(error)", OPEN),
-    ("authority-by-name", "only one with the same key stands in for an authority", AUTHORITIES, "        below.verify_directly_issued_by(new)\n", "", OPEN),
-    ("authority-limited", "new limits of a renewed authority are not passed over", AUTHORITIES, "if all(each in old.extensions for each in limits):", "if True:", OPEN),
-    ("resumed-unknown", "a resumed session without a known chain is refused", AUTHORITIES, "    return best_s\n", "    return best_s if chain else math.inf\n", IN_USE + "a_resumed_session_whose_chain_is_forgotten_is_refused"),
-    ("resumed-forgotten", "a resumed session has the chain of its first handshake", AUTHORITIES, "_verified_chain(session) or earlier", "_verified_chain(session)", OPEN),
+    ("authority-by-name", "only one with the same key stands in for an authority", CHAINS, " and first.public_key() == second.public_key()", "", OPEN),
+    ("authority-limited", "new limits of a renewed authority are not passed over", CHAINS, "if all(each in old.extensions for each in limits):", "if True:", OPEN),
+    ("resumed-unknown", "a resumed session without a known chain is refused", CHAINS, "    if not chain:\n        return 0\n", "    if not chain:\n        return math.inf\n", IN_USE + "a_resumed_session_whose_chain_is_forgotten_is_refused"),
+    ("resumed-forgotten", "a resumed session has the chain of its first handshake", "src/trex_paxos/runtime/tls_chains.py", "verified_chain(session) or earlier", "verified_chain(session)", OPEN),
     ("authority-skipped", "no authority of a bundle is skipped", AUTHORITIES, "if _REMAINS.search(", "if False and _REMAINS.search(", BUNDLE),
     ("mounted-singly", "a file that was replaced behind its mount is refused", CURRENT, "status.st_nlink == 0 and", "False and", IN_USE + "a_file_that_is_mounted_singly_and_was_replaced_is_not_believed"),
     ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),

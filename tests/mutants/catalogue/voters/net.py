@@ -56,8 +56,8 @@ MUTANTS = (
         "revoked-client-is-served",
         "who holds a revoked certificate is refused",
         CLIENTS,
-        "        if client.holder.serial in self.revoked:\n",
-        "        if not client.holder.serial:\n",
+        " or client.holder.serial in self.revoked:\n",
+        ":\n",
         "voters/net/test_clients.py::test_what_a_certificate_does_not_allow_is_refused_and_never_queued",
     ),
     one(
