@@ -14,6 +14,7 @@ import pytest
 
 from tests import command
 from tests.core.metadata.members.controlled import joining, kept
+from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
 from trex_paxos.dashboard.local import LocalCluster
@@ -67,6 +68,20 @@ async def let_a_grace_time_end(_cluster, client):
     return state_is("removed")
 
 
+async def trust_an_authority_and_shut_out_a_name(cluster, _client):
+    issuer, bundle = Issuer(), cluster.directory / "company.pem"
+    bundle.write_bytes(issuer.root_pem)
+    rule = "--ca", bundle, "--match", f"*.{DOMAIN}", "--role", "writer"
+    assert trex(cluster, "cert", "trust", "fleet", *rule, *PATIENT)[0] == 0
+    folder = Agent(cluster, issuer, "web-1").issue()
+    async with connect(cluster.config_path, folder, deadline_s=DEADLINE_S) as machine:
+        await machine.put("web/colour", "green")
+    assert trex(cluster, "cert", "shut-out", f"web-1.{DOMAIN}", *PATIENT)[0] == 0
+    keys = [f"trex/shut-out/web-1.{DOMAIN}", "trex/trust/fleet", "web/colour"]
+    query = f"SELECT key FROM config WHERE key IN {tuple(keys)} ORDER BY key"
+    return query, [(key,) for key in keys]
+
+
 STEPS = (
     put_a_key,
     join_a_member,
@@ -74,6 +89,7 @@ STEPS = (
     drain_a_member,
     let_a_member_fall_silent,
     let_a_grace_time_end,
+    trust_an_authority_and_shut_out_a_name,
 )
 
 

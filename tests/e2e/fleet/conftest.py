@@ -1,0 +1,10 @@
+"""The last release, for the tests in which its processes run beside a fleet."""
+
+import pytest
+
+from tests.releases import SIXTH, check_out, environment_of
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return environment_of(check_out(SIXTH, tmp_path_factory.mktemp("release")))
