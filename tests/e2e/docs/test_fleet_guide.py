@@ -1,0 +1,177 @@
+"""The guide to machines that come and go, against a real Vault on this machine.
+
+The test replaces only the guide's paths, Vault's address, the user and the life of a certificate.
+It starts the commands of the two units itself.
+"""
+
+from __future__ import annotations
+
+import base64
+import getpass
+import json
+import os
+import re
+import shlex
+import shutil
+import time
+from contextlib import ExitStack
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
+from tests.e2e.docs.manual import BIN
+from tests.e2e.fleet.clusters import as_admin, cluster_in, start_listener, status_of
+from tests.e2e.harness import DEADLINE_S
+from tests.readme import README, blocks, run_block
+from tests.voters.archive.scenes import free_port
+from tests.waiting import until
+from trex_paxos import connect_blocking
+from trex_paxos.dashboard.local import Child
+from trex_paxos.runtime.process import REFUSED
+from trex_paxos.voters.client import Unauthorized
+
+GUIDE = README.parent / "docs" / "guides" / "fleet.md"
+BIND, TRUST, IMAGE, BOOT, SHARED, STOLEN, ROTATE = blocks("sh", GUIDE)
+AGENT_UNIT, LISTENER_UNIT = blocks("ini", GUIDE)
+LIFE_S = 60
+"""Vault backdates by 30 s, and the agent counts those too. So it renews after about 15 s."""
+
+
+def token_of(platform, name):
+    """The platform's proof that a machine is ``name``."""
+
+    def encoded(data):
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    now_s = int(time.time())
+    claims = {"sub": name, "aud": "vault", "nbf": now_s, "exp": now_s + 3600}
+    text = b".".join(encoded(json.dumps(each).encode()) for each in ({"alg": "RS256"}, claims))
+    return text + b"." + encoded(platform.sign(text, padding.PKCS1v15(), hashes.SHA256()))
+
+
+class Site:
+    """A Vault, a cluster, and the files of the machine web-7."""
+
+    def __init__(self, cluster, stack):
+        self.cluster, self._stack, self.home = cluster, stack, cluster.directory
+        self.folder = self.home / "etc" / "credentials" / "listener"
+        self._address = f"127.0.0.1:{free_port()}"
+        self._environment = {
+            "PATH": f"{BIN}:{os.environ['PATH']}",
+            "HOME": str(self.home),
+            "VAULT_ADDR": f"http://{self._address}",
+        }
+
+    def _here(self, text):
+        for there, here in {
+            "/etc/trex": f"{self.home}/etc",
+            "/run/platform/token": f"{self.home}/token",
+            "/usr/bin/vault": "vault",
+            "https://vault.example.com:8200": f"http://{self._address}",
+            "-o trex": f"-o {getpass.getuser()}",
+            "max_ttl=72h": f"max_ttl={LIFE_S}s",
+            "systemctl": "echo systemctl",
+        }.items():
+            text = text.replace(there, here)
+        return text
+
+    def type(self, block):
+        admin = {"VAULT_TOKEN": "root", "TREX_DEADLINE": str(DEADLINE_S)}
+        environment = self._environment | self.cluster.environment | admin
+        return run_block(self._here(block), self.home, **environment)
+
+    def _start(self, name, command, **more):
+        words = ["/usr/bin/env", *shlex.split(self._here(command))]
+        child = Child(name, words, self.home / f"{name}.log", self._environment | more)
+        self._stack.callback(child.kill)
+        return child
+
+    def start_vault(self):
+        options = f"-dev-root-token-id=root -dev-no-store-token -dev-listen-address={self._address}"
+        vault = self._start("vault", f"vault server -dev {options}")
+        vault.wait_for_line("Root Token", DEADLINE_S)
+        platform = rsa.generate_private_key(65537, 2048)
+        form = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+        (self.home / "platform.pem").write_bytes(platform.public_key().public_bytes(*form))
+        (self.home / "token").write_bytes(token_of(platform, "web-7"))
+
+    def start_agent(self):
+        (settings,) = blocks("hcl", GUIDE)
+        (self.home / "etc" / "agent.hcl").write_text(self._here(settings) + "\n")
+        return self._start("agent", re.search("ExecStart=(.*)", AGENT_UNIT)[1], MACHINE="web-7")
+
+    def until_s(self):
+        certificate = x509.load_pem_x509_certificate((self.folder / "node.pem").read_bytes())
+        return certificate.not_valid_after_utc.timestamp()
+
+    def ask_as_machine(self, name):
+        """What Vault answers if the login of web-7 asks for a certificate with ``name``."""
+        return self.type(
+            "VAULT_TOKEN=$(vault write -field=token auth/jwt/login role=web jwt=@token) && "
+            f"vault write -field=serial_number pki/issue/web common_name={name} || :"
+        )
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not shutil.which("vault"), reason="needs vault")
+def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
+    with cluster_in(tmp_path, "multicast") as cluster, ExitStack() as stack:
+        cluster.start_voters()
+        site = Site(cluster, stack)
+        site.start_vault()
+        shutil.copy(cluster.credentials("listener") / "ca.pem", tmp_path)
+        for block in (BIND, TRUST, IMAGE, BOOT):
+            site.type(block)
+        for name in ("web-8.web.example.com", "a.web-7.web.example.com", "localhost"):
+            assert "not allowed by this role" in site.ask_as_machine(name)
+
+        config = tmp_path / "etc" / "cluster.toml"
+        listener = start_listener(cluster, "web-7", site.folder, "--config", config)
+        listener.wait_for_line("node.pem cannot be read", DEADLINE_S)
+        agent = site.start_agent()
+        listener.wait_for_line(r"listener\.ready", DEADLINE_S)
+        first_until_s = site.until_s()
+        until(lambda: "web-7" in as_admin(cluster, "listeners"))
+
+        client = stack.enter_context(connect_blocking(config, site.folder, deadline_s=10))
+        with pytest.raises(Unauthorized):
+            client.put("web/web-8/colour", "green")
+        with client.registered("web/web-7/app"):
+            member = client.member("web/web-7/app")
+            until(lambda: site.until_s() > first_until_s, explain=lambda: agent.output)
+            assert time.time() < first_until_s - LIFE_S / 3, "the agent has renewed too late"
+            until(lambda: time.time() > first_until_s + 1, 2 * LIFE_S)
+            assert client.member("web/web-7/app") == member
+        slot = client.put("web/web-7/colour", "green").slot
+        until(lambda: status_of(cluster, "web-7")["applied"] >= slot)
+        assert status_of(cluster, "web-7")["stream"] == "multicast"
+        assert not re.search(r"certificate\.(ends|invalid)|credentials\.refused", listener.output)
+
+        site.type(STOLEN)
+        cluster.voter(1).wait_for_line(r'voter\.rules\.read.*"shut_out": 1', DEADLINE_S)
+        assert "permission denied" in site.ask_as_machine("web-7.web.example.com")
+        with pytest.raises(Unauthorized, match="shut out"):
+            client.put("web/web-7/colour", "red")
+        for step in (1, 2, 3):
+            assert f"step {step} of 3" in site.type(ROTATE)
+        listener.wait_for_line(r"listener\.keys\.missing.*shut out", DEADLINE_S)
+
+
+@pytest.mark.full
+def test_the_shared_folder_runs_a_listener(tmp_path):
+    with cluster_in(tmp_path, "multicast") as cluster, ExitStack() as stack:
+        cluster.start_voters()
+        Site(cluster, stack).type(SHARED)
+        listener = start_listener(cluster, "web-7", cluster.credentials("web"))
+        listener.wait_for_line(r"listener\.ready", DEADLINE_S)
+
+
+def test_the_unit_of_a_fleet_is_started_again_after_it_has_waited_for_a_certificate():
+    def final_codes(unit):
+        return set(re.findall("^RestartPreventExitStatus=(.*)", unit, re.MULTILINE)[-1].split())
+
+    shipped = (README.parent / "deploy" / "trex-listener@.service").read_text()
+    assert "\nRestartPreventExitStatus=\n" in LISTENER_UNIT, "else systemd adds to the list"
+    assert final_codes(LISTENER_UNIT) == final_codes(shipped) - {str(REFUSED)}
