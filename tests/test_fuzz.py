@@ -162,6 +162,9 @@ KNOWN = {
     "dashboard/importers/etcd/source.py": None,  # and the etcd that the operator names to it
     "dashboard/importers/etcd/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
+    "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
+    "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
+    "dashboard/tui/past_events.py": None,  # a row of its own listener's store
     "listeners/http_nodes/tickets.py": "http.ticket",
     "listeners/http_nodes/caller.py": None,  # an error that its own service has encoded
     "src/trex_paxos/service/listener/http_calls.py": None,  # a result, from a voter by TLS

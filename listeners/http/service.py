@@ -86,7 +86,9 @@ async def guarded(
         origins=setup.site.origins,
         users=users,
         authorities=tls.authorities if tls else None,
-        ceiling=Ceiling(setup.ceiling, replica.cluster_id) if setup.ceiling else None,
+        ceiling=Ceiling(setup.ceiling, replica.cluster_id, replica.outside_rules)
+        if setup.ceiling
+        else None,
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
         ruled=tls.admit_by(replica.outside_rules) if tls else None,

@@ -367,7 +367,7 @@ class ClientServer(FrameServer):
             "client",
             identity.cluster_id,
             Channel.CLIENT,
-            self.gate.server,
+            self._context_now,
             count,
             connections_max=connections_max,
             body_bytes_max=REQUEST_BODY_BYTES_MAX,
@@ -476,11 +476,11 @@ class ClientServer(FrameServer):
 
     def identify(self, session: ssl.SSLObject | None) -> Holder:
         """The holder at the other end of ``session``, also one whom the rules refuse."""
-        holder = self.gate.identify(session)
-        if holder.refusal:  # an admin may have changed the rules a moment ago
-            self.read_rules()
-            holder = self.gate.again(holder)
-        return holder
+        return self.gate.identify(session)
+
+    def _context_now(self) -> ssl.SSLContext:
+        self.read_rules()  # an admin may have changed the rules a moment ago
+        return self.gate.server()
 
     def admit(self, connection: FrameConnection) -> None:
         """Register a client that connected."""

@@ -1016,6 +1016,9 @@ class Voter(OwnClients):
 
     def _status_for(self, client: ClientConnection, request: StatusRequest) -> Status:
         self._report.certificates.client_asked(client, request, wall_ms())
+        if client.holder.grant.role == "admin":
+            # `trex cert shut-out` takes the applied slot of this status for the rights in force.
+            self._enforce_rights()
         status = self.status(request.id)
         if client.holder.is_outside:  # its certificate does not say what it may do
             return msgspec.structs.replace(status, grant=msgspec.json.encode(client.holder.grant))

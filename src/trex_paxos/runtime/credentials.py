@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
-from cryptography.hazmat.primitives.serialization import Encoding
 
 from trex_paxos.core.access import Grant, Holder, holder_of
 from trex_paxos.core.access.outside_certificates import subject_of
@@ -34,9 +33,11 @@ from trex_paxos.core.credentials import (
     ExpiredError,
     ExposedError,
     Keys,
+    NotIssuedError,
     NotYetValidError,
     OwnFiles,
     assembled,
+    own_authorities,
     why_another,
     why_not_good,
 )
@@ -66,6 +67,17 @@ def own_files(folder: Path) -> OwnFiles:
 
 class MismatchError(ConfigError):
     """A private key is not that of its certificate."""
+
+
+class _OutsideExpiredError(ExpiredError, NotIssuedError):
+    """The certificate of another authority has expired."""
+
+
+def _has_content(path: Path) -> bool:
+    try:
+        return path.stat().st_size > 0
+    except OSError:
+        return False
 
 
 class Credentials:
@@ -107,15 +119,33 @@ class Credentials:
 
     def _open(self) -> None:
         self._stamp = self._file_stamps()
-        self.holder, self._folder_keys = self._read()
+        try:
+            self.holder, self._folder_keys = self._read()
+        except ConfigError as error:
+            if self._awaits_agent():
+                raise NotIssuedError(
+                    f"{self.folder} has no {self.files.certificate} and {self.files.key} yet. "
+                    "Check the program that writes them, and its issuer"
+                ) from error
+            raise
         self.keys = self._folder_keys
         now_s = time.time()
         if why := why_not_good(self.holder, now_s, date):
-            early = now_s < self.holder.not_before_s
-            raise (NotYetValidError if early else ExpiredError)(f"{self.folder}: {why}")
+            if now_s < self.holder.not_before_s:
+                raise NotYetValidError(f"{self.folder}: {why}")
+            raise (_OutsideExpiredError if self.holder.is_outside else ExpiredError)(
+                f"{self.folder}: {why}"
+            )
         self.server = self._context(ssl.PROTOCOL_TLS_SERVER)
         self.client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         self._read_authority()
+
+    def _awaits_agent(self) -> bool:
+        """True if the folder is one for another authority, and lacks its certificate or key. Each
+        folder that the cluster's authority writes has a file of keys."""
+        if _has_content(self.folder / KEYS_FILE) or not _has_content(self.folder / AUTHORITY_FILE):
+            return False
+        return not all(_has_content(self.folder / name) for name in self.files)
 
     def _has_just_changed(self) -> bool:
         changed_ns = max((stamp[-1] for stamp in self._file_stamps() if stamp), default=0)
@@ -331,16 +361,19 @@ class Credentials:
         except ExposedError as error:
             raise ConfigError(f"{error}. {how_to_own(self.folder)}") from None
 
-    def _read_authority(self) -> None:
-        """Note the certificates in ``ca.pem`` and the end of the last one, unless only OpenSSL can
-        read the file."""
-        self._authority_until_s = 0
+    def _authorities_now(self) -> tuple[bytes, ...]:
+        """The cluster's certificates in ``ca.pem``, as DER; none if only OpenSSL can read them."""
         try:
-            found = x509.load_pem_x509_certificates(read_regular(self.folder / AUTHORITY_FILE)[0])
-        except (OSError, ValueError, x509.InvalidVersion):
-            return
-        self.authorities |= {each.public_bytes(Encoding.DER) for each in found}
-        self._authority_until_s = max(int(each.not_valid_after_utc.timestamp()) for each in found)
+            authority = read_regular(self.folder / AUTHORITY_FILE)[0]
+            return own_authorities(authority, read_regular(self.folder / self.files.certificate)[0])
+        except (OSError, ConfigError):
+            return ()
+
+    def _read_authority(self) -> None:
+        found = self._authorities_now()
+        self.authorities = self.authorities.union(found)
+        ends = (x509.load_der_x509_certificate(each).not_valid_after_utc for each in found)
+        self._authority_until_s = max((int(each.timestamp()) for each in ends), default=0)
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
@@ -352,10 +385,17 @@ class Credentials:
         self._load(context)
         return context
 
+    def trust_cluster(self, context: ssl.SSLContext) -> None:
+        """Let the certificates of the cluster's authority pass ``context``. Raises ``OSError``."""
+        if found := self._authorities_now():
+            context.load_verify_locations(cadata=b"".join(found))
+        else:
+            context.load_verify_locations(self.folder / AUTHORITY_FILE)
+
     def _load(self, context: ssl.SSLContext) -> None:
         certificate, key = self.files
         try:
-            context.load_verify_locations(self.folder / AUTHORITY_FILE)
+            self.trust_cluster(context)
             # With a password, OpenSSL never asks at the terminal.
             context.load_cert_chain(self.folder / certificate, self.folder / key, password="")
         except (ssl.SSLError, OSError) as error:

@@ -34,7 +34,7 @@ from typing import Final, NamedTuple, NoReturn
 import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.credentials import ExpiredError, NotYetValidError
+from trex_paxos.core.credentials import ExpiredError, NotIssuedError, NotYetValidError
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
@@ -87,6 +87,7 @@ class Missing(NamedTuple):
 
 _CLOCK: Final = Missing(True, "the clock is about to be set")
 _CERTIFICATE: Final = Missing(False, "the clock is about to be set, or a new certificate copied")
+_ISSUER: Final = Missing(True, "the issuer's agent is about to write a certificate")
 _NETWORK: Final = Missing(True, "the network or the name server is still starting")
 _SPACE: Final = Missing(True, "space on the disk is about to be freed")
 _BUSY: Final = Missing(True, "other programs are about to free memory or files")
@@ -125,6 +126,8 @@ def missing(error: BaseException | None) -> Missing | None:
         match error:
             case NotYetValidError():
                 return _CLOCK
+            case NotIssuedError():
+                return _ISSUER
             case ExpiredError():
                 return _CERTIFICATE
             case AddressError():

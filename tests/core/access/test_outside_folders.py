@@ -16,6 +16,7 @@ from trex_paxos.core.credentials import (
     ExposedError,
     Keys,
     assembled,
+    own_authorities,
     why_not_good,
 )
 
@@ -91,3 +92,8 @@ def test_advice_after_the_expiry_names_the_issuer():
     holder, _ = opened(MACHINE.pem)
     assert why_not_good(holder, holder.not_after_s - 1, str) == ""
     assert "Check the program that renews it" in why_not_good(holder, holder.not_after_s, str)
+
+
+def test_of_several_authorities_only_the_signer_of_the_own_certificate_counts():
+    assert own_authorities(COMPANY.pem + OWN.pem, of_cluster("a", "reader")) == (OWN.der,)
+    assert own_authorities(OWN.pem, MACHINE.pem) == (OWN.der,)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import math
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -11,8 +14,11 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant, holder_of
+from trex_paxos.core.access.chains import ChainLink
+from trex_paxos.core.access.outside import OutsideRules
+from trex_paxos.core.access.outside_certificates import certificates_of, outside_certificate
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import CERTIFICATE_FILE
+from trex_paxos.runtime.credentials import own_files
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.http.current import stamp_of
 
@@ -50,18 +56,30 @@ def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> For
 
 
 class Ceiling:
-    """The rights of the listener's write credentials in ``folder``."""
+    """The rights of the listener's write credentials in ``folder``. ``rules`` returns the rules
+    that give rights to a certificate of another authority."""
 
-    def __init__(self, folder: Path, cluster_id: bytes) -> None:
-        self._file = folder / CERTIFICATE_FILE
+    def __init__(self, folder: Path, cluster_id: bytes, rules: Callable[[], OutsideRules]) -> None:
+        self._folder = folder
         self._cluster_id = cluster_id
-        self._stamp: tuple[int, ...] = ()
+        self._rules = rules
+        self._sources: tuple[object, ...] = ()
         self._grant: Grant | None = None
 
     def __call__(self) -> Grant | None:
-        """The newest rights that could be read; None if the certificate has never been readable."""
-        if (stamp := stamp_of(self._file)) != self._stamp:
+        """The newest rights that could be read; None if the certificate has never been usable."""
+        file, rules = self._folder / own_files(self._folder).certificate, self._rules()
+        if (sources := (stamp_of(file), rules)) != self._sources:
             with suppress(OSError, ConfigError):  # the writer logs the error
-                self._grant = holder_of(read_regular(self._file)[0], self._cluster_id).grant
-                self._stamp = stamp
+                self._grant = self._grant_in(read_regular(file)[0], rules)
+                self._sources = sources
         return self._grant
+
+    def _grant_in(self, pem: bytes, rules: OutsideRules) -> Grant | None:
+        # No TLS has verified this chain. That is enough for a limit, which only takes rights away.
+        chain = tuple(ChainLink(each, math.inf) for each in certificates_of(pem))
+        certificate = outside_certificate(chain[0].der, chain)
+        if certificate.claims_role:
+            return holder_of(pem, self._cluster_id).grant
+        holder = rules.holder_for(certificate, time.time())
+        return self._grant if holder.refusal else holder.grant

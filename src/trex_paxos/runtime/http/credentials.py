@@ -12,7 +12,7 @@ from typing import Final
 
 from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.credentials import AUTHORITY_FILE, why_exposed
+from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.credentials import Credentials, trust_also
 from trex_paxos.runtime.http.authorities import LOG, Authorities
@@ -102,7 +102,7 @@ class Tls:
         self._ruled: RuledCallers | None = None
         self.authorities: Authorities | None = None
         if client_ca:
-            own = (credentials.folder / AUTHORITY_FILE).read_bytes()
+            own = "".join(map(ssl.DER_cert_to_PEM_cert, credentials.authorities)).encode()
             self.authorities = Authorities(Path(client_ca), own, self.chains)
         self._loaded = self._sources()
         self.context, self.validity = self._load()
@@ -145,7 +145,7 @@ class Tls:
                 "certificate, those that lead to its authority, and its private key without a "
                 "password, as PEM"
             ) from error
-        context.load_verify_locations(folder / AUTHORITY_FILE)
+        self._credentials.trust_cluster(context)
         _, trusted, of_rules = self._loaded
         if trusted:
             context.load_verify_locations(cadata=b"".join(trusted))

@@ -1,0 +1,72 @@
+"""What a process makes of its own folder when another authority is involved."""
+
+from __future__ import annotations
+
+import ssl
+
+import pytest
+
+from tests.outside import authority, rule_for
+from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
+from trex_paxos.core.access.outside_certificates import certificates_of
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.admin.cluster_init import init_cluster
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.certificates import Ceiling
+from trex_paxos.runtime.process import missing
+
+COMPANY = authority("company")
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """The id of a new cluster, and the folder of its listeners."""
+    _, config = init_cluster(tmp_path / "cluster", 1, (), None, "test")
+    return config.cluster_id_bytes, tmp_path / "cluster/credentials/listener"
+
+
+def machine(cluster, folder, **options):
+    ca = (cluster[1] / "ca.pem").read_bytes()
+    return COMPANY.issue("a.web.example.com", **options).write(folder, ca)
+
+
+def comes_by_itself(folder, cluster_id):
+    """True if systemd starts a process again that has waited in vain for this folder."""
+    with pytest.raises(ConfigError) as refused:
+        Credentials(folder, cluster_id)
+    return missing(refused.value).comes
+
+
+def test_an_authority_that_was_added_to_ca_pem_names_no_role(cluster):
+    cluster_id, folder = cluster
+    own = (folder / "ca.pem").read_bytes()
+    (folder / "ca.pem").write_bytes(COMPANY.pem + own)
+    held = Credentials(folder, cluster_id)
+    assert held.authorities == set(certificates_of(own))
+    for context in (held.client, held.server, held.context_trusting(ssl.PROTOCOL_TLS_SERVER, ())):
+        assert context.get_ca_certs(binary_form=True) == list(certificates_of(own))
+
+
+@pytest.mark.parametrize("name", ["node.pem", "node.key"])
+def test_a_start_is_repeated_until_the_agent_has_written_its_files(cluster, tmp_path, name):
+    folder = machine(cluster, tmp_path / "machine")
+    (folder / name).unlink()
+    assert comes_by_itself(folder, cluster[0])
+    (cluster[1] / name).unlink()
+    assert not comes_by_itself(cluster[1], cluster[0]), "only a person mends such a folder"
+
+
+def test_a_start_is_repeated_until_the_agent_has_renewed(cluster, tmp_path):
+    assert comes_by_itself(machine(cluster, tmp_path / "machine", left_s=-5), cluster[0])
+
+
+def test_the_rule_of_the_write_credentials_limits_what_callers_read(cluster, tmp_path):
+    cluster_id = cluster[0]
+    rule = rule_for(
+        cluster_id, "*.web.example.com", COMPANY, prefixes=("web/{name}/",), read_prefixes=("a/",)
+    )
+    rules = [OutsideRules(RuleKeys({"fleet": rule_text(rule)}), cluster_id)]
+    ceiling = Ceiling(machine(cluster, tmp_path / "machine"), cluster_id, lambda: rules[-1])
+    assert ceiling().readable == ("a/", "web/a/")
+    rules.append(OutsideRules(RuleKeys(), cluster_id))
+    assert ceiling().readable == ("a/", "web/a/"), "the end of the rule lifts no limit"
