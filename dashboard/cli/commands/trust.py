@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 WRITES_MAX: Final = 100
 """How often a command tries to write a rule. An attempt fails only if another has succeeded."""
 APPLIED_S: Final = 2.0
-"""How long a command that takes rights away waits for each voter to apply that."""
+"""How long a command waits for each voter to apply that."""
 LOOK_S: Final = 0.05
 
 
@@ -151,6 +151,7 @@ def _change(call: Call, name: str, change: Callable[[Rule | None], Rule]) -> Non
     async def work(client: Client) -> Rows:
         _check_versions(await _voters_for_admin(call, client))
         rules = await _write_rule(client, name, change)
+        await _say_who_lacks(client, client.driver.slot)
         _say_competitors(name, rules)
         if not rules.is_on(rules.rules[name]):
             say(_off_words(name))
@@ -284,8 +285,8 @@ async def _say_who_lacks(client: Client, slot: int) -> None:
             await anyio.sleep(LOOK_S)
     for voter in sorted(lacking):
         say(
-            f"Voter {voter} has not confirmed this. If it runs, a holder can still read its older "
-            "data there until that voter has caught up."
+            f"Voter {voter} has not confirmed this. If it runs, it admits and refuses as before "
+            "until it has caught up."
         )
 
 

@@ -11,13 +11,15 @@ from msgspec.structs import replace
 from tests.command import Ran, trex
 from tests.company import Issued, certificate
 from tests.dashboard.admin.restoring import PATIENT
+from tests.outside import authority
+from trex_paxos import connect_blocking
 from trex_paxos.core.access.outside import parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.dashboard.admin import trust
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import Unavailable
+from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 WEB = ("--match", "*.web.example.com", "--role", "writer", "--follow", "--prefix", "web/{name}/")
 
@@ -49,6 +51,21 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
     assert cert("rules", "--json").rows == []
     assert cert("trust", "fleet", "--remove").code == 1
+
+
+def test_a_rule_and_a_shut_out_hold_when_their_commands_return(trex_cluster, tmp_path):
+    company, bundle = authority("company"), tmp_path / "company.pem"
+    bundle.write_bytes(company.pem)
+    own = (trex_cluster.credentials() / "ca.pem").read_bytes()
+    folder = company.issue("a.web.example.com").write(tmp_path / "machine", own)
+    assert cert("trust", "fleet", "--ca", bundle, *WEB).code == 0
+    with connect_blocking(credentials=folder) as machine:
+        assert Ran("status", "--credentials", str(folder)).code == 0  # it tries only once
+        machine.put("web/a/key", "before")
+        assert cert("shut-out", "a.web.example.com").code == 0
+        with pytest.raises(TrexError):  # which one depends on when the client sees the close
+            machine.put("web/a/key", "after")
+    assert trex_cluster.client().get("web/a/key").value == "before"
 
 
 def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeypatch):
