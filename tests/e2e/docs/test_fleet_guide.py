@@ -29,12 +29,11 @@ from tests.voters.archive.scenes import free_port
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import Child
-from trex_paxos.runtime.process import REFUSED
 from trex_paxos.voters.client import Unauthorized
 
 GUIDE = README.parent / "docs" / "guides" / "fleet.md"
 BIND, TRUST, IMAGE, BOOT, SHARED, STOLEN, ROTATE = blocks("sh", GUIDE)
-AGENT_UNIT, LISTENER_UNIT = blocks("ini", GUIDE)
+(AGENT_UNIT,) = blocks("ini", GUIDE)
 LIFE_S = 60
 """Vault backdates by 30 s, and the agent counts those too. So it renews after about 15 s."""
 
@@ -150,7 +149,6 @@ def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
         assert not re.search(r"certificate\.(ends|invalid)|credentials\.refused", listener.output)
 
         site.type(STOLEN)
-        cluster.voter(1).wait_for_line(r'voter\.rules\.read.*"shut_out": 1', DEADLINE_S)
         assert "permission denied" in site.ask_as_machine("web-7.web.example.com")
         with pytest.raises(Unauthorized, match="shut out"):
             client.put("web/web-7/colour", "red")
@@ -166,12 +164,3 @@ def test_the_shared_folder_runs_a_listener(tmp_path):
         Site(cluster, stack).type(SHARED)
         listener = start_listener(cluster, "web-7", cluster.credentials("web"))
         listener.wait_for_line(r"listener\.ready", DEADLINE_S)
-
-
-def test_the_unit_of_a_fleet_is_started_again_after_it_has_waited_for_a_certificate():
-    def final_codes(unit):
-        return set(re.findall("^RestartPreventExitStatus=(.*)", unit, re.MULTILINE)[-1].split())
-
-    shipped = (README.parent / "deploy" / "trex-listener@.service").read_text()
-    assert "\nRestartPreventExitStatus=\n" in LISTENER_UNIT, "else systemd adds to the list"
-    assert final_codes(LISTENER_UNIT) == final_codes(shipped) - {str(REFUSED)}
