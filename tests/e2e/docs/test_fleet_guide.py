@@ -128,7 +128,7 @@ def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
 
         config = tmp_path / "etc" / "cluster.toml"
         listener = start_listener(cluster, "web-7", site.folder, "--config", config)
-        listener.wait_for_line("node.pem cannot be read", DEADLINE_S)
+        listener.wait_for_line("has no node.pem and node.key yet", DEADLINE_S)
         agent = site.start_agent()
         listener.wait_for_line(r"listener\.ready", DEADLINE_S)
         first_until_s = site.until_s()
