@@ -187,6 +187,7 @@ class InProcessCluster:
         options.setdefault("name", f"listener-{next(self._numbers)}")
         listener = await self._keep(trex_paxos.open_listener, "listener", options)
         await listener.barrier(self.deadline_s)
+        await listener.wait_ready(self.deadline_s)  # a barrier may pass a moment earlier
         return listener
 
     async def replica(self, **options: Any) -> ReadReplica[Any]:  # noqa: ANN401
