@@ -11,6 +11,7 @@ from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.cluster_init import init_cluster
+from trex_paxos.runtime import credentials
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.process import missing
@@ -54,6 +55,15 @@ def test_a_start_is_repeated_until_the_agent_has_written_its_files(cluster, tmp_
     assert comes_by_itself(folder, cluster[0])
     (cluster[1] / name).unlink()
     assert not comes_by_itself(cluster[1], cluster[0]), "only a person mends such a folder"
+
+
+def test_a_start_is_repeated_in_the_middle_of_a_renewal(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(credentials, "RENEWAL_S", 0)
+    folder, renewed = machine(cluster, tmp_path / "machine"), machine(cluster, tmp_path / "next")
+    pem = (renewed / "node.pem").read_bytes()
+    for written in (b"", pem[:100], pem):  # the key is still the old one
+        (folder / "node.pem").write_bytes(written)
+        assert comes_by_itself(folder, cluster[0])
 
 
 def test_a_start_is_repeated_until_the_agent_has_renewed(cluster, tmp_path):

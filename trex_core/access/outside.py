@@ -250,7 +250,7 @@ class OutsideRules:
             else:
                 others.append(f"{name!r} needs {_wanted(rule)}")
         if others:
-            names = ", ".join(map(_shown, certificate.names[:_SHOWN_NAMES_MAX])) or "no name"
+            names = ", ".join(_names_in_words(certificate)[:_SHOWN_NAMES_MAX]) or "no name"
             raise ConfigError(
                 f"no rule fits the certificate, which has {names}. The rule " + ", ".join(others)
             )
@@ -296,6 +296,15 @@ def _why_never(certificate: OutsideCertificate, now_s: float) -> str:
     if now_s >= certificate.not_after_s:
         return "the certificate has expired. Connect with a renewed one"
     return ""
+
+
+def _names_in_words(certificate: OutsideCertificate) -> list[str]:
+    kinds = {
+        "DNS name": certificate.dns_names,
+        "URI": certificate.uris,
+        "common name": certificate.common_names,
+    }
+    return [f"the {kind} {_shown(name)}" for kind, names in kinds.items() for name in names]
 
 
 def _wanted(rule: Rule) -> str:

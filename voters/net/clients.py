@@ -465,14 +465,16 @@ class ClientServer(FrameServer):
         """True if many clients wait to connect, or have just connected."""
         return self.loop.time() < self._queue.crowded_s + CROWDED_S
 
-    def refused(self, error: ssl.SSLError) -> None:
-        """Count clients whose certificate is not valid yet."""
+    def refused(self, error: ssl.SSLError, address: str) -> None:
+        """Count clients whose certificate is not valid yet, and note the reason for the log."""
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == NOT_YET_VALID:
             # With rules, the count proves nothing of this clock, and would let a stranger make the
             # leader resign: another authority's clock may be the wrong one.
             self.too_early += not self.gate.rules.authorities
         if isinstance(error, ssl.SSLCertVerificationError):
-            self._last_refusal = f"TLS rejected a certificate: {error.verify_message}"
+            self._last_refusal = (
+                f"TLS rejected a certificate from {address}: {error.verify_message}"
+            )
 
     def identify(self, session: ssl.SSLObject | None) -> Holder:
         """The holder at the other end of ``session``, also one whom the rules refuse."""

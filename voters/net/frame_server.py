@@ -127,11 +127,11 @@ def accept_tls(
     context: ContextSource,
     factory: Callable[[], asyncio.BaseProtocol],
     count: Count,
-    refused: Callable[[ssl.SSLError], None] | None = None,
+    refused: Callable[[ssl.SSLError, str], None] | None = None,
 ) -> TlsAcceptor:
     """Start accepting on ``sock`` with a voter's handshake limits. ``factory`` makes each
     connection's protocol. Failures are counted with the prefix ``name``, and ``refused`` gets the
-    error of each rejected handshake.
+    error and the address of each rejected handshake.
     """
     limits = HandshakeLimits(GREETINGS_PER_S, GREETINGS_BURST, GREETINGS_MAX)
     return TlsAcceptor(sock, factory, context, limits, lambda why: count(f"{name}.{why}"), refused)
@@ -297,8 +297,8 @@ class FrameServer:
         """Start accepting on ``sock``. May be overridden."""
         return accept_tls(self.name, sock, self.context, self.connection, self.count, self.refused)
 
-    def refused(self, error: ssl.SSLError) -> None:
-        """Called when a TLS handshake was rejected. May be overridden."""
+    def refused(self, error: ssl.SSLError, address: str) -> None:
+        """Called when a TLS handshake from ``address`` was rejected. May be overridden."""
 
     def identify(self, session: ssl.SSLObject | None) -> Holder:
         """The holder at the other end of ``session``. Raises :class:`ConfigError`. Must be

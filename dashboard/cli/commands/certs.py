@@ -375,5 +375,5 @@ def keys_rotate(
         f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "
         "machines, and those of processes of 0.5.0 or older. Issue again into folders that were "
         "made with --out, if they are among these. Before the next step, check with "
-        "`trex keys show` that no process lacks this one."
+        "`trex keys show` that no process lacks this one, except a stolen one."
     )

@@ -186,6 +186,7 @@ async def _write_rule(
             if error.reason != "cas_failed":
                 raise
         else:
+            _say_dropped(rules.rules.get(name), text)
             keys = RuleKeys(rules.keys.rules | {name: text})
             return OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
     raise TrexError(f"another command keeps changing the rule {name!r}. Stop it, and repeat this")
@@ -240,6 +241,20 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
                 f"The rule {first!r} decides before {second!r}. A certificate that fits both gets "
                 f"only the rights of {first!r}."
             )
+
+
+def _say_dropped(old: Rule | None, new_text: str) -> None:
+    """Name the authorities that the rule ``old`` has lost. A wrong file locks the fleet out."""
+    from trex_paxos.core.access.outside import parse_rule
+    from trex_paxos.core.access.outside_certificates import subject_of
+
+    dropped = old.authorities - parse_rule(new_text).authorities if old else ()
+    for subject in sorted(map(subject_of, dropped)):
+        say(
+            f"Warning: the rule has lost the authority {subject!r}. A machine whose certificate "
+            "leads only to that one is refused from now on. To keep such machines, repeat this "
+            "command with both the old and the new authority in the file."
+        )
 
 
 def _off_words(name: str) -> str:

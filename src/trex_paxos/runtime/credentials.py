@@ -22,7 +22,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from trex_paxos.core.access import Grant, Holder, holder_of
-from trex_paxos.core.access.outside_certificates import subject_of
+from trex_paxos.core.access.outside_certificates import certificates_of, subject_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import (
     AUTHORITY_FILE,
@@ -65,8 +65,8 @@ def own_files(folder: Path) -> OwnFiles:
     return NODE_FILES
 
 
-class MismatchError(ConfigError):
-    """A private key is not that of its certificate."""
+class _OutsideMismatchError(NotIssuedError):
+    """The private key is not that of another authority's certificate, as during a renewal."""
 
 
 class _OutsideExpiredError(ExpiredError, NotIssuedError):
@@ -111,8 +111,8 @@ class Credentials:
             try:
                 self._open()
                 return
-            except MismatchError:
-                if not (self.holder.is_outside and self._has_just_changed()):
+            except _OutsideMismatchError:
+                if not self._has_just_changed():
                     raise
             time.sleep(RENEWAL_LOOK_S)
         self._open()
@@ -124,8 +124,8 @@ class Credentials:
         except ConfigError as error:
             if self._awaits_agent():
                 raise NotIssuedError(
-                    f"{self.folder} has no {self.files.certificate} and {self.files.key} yet. "
-                    "Check the program that writes them, and its issuer"
+                    f"{self.folder} has no {self.files.certificate} and {self.files.key} yet, or "
+                    "not whole ones. Check the program that writes them, and its issuer"
                 ) from error
             raise
         self.keys = self._folder_keys
@@ -145,7 +145,13 @@ class Credentials:
         folder that the cluster's authority writes has a file of keys."""
         if _has_content(self.folder / KEYS_FILE) or not _has_content(self.folder / AUTHORITY_FILE):
             return False
-        return not all(_has_content(self.folder / name) for name in self.files)
+        try:
+            certificates_of(read_regular(self.folder / self.files.certificate)[0])
+        except PermissionError:
+            return False
+        except (OSError, ConfigError):  # the agent may be writing the file just now
+            return True
+        return not _has_content(self.folder / self.files.key)
 
     def _has_just_changed(self) -> bool:
         changed_ns = max((stamp[-1] for stamp in self._file_stamps() if stamp), default=0)
@@ -399,13 +405,11 @@ class Credentials:
             # With a password, OpenSSL never asks at the terminal.
             context.load_cert_chain(self.folder / certificate, self.folder / key, password="")
         except (ssl.SSLError, OSError) as error:
-            advice = "`trex cert issue` makes new ones"
+            why = f"{self.folder}: {key} is not the key of {certificate}, or one of them is damaged"
             if self.holder.is_outside:
                 advice = "Check the program that writes them. The key must have no password"
-            raise MismatchError(
-                f"{self.folder}: {key} is not the key of {certificate}, or one of them is damaged. "
-                f"{advice}"
-            ) from error
+                raise _OutsideMismatchError(f"{why}. {advice}") from error
+            raise ConfigError(f"{why}. `trex cert issue` makes new ones") from error
 
 
 def trust_also(context: ssl.SSLContext, others: Collection[bytes], own: Collection[bytes]) -> None:

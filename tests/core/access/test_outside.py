@@ -148,7 +148,8 @@ def test_a_rule_looks_only_at_its_kind_of_name():
     assert holder(made, a=by_uri).grant == Grant(f"a/{uri}", "reader", (), ("Cart/",), rule="a")
     assert holder(made, a=by_name).grant.name == "a/web-2.web.example.com"
     assert holder(COMPANY.issue(WEB_1, uri), a=by_uri, b=by_name).refusal == (
-        f"no rule fits the certificate, which has '{WEB_1}', '{uri}', 'machine'. The rule 'a' "
+        f"no rule fits the certificate, which has the DNS name '{WEB_1}', the DNS name '{uri}', "
+        "the common name 'machine'. The rule 'a' "
         f"needs the URI spiffe://example.com/web/*, 'b' needs the common name {WEB}"
     )
 

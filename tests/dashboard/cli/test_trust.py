@@ -40,7 +40,8 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert "BEGIN CERTIFICATE" in stored and "PRIVATE" not in stored
     (before,) = cert("rules", "--json").rows
     assert (before["state"], before["prefixes"], before["follows"]) == ("on", "web/{name}/", True)
-    assert cert("trust", "fleet", "--ca", Issued("next").write(tmp_path / "next.pem")).code == 0
+    changed = cert("trust", "fleet", "--ca", Issued("next").write(tmp_path / "next.pem"))
+    assert changed.code == 0 and "has lost the authority 'CN=company'" in changed.err
     (after,) = cert("rules", "--json").rows
     assert [each["subject"] for each in after["authorities"]] == ["CN=next"]
     assert after | {"authorities": None} == before | {"authorities": None}

@@ -185,7 +185,7 @@ class HandshakeLimits(NamedTuple):
 class TlsAcceptor(Acceptor):
     """An acceptor that limits TLS handshakes: each blocks the loop for about 1.5 ms, and needs no
     authentication to start. ``count`` gets "accept_failed", "too_many_greetings", "tls_unfinished"
-    or "tls_refused". ``refused`` is called with the error when TLS rejects a connection."""
+    or "tls_refused". ``refused`` gets the error and the address when TLS rejects a connection."""
 
     def __init__(
         self,
@@ -194,7 +194,7 @@ class TlsAcceptor(Acceptor):
         context: ContextSource,
         limits: HandshakeLimits,
         count: Callable[[str], None],
-        refused: Callable[[ssl.SSLError], None] | None = None,
+        refused: Callable[[ssl.SSLError, str], None] | None = None,
     ) -> None:
         super().__init__(listening, factory, context, GOODBYE_S)
         self._pending_max = limits.pending_max
@@ -217,14 +217,14 @@ class TlsAcceptor(Acceptor):
         """Count the failure."""
         self._count("accept_failed")
 
-    def handshake_failed(self, error: OSError, address: str) -> None:  # noqa: ARG002
+    def handshake_failed(self, error: OSError, address: str) -> None:
         """Count the failure, and call ``refused`` if TLS rejected the connection."""
         if not isinstance(error, ssl.SSLError):
             self._count("tls_unfinished")
             return
         self._count("tls_refused")
         if self._refused is not None:
-            self._refused(error)
+            self._refused(error, address)
 
 
 class QueueingAcceptor(TlsAcceptor):
@@ -242,7 +242,7 @@ class QueueingAcceptor(TlsAcceptor):
         context: ContextSource,
         limits: HandshakeLimits,
         count: Callable[[str], None],
-        refused: Callable[[ssl.SSLError], None] | None,
+        refused: Callable[[ssl.SSLError, str], None] | None,
         waiting_max: int,
     ) -> None:
         super().__init__(listening, factory, context, limits, count, refused)
