@@ -10,7 +10,6 @@ to the holder's machine.
 from __future__ import annotations
 
 import datetime as dt
-import fcntl
 import ipaddress
 import os
 import re
@@ -66,6 +65,7 @@ from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.durable import make_folder, write_whole
 from trex_paxos.runtime.files import advising, how_to_own, read_regular
+from trex_paxos.runtime.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
@@ -125,7 +125,7 @@ def _locked(folder: Path) -> Iterator[None]:
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         ends_s = time.monotonic() + LOCK_WAIT_S
-        while not _try_lock(descriptor):
+        while not try_lock(descriptor):
             if time.monotonic() >= ends_s:
                 raise ConfigError(
                     f"another `trex` command has been changing {folder} for {LOCK_WAIT_S:.0f} s. "
@@ -135,14 +135,6 @@ def _locked(folder: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def _pem(key: Ed25519PrivateKey | ec.EllipticCurvePrivateKey) -> bytes:

@@ -81,7 +81,13 @@ class NoTls:
 
     client = None
     folder = Path("simulated")
-    until_s = 1 << 40
+    until_s = authority_until_s = 1 << 40
+    holder = Holder(Grant("simulated", "writer"), "1", 0, until_s)
+    why_unanswered = ""
+
+    @staticmethod
+    def learn_grant(_told: bytes) -> None:
+        """The certificate is of the cluster."""
 
     @staticmethod
     def refresh(*, same_name: bool) -> None:

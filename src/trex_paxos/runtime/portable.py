@@ -134,3 +134,12 @@ def raise_limit(kind: int) -> None:
         resource.setrlimit(kind, (hard, hard))
     elif kind == resource.RLIMIT_NOFILE and soft < _OPEN_MAX:
         resource.setrlimit(kind, (min(hard, _OPEN_MAX), hard))
+
+
+def try_lock(descriptor: int) -> bool:
+    """Lock the open file or folder until it is closed. False if another process has the lock."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
