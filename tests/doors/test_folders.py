@@ -77,6 +77,7 @@ def test_the_rule_of_the_write_credentials_limits_what_callers_read(cluster, tmp
     )
     rules = [OutsideRules(RuleKeys({"fleet": rule_text(rule)}), cluster_id)]
     ceiling = Ceiling(machine(cluster, tmp_path / "machine"), cluster_id, lambda: rules[-1])
+    assert ceiling() is not None
     assert ceiling().readable == ("a/", "web/a/")
     rules.append(OutsideRules(RuleKeys(), cluster_id))
     assert ceiling().readable == ("a/", "web/a/"), "the end of the rule lifts no limit"
