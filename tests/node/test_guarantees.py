@@ -65,6 +65,7 @@ def test_a_node_answers_only_for_its_own_keys(ring):
     a, _ = ring.serve("ab", replicas=1)
     own = [key for key in KEYS if ids(a.readers(key)) == {a.name}]
     assert 0 < len(own) < len(KEYS)
+    soon(lambda: answers(a, own[0]))  # on a busy machine, a current node may not answer at once
     assert [key for key in KEYS if answers(a, key)] == own
 
 
