@@ -36,6 +36,7 @@ NO_RELAY = ListenerOptions(helps=False)
 def cluster(tmp_path_factory):
     with cluster_in(tmp_path_factory.mktemp("fleet"), "unicast") as cluster:
         cluster.start_voters()
+        cluster.voter(1).wait_for_line(r"voter\.archive\.ready", DEADLINE_S)
         files = cluster.config_path, cluster.credentials()
         with connect_blocking(*files, deadline_s=DEADLINE_S) as admin:
             admin.put(*ISSUER.rule(config_of(cluster)))
