@@ -11,9 +11,13 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
+from types import FrameType
 from typing import Any, Final
+
+ProfileFunction = Callable[[FrameType, str, Any], None]
 
 WATCHED_S_MAX: Final = 0.04
 """The processor time after which the profiling of a call is ended, in seconds."""
@@ -31,6 +35,9 @@ class WatchCutoff:
 
     def _reset(self) -> None:
         self._lock = threading.Lock()
+        """Also held while a profile function is set or removed. Python 3.11 refuses a cut during
+        another such change, and raises that error in the watched command.
+        """
         self._ends_s: dict[int, float] = {}
         """The processor time at which each watch ends, by the address of the watched thread's
         state.
@@ -39,27 +46,38 @@ class WatchCutoff:
         self._has_begun = False
         """True if a watch has begun since the cutoff's thread last woke."""
 
-    def begin(self) -> None:
-        """Note that this thread is about to set its profile function, so that profiling is cut off
-        after WATCHED_S_MAX of processor time.
+    def begin(self, function: ProfileFunction) -> None:
+        """Set this thread's profile function. In Python 3.11, remove the function after
+        WATCHED_S_MAX of processor time.
 
-        Does nothing from Python 3.12 on.
+        The caller must keep a reference to ``function`` until :meth:`end` has returned. Python 3.11
+        may run the garbage collector between reading the profile function and calling it. If the
+        function is removed meanwhile and nothing else holds it, Python calls freed memory.
         """
-        if sys.version_info >= (3, 12):
-            return
         with self._lock:
-            self._ends_s[_api().PyThreadState_Get()] = time.process_time() + WATCHED_S_MAX
-            self._has_begun = True
-            if not self._is_running:
-                with suppress(RuntimeError):  # no thread can start: the call is only slower
-                    threading.Thread(target=self._run, name="trex-watch", daemon=True).start()
-                    self._is_running = True
+            if sys.version_info < (3, 12):
+                self._schedule_cut()
+            with suppress(Exception):  # an audit hook may refuse the call
+                sys.setprofile(function)
 
-    def end(self) -> None:
-        """Note that this thread has removed its profile function."""
-        if sys.version_info < (3, 12):
-            with self._lock:
+    def end(self, function: ProfileFunction | None) -> bool:
+        """Remove this thread's profile function if it is still ``function``. True if it was."""
+        with self._lock:
+            if sys.version_info < (3, 12):
+                # First, as the removal may be refused: the thread's state is freed with the thread.
                 self._ends_s.pop(_api().PyThreadState_Get(), None)
+            if function is None or sys.getprofile() is not function:
+                return False
+            sys.setprofile(None)
+            return True
+
+    def _schedule_cut(self) -> None:
+        self._ends_s[_api().PyThreadState_Get()] = time.process_time() + WATCHED_S_MAX
+        self._has_begun = True
+        if not self._is_running:
+            with suppress(RuntimeError):  # no thread can start: the call is only slower
+                threading.Thread(target=self._run, name="trex-watch", daemon=True).start()
+                self._is_running = True
 
     def _run(self) -> None:
         while True:
