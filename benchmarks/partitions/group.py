@@ -58,11 +58,10 @@ class Group:
         for child in self._workers:
             child.kill()
 
-    def start(self, workers: int = 1, **faults: object) -> Child:
-        """Start one process that runs the given number of workers. ``faults`` are further
-        arguments of the program."""
+    def start(self, workers: int = 1) -> Child:
+        """Start one process that runs the given number of workers."""
         names = list(itertools.islice(self._names, workers))
-        settings = json.dumps(self._settings | faults | {"names": names})
+        settings = json.dumps(self._settings | {"names": names})
         command = [sys.executable, "-c", PROGRAM, self._program, settings]
         log = self._logs / f"{self._program}-{names[0]}.log"
         child = Child(names[0], command, log, self._environment, on_line=self._take)
@@ -80,11 +79,6 @@ class Group:
         child.kill()
         for name in self._workers.pop(child):
             self._note("end", time.monotonic(), name, list(self._owned[name]))
-
-    def share_of(self, child: Child) -> int:
-        """The number of partitions that a process works on."""
-        shares = self._shares()
-        return sum(shares[name] for name in self._workers[child])
 
     def settle(self) -> None:
         """Wait until all partitions are owned, in even shares."""

@@ -26,22 +26,12 @@ def _note(kind: str, worker: str, partitions: Iterable[str]) -> None:
     print(" ".join(["note", kind, str(time.monotonic()), worker, *partitions]), flush=True)
 
 
-def trex(
-    names: Sequence[str],
-    group: str,
-    count: int,
-    ttl_ms: int,
-    fails: bool = False,
-    dies_after_s: float = 0,
-) -> None:
-    """Be these workers until SIGTERM. Each has its own connection and lease. A worker that
-    ``fails`` does no work, and ``dies_after_s`` ends the process that long after the join."""
+def trex(names: Sequence[str], group: str, count: int, ttl_ms: int) -> None:
+    """Be these workers until SIGTERM. Each has its own connection and lease."""
     connecting = asyncio.Semaphore(CONNECTING_MAX)
 
     async def be(name: str, must_stop: asyncio.Event) -> None:
         async def work(partition: Partition) -> None:
-            if fails:
-                raise ConnectionRefusedError("the database cannot be reached")
             _note("begin", name, [partition.name])
             try:
                 await partition.stopping.wait()
@@ -52,9 +42,6 @@ def trex(
             async with connecting:
                 await client.get(group)  # any request makes it connect
             async with client.partitions.worker(group, work, count=count, name=name, ttl_ms=ttl_ms):
-                if dies_after_s:
-                    await asyncio.sleep(dies_after_s)
-                    signal.raise_signal(signal.SIGKILL)
                 await must_stop.wait()
 
     async def be_all() -> None:
