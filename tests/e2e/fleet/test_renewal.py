@@ -6,7 +6,7 @@ import asyncio
 import http.client
 import logging
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 
 import anyio
 import pytest
@@ -14,11 +14,11 @@ import pytest
 from tests.e2e.fleet.clusters import cluster_in, start_listener, status_of
 from tests.e2e.fleet.issuer import BETWEEN_FILES_S, CLIENT, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, config_of
-from tests.voters.archive.scenes import free_port
-from tests.waiting import until_async
+from tests.waiting import until, until_async
 from trex_paxos import connect, connect_blocking, open_listener
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners import ListenerOptions
 from trex_paxos.listeners.source import receiver
 from trex_paxos.runtime.credentials import Credentials
@@ -30,17 +30,40 @@ from trex_paxos.voters.client import ConnectionState
 pytestmark = pytest.mark.anyio
 ISSUER = Issuer()
 NO_RELAY = ListenerOptions(helps=False)
+FEED_LIFE_S = 18
+PORT_LIFE_S = 10
+"""Lives of the certificates that expire during a test. The connections must be opened and the
+renewal must be noticed before that. Each life leaves many seconds more for a busy machine."""
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with cluster_in(tmp_path_factory.mktemp("fleet"), "unicast") as cluster:
+@contextmanager
+def cluster_with_rule(folder):
+    with cluster_in(folder, "unicast") as cluster:
         cluster.start_voters()
         cluster.voter(1).wait_for_line(r"voter\.archive\.ready", DEADLINE_S)
         files = cluster.config_path, cluster.credentials()
         with connect_blocking(*files, deadline_s=DEADLINE_S) as admin:
             admin.put(*ISSUER.rule(config_of(cluster)))
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with cluster_with_rule(tmp_path_factory.mktemp("fleet")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def own_cluster(tmp_path):
+    """For a test that kills a listener. The archive goes on naming that listener as a relay."""
+    with cluster_with_rule(tmp_path) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def port():
+    with closing(PortBlock()) as block:
+        yield block.ports[0]
 
 
 def client_of(cluster, folder):
@@ -104,8 +127,9 @@ async def test_a_renewal_interrupts_no_client_and_no_feed(cluster, monkeypatch, 
     caplog.set_level(logging.INFO, "trex")
     agents = relay, leaf = Agent(cluster, ISSUER, "relay"), Agent(cluster, ISSUER, "leaf")
     async with one_place_left(cluster), AsyncExitStack() as stack:
+        relay.issue(FEED_LIFE_S)
         listeners = [
-            await follower(stack, cluster, "relay", relay.issue(11), "voter", ListenerOptions()),
+            await follower(stack, cluster, "relay", relay.folder, "voter", ListenerOptions()),
             *[
                 await follower(stack, cluster, name, folder, "listener")
                 for name, folder in (
@@ -154,7 +178,8 @@ async def test_with_a_certificate_only_for_clients_a_listener_does_not_relay(clu
 
 
 @pytest.mark.full
-async def test_a_listener_of_0_5_0_is_never_sent_to_such_a_relay(cluster, release):
+async def test_a_listener_of_0_5_0_is_never_sent_to_such_a_relay(own_cluster, release):
+    cluster = own_cluster
     folder = Agent(cluster, ISSUER, "hidden").issue()
     own = cluster.credentials("listener")
     async with one_place_left(cluster), AsyncExitStack() as stack:
@@ -173,12 +198,22 @@ def put_over_http(port, context, key):
         return connection.getresponse().status
 
 
-async def test_a_watch_and_the_write_credentials_of_a_port_outlive_their_certificates(cluster):
+def passes_tls(port, context):
+    with suppress(OSError):
+        return put_over_http(port, context, "web/another/key")
+    return False
+
+
+async def test_a_watch_and_the_write_credentials_of_a_port_outlive_their_certificates(
+    own_cluster, port
+):
+    cluster = own_cluster
     writing, watching = Agent(cluster, ISSUER, "port"), Agent(cluster, ISSUER, "watcher")
-    port, own = free_port(), cluster.credentials("listener")
+    own, cluster_id = cluster.credentials("listener"), config_of(cluster).cluster_id_bytes
     options = "--http", f"127.0.0.1:{port}", "--http-certificate", own, "--http-write"
     child = start_listener(cluster, "port", own, *options, "--write-credentials", writing.issue())
-    admin = Credentials(cluster.credentials(), config_of(cluster).cluster_id_bytes).client
+    admin = Credentials(cluster.credentials(), cluster_id).client
+    machine = Credentials(writing.folder, cluster_id).client
 
     async def put(key):
         return await anyio.to_thread.run_sync(put_over_http, port, admin, key)
@@ -187,10 +222,11 @@ async def test_a_watch_and_the_write_credentials_of_a_port_outlive_their_certifi
         stack.callback(child.kill)
         child.wait_for_line(r"listener\.http\.ready", DEADLINE_S)
         child.wait_for_line(r"http\.write\.credentials\.read", DEADLINE_S)
+        until(lambda: passes_tls(port, machine))  # the port opens before it has read the rule
         assert await put("web/another/key") == 403
         since = child.line_count
-        writing.issue(6)
-        client = await stack.enter_async_context(client_of(cluster, watching.issue(6)))
+        writing.issue(PORT_LIFE_S)
+        client = await stack.enter_async_context(client_of(cluster, watching.issue(PORT_LIFE_S)))
         via = f"https://127.0.0.1:{port}"
         watch = await stack.enter_async_context(client.watch("web/port/", via=via))
         child.wait_for_line(r"http\.write\.credentials\.read", DEADLINE_S, since)
