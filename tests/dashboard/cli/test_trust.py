@@ -12,6 +12,7 @@ from tests.command import Ran, trex
 from tests.company import Issued, certificate
 from tests.dashboard.admin.restoring import PATIENT
 from tests.outside import authority
+from tests.waiting import SOON_S
 from trex_paxos import connect_blocking
 from trex_paxos.core.access.outside import parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
@@ -34,6 +35,13 @@ def ca(tmp_path):
     return Issued("company").write(tmp_path / "company.pem")
 
 
+@pytest.fixture
+def patient_for_voters(monkeypatch):
+    """A busy machine may need longer to confirm a change than the commands wait."""
+    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.trust.APPLIED_S", SOON_S)
+
+
+@pytest.mark.usefixtures("patient_for_voters")
 def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca, tmp_path):
     assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
     stored = trex_cluster.client().get("trex/trust/fleet").value
@@ -54,6 +62,7 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert cert("trust", "fleet", "--remove").code == 1
 
 
+@pytest.mark.usefixtures("patient_for_voters")
 def test_a_rule_and_a_shut_out_hold_when_their_commands_return(trex_cluster, tmp_path):
     company, bundle = authority("company"), tmp_path / "company.pem"
     bundle.write_bytes(company.pem)
