@@ -8,7 +8,6 @@ first. Meanwhile the voter goes on voting, and the replica stays at the slot bef
 from __future__ import annotations
 
 import asyncio
-import gc
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.sessions import Delivered
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, WINDOW_SLOTS_MAX, decode_values
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
+from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.voters.server.replica import Replica
 
 SLICE_S: Final = 0.015
@@ -134,14 +134,8 @@ def without_collections(work: Callable[[], None]) -> None:
     during the largest deletion would search the lists of all keys, for most of an election timeout.
     Those lists are freed when ``work`` ends.
     """
-    if not gc.isenabled():  # whoever disabled gc enables it: perhaps another voter's thread
+    with collector_paused():
         work()
-        return
-    gc.disable()
-    try:
-        work()
-    finally:
-        gc.enable()
 
 
 def _free(changes: list[Change]) -> None:
