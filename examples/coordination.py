@@ -1,8 +1,11 @@
 """One of three equal processes that share a setting, a lock and an election."""
 
 import asyncio
+import signal
 import sys
 from collections.abc import Awaitable, Callable
+
+import anyio
 
 from trex_paxos import open_voter
 from trex_paxos.voters import Client, TrexError
@@ -47,8 +50,11 @@ async def repeat(job: Callable[[Client], Awaitable[None]], client: Client) -> No
 async def main() -> None:
     """Be a voter, and a client of whichever voter leads."""
     async with open_voter(voter_id=ME) as voter, voter.connect() as client:
-        jobs = (follow_setting, write_report, schedule)
-        await asyncio.gather(*(repeat(job, client) for job in jobs))
+        async with anyio.create_task_group() as tasks:
+            # At SIGTERM the jobs release their locks, so the others need not wait for a lease.
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.cancel_scope.cancel)
+            for job in follow_setting, write_report, schedule:
+                tasks.start_soon(repeat, job, client)
 
 
 asyncio.run(main())

@@ -14,6 +14,10 @@ DEATHS_ADVICE: Final = (
     "A worker that joins now is on probation: it gets its share only when it has lived for a "
     "while. The dead worker's log says why it has died."
 )
+DEADLY_ADVICE: Final = (
+    "That work may end its process: see the dead workers' logs. While the deaths go on, TRex gives "
+    "such a partition to the worker that has the fewest."
+)
 EVERYWHERE_ADVICE: Final = (
     "Mend the cause, which is not in one worker. The function is called again where it is, and a "
     "worker that is restarted tries it too."
@@ -22,7 +26,7 @@ RETURNED_ADVICE: Final = (
     "If the function should run for ever, give the worker restart=True, or --restart."
 )
 THREAD_ADVICE: Final = (
-    "A pool of threads, such as that of asyncio.to_thread, is full. Use partition.run_in_thread."
+    "Calls of asyncio.to_thread or anyio.to_thread have to wait. Use partition.run_in_thread."
 )
 
 
@@ -37,3 +41,10 @@ def deaths_words(group: GroupInfo) -> str:
     if group.deaths == 1:
         return f"Worker {last} has died lately"
     return f"{count(group.deaths)} workers have died one after another, the last was {last}"
+
+
+def deadly_words(group: GroupInfo) -> str:
+    """A sentence on the partitions that were at several dead workers, without a full stop."""
+    names = ", ".join(map(one_line, group.deadly))
+    subject = f"Partitions {names} were" if group.deadly[1:] else f"Partition {names} was"
+    return f"{subject} at several of the workers that have died lately"

@@ -35,12 +35,15 @@ def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:
         yield _finding(
             group, "warn", words, group_advice.RETURNED_ADVICE, "functions have returned"
         )
-    if waiting := sum(each.troubles.without_thread_count for each in group.workers):
-        words = f"up to {plural(waiting, 'function waits', 'functions wait')} for a thread"
+    if full := sum(each.troubles.without_thread_count > 0 for each in group.workers):
+        words = f"a pool of threads is full at {plural(full, 'worker')}"
         yield _finding(group, "warn", words, group_advice.THREAD_ADVICE)
     if group.deaths >= group_advice.DEATHS_OFTEN:
-        words = group_advice.deaths_words(group)
-        yield _finding(group, "warn", words, group_advice.DEATHS_ADVICE, "workers keep dying")
+        words, advice = group_advice.deaths_words(group), group_advice.DEATHS_ADVICE
+        if group.deadly:
+            words += f". {group_advice.deadly_words(group)}"
+            advice = group_advice.DEADLY_ADVICE
+        yield _finding(group, "warn", words, advice, "workers keep dying")
     if kept := [each for each in group.partitions if each.state == "kept"]:
         words = (
             f"{plural(len(kept), 'partition')} kept for a worker in its grace time, without an "

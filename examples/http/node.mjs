@@ -2,9 +2,9 @@
 //
 //   node node.mjs ADDRESS CREDENTIALS RING ID
 //
-// It joins on a lease, and joins again if the lease is lost. When it is killed, the lease ends and
-// it leaves the ring. It never takes the id of another member. It prints a line when it joins or
-// loses its lease, and whenever the ring changes. TTL_MS sets the time of the lease.
+// It joins on a lease, and joins again if the lease is lost. At SIGTERM it leaves the ring at once,
+// and after a crash when the lease ends. It never takes the id of another member. It prints a line
+// when it joins or loses its lease, and whenever the ring changes. TTL_MS sets the time of the lease.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Listener } from "./trex.mjs";
@@ -18,6 +18,15 @@ const TTL_MS = Number(process.env.TTL_MS ?? 5000);
 const listener = new Listener(address, credentials);
 const print = (line) => console.log(JSON.stringify(line));
 const member = `/v1/members/${encodeURIComponent(id)}`;
+let lease = null;
+let isLeaving = false;
+
+process.once("SIGTERM", async () => {
+  isLeaving = true;
+  const revoked = lease && listener.ask("DELETE", `/v1/leases/${lease}`).catch(() => {});
+  await Promise.race([revoked, sleep(TTL_MS)]); // by then the lease has ended anyway
+  process.exit(0);
+});
 
 /** Waits until no member has the id. At the start, only as long as a killed node's lease lasts. */
 async function freeId(isStart) {
@@ -35,15 +44,15 @@ async function freeId(isStart) {
 }
 
 async function stayMember() {
-  for (let isStart = true; ; ) {
+  for (let isStart = true; !isLeaving; ) {
     await freeId(isStart);
     try {
-      const { lease } = await listener.ask("POST", "/v1/leases", { ttl_ms: TTL_MS });
+      ({ lease } = await listener.ask("POST", "/v1/leases", { ttl_ms: TTL_MS }));
       const fields = { lease, attributes: { pid: String(process.pid) } };
       await listener.ask("PUT", member, fields, { "if-none-match": "*" });
       isStart = false;
       print({ joined: id });
-      for (;;) {
+      while (!isLeaving) {
         await sleep(TTL_MS / 4);
         await listener.ask("POST", `/v1/leases/${lease}/renew`);
       }

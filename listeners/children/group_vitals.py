@@ -67,7 +67,7 @@ def _vitals(group: GroupInfo) -> GroupVitals:
         overdue=sum(_bounded(each.troubles.overdue_count) for each in group.workers),
         stalled=sum(_bounded(each.troubles.stalled_count) for each in group.workers),
         returned=sum(_bounded(each.troubles.returned_count) for each in group.workers),
-        without_thread=sum(_bounded(each.troubles.without_thread_count) for each in group.workers),
+        without_thread=sum(each.troubles.without_thread_count > 0 for each in group.workers),
         failing_everywhere=len(group.failing_everywhere),
         deaths=group.deaths,
     )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -11,7 +13,9 @@ import anyio
 import pytest
 
 from tests.partitions.crew import Crew, info_when
+from tests.releases import ROOT
 from tests.waiting import until_async
+from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MIN
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Fenced
 from trex_paxos.voters.client.partitions import pool_threads, worker
@@ -82,7 +86,7 @@ async def test_the_partition_moves_only_when_its_thread_has_ended(client, is_aba
 
 
 @pytest.mark.parametrize("pool", ["asyncio", "anyio"])
-async def test_functions_that_wait_for_a_thread_are_shown(client, monkeypatch, pool):
+async def test_a_full_pool_is_shown(client, monkeypatch, pool):
     monkeypatch.setattr(pool_threads, "PROBE_S", 0.01)
     monkeypatch.setattr(pool_threads, "FULL_S", 0.05)
     may_end = threading.Event()
@@ -96,8 +100,7 @@ async def test_functions_that_wait_for_a_thread_are_shown(client, monkeypatch, p
 
     async with client.partitions.worker("mail", work, count=50):
         try:
-            size = ThreadPoolExecutor()._max_workers if pool == "asyncio" else 40
-            await info_when(client, waiting(50 - size))
+            await info_when(client, waiting(1))
         finally:
             may_end.set()
         await info_when(client, waiting(0))
@@ -125,19 +128,62 @@ async def test_a_worker_warns_if_anyio_has_moved_its_pool(monkeypatch, caplog, i
     if not is_known:
         monkeypatch.setattr(pool_threads, "_POOLS", ("concurrent.futures.thread",))
     monkeypatch.setattr(pool_threads, "PROBE_S", 0)
-    has_begun, may_end, looks = threading.Event(), threading.Event(), []
+    looks = []
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(pool_threads.probe, "mail", looks.append)
+        await until_async(lambda: looks.count(False) > 2)
+        tasks.cancel_scope.cancel()
+    assert caplog.text.count("Use partition.run_in_thread") == (not is_known)
+
+
+async def test_stacks_are_read_at_the_start_and_at_a_release_but_not_for_each_call(
+    client, monkeypatch
+):
+    marks_of_threads, looks, calls = pool_threads.marks_of_threads, [], []
+    monkeypatch.setattr(pool_threads, "PROBE_S", 0)
+    monkeypatch.setattr(
+        pool_threads, "marks_of_threads", lambda: looks.append(1) or marks_of_threads()
+    )
+
+    async def work(partition):
+        await partition.run_in_thread(calls.append, 1)
+        partition.alive()
+
+    async with client.partitions.worker("mail", work, count=1, restart=True):
+        await until_async(lambda: len(calls) > 3 and len(looks) >= 2)
+        assert len(looks) == 2, "one for each pool"
+    assert len(looks) == 3
+
+
+async def test_after_an_error_the_next_call_waits_for_the_thread_that_was_left(client):
+    has_begun, may_end, events = threading.Event(), threading.Event(), []
 
     def slow():
         has_begun.set()
         may_end.wait(60)
+        events.append("thread")
 
-    async with anyio.create_task_group() as tasks:
-        try:
-            tasks.start_soon(anyio.to_thread.run_sync, slow)
+    async def work(partition):
+        events.append("call")
+        if not has_begun.is_set():
+            left = asyncio.ensure_future(asyncio.to_thread(slow))
             await until_async(has_begun.is_set)
-            tasks.start_soon(pool_threads.probe, "mail", looks.append)
-            await until_async(lambda: looks.count(False) > 2)
+            left.cancel()
+            raise TimeoutError
+        await partition.stopping.wait()
+
+    async with client.partitions.worker("mail", work, count=1):
+        try:
+            await info_when(client, lambda info: info.workers[0].troubles.failing)
+            await anyio.sleep(2 * PAUSE_S_MIN)  # a call that did not wait would have begun
         finally:
             may_end.set()
-        tasks.cancel_scope.cancel()
-    assert caplog.text.count("Use partition.run_in_thread") == (not is_known)
+        await until_async(lambda: len(events) == 3)
+    assert events == ["call", "thread", "call"]
+
+
+@pytest.mark.parametrize("looks", [3_000, pytest.param(100_000, marks=pytest.mark.full)])
+def test_looks_at_busy_threads_do_not_crash_the_interpreter(looks):
+    command = sys.executable, "-m", "tests.partitions.looks", str(looks)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (0, f"{looks} looks\n"), done.stderr[:2000]

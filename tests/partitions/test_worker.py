@@ -142,7 +142,7 @@ async def test_a_failed_function_is_not_called_again_while_its_thread_runs(clien
 
 async def test_a_function_that_raises_is_shown_and_called_again(client, monkeypatch):
     monkeypatch.setattr(failures, "PAUSE_S_MIN", 0.001)
-    monkeypatch.setattr(failures, "PROOF_S_MIN", 0.05)
+    monkeypatch.setattr(failures, "PROOF_S", 0.05)
     monkeypatch.setattr(runs, "LOOK_S", 0.01)
     is_broken, tokens = True, []
 

@@ -586,7 +586,7 @@ LISTENER: Final = (
     _by_group("returned", "Functions that have returned for good", lambda group: group.returned),
     _by_group(
         "without_thread",
-        "Functions that have no thread while a pool of threads is full",
+        "Workers at which a pool of threads is full",
         lambda group: group.without_thread,
     ),
     _by_group("deaths", "Workers that have lately died one after another", lambda g: g.deaths),

@@ -15,7 +15,7 @@ import os
 import random
 import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Final
 
 import anyio
@@ -41,6 +41,8 @@ leader's."""
 SLEPT_S: Final = 1.0
 """Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
 machine sleeps, so a longer timer would notice an expiry late."""
+DELAYED_S: Final = 0.02
+"""A renewal that begins later than this has had to wait for other threads."""
 
 _random = random.SystemRandom()
 
@@ -63,6 +65,9 @@ class HeldLease:
         self.logs_loss = False
         """True if the keeper logs the loss of the lease. False where a lock or a registration
         reports the loss itself."""
+        self.may_switch_faster = False
+        """True if a delayed renewal may lower the interpreter's switch interval. That setting is
+        the program's, so only a worker allows this."""
         self.on_revival: Callable[[], None] | None = None
         """If this callback is set, the lease is lost only when the voters say so. While the voters
         are silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that
@@ -221,9 +226,10 @@ class LeaseKeeper:
         patience_s = min(
             min(each.lost_at_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
         )
+        is_hurried = late_s > DELAYED_S and any(each.may_switch_faster for each in asked)
         try:
             ids = tuple(sorted(each.id for each in asked))
-            with short_turns():
+            with short_turns() if is_hurried else nullcontext():
                 alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
         except TrexError:
             for lease in asked:

@@ -40,11 +40,25 @@ def test_a_large_group_has_short_lists_and_its_troubles_first():
     listed = views.partition_rows(group, 0)[0]["partitions"]
     assert listed == "0, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20, 22 and 4,988 more"
     assert views.worker_rows(group)[0]["troubles"] == ["25 overdue"]
-    assert [words for words, _ in views.paragraphs(group, is_cut=True)] == [
+    assert [words for words, _ in views.paragraphs(group, 0, is_cut=True)] == [
         "10,000 partitions: 10,000 owned. 500 workers",
         "At worker 'z', the work on 5-6 and 23 more was told to stop, and has not",
         "Not all is shown",
     ]
+
+
+def test_the_ends_of_waits_a_slow_failure_and_a_deadly_partition_are_described():
+    slow = Troubles({"3": "TimeoutError"}, 1, failed_ms=88_000, failed_after_ms=25_000)
+    workers = (
+        WorkerInfo("a", "probation", True, None, 1, 0, 0, Troubles(), 0, 135_000),
+        WorkerInfo("b", "working", True, None, 1, 1, 1, slow, 2, 120_000),
+    )
+    group = GroupInfo("g", 4, (owned(3, "b"),), workers, deadly=("1",))
+    text = "\n".join(map(" | ".join, views.paragraphs(group, 100_000, is_cut=False)))
+    assert "Partition 1 was at several of the workers that have died" in text
+    assert "'a' is on probation for another 35 s" in text
+    assert "TimeoutError (12 s ago, in a call of 25 s)" in text
+    assert "'b' takes no partitions beyond 2 for another 20 s" in text
 
 
 @pytest.mark.parametrize(
@@ -65,4 +79,4 @@ def test_sigkill_comes_before_a_lost_lease_ends(monkeypatch, held, sure_until_s,
 
 def test_a_name_of_5000_digits_is_only_a_name():
     group = GroupInfo("g", 2, (), (worker("a", returned=("1", "9" * 5000), returned_count=2),))
-    assert "has returned" in list(views.paragraphs(group, is_cut=False))[1][0]
+    assert "has returned" in list(views.paragraphs(group, 0, is_cut=False))[1][0]

@@ -11,7 +11,7 @@ from tests.core.metadata.partitions.records import (
     working,
 )
 from tests.dashboard.health.evidence import evidence, said
-from trex_paxos.core.metadata.partitions.layout import Deaths, Mark, Troubles
+from trex_paxos.core.metadata.partitions.layout import Deaths, Mark, Trail, Troubles
 from trex_paxos.core.metadata.partitions.view import info_of
 from trex_paxos.dashboard.health import doctor, group_words
 
@@ -52,7 +52,7 @@ def examined(values):
         (
             WELL | below("g", {"troubles/-a b": Troubles(without_thread_count=2)}),
             "warn",
-            "up to 2 functions wait for a thread",
+            "a pool of threads is full at 1 worker",
             "run_in_thread",
         ),
         (
@@ -60,6 +60,13 @@ def examined(values):
             "warn",
             "3 workers have died one after another, the last was mail-7",
             "probation",
+        ),
+        (
+            WELL
+            | below("g", {"health/deaths": Deaths(3, "m", 0), "health/trail": Trail({"1": 9})}),
+            "warn",
+            "Partition 1 was at several of the workers that have died",
+            "may end its process",
         ),
     ],
 )

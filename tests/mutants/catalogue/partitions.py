@@ -4,6 +4,7 @@ from tests.mutants.tree import one
 
 ASSIGNMENT = "trex_core/metadata/partitions/assignment.py"
 PLANNING = "trex_core/metadata/partitions/planning.py"
+PLACING = "trex_core/metadata/partitions/placing.py"
 STEPS = "trex_core/metadata/partitions/steps.py"
 OWNING = "voters/client/partitions/owning.py"
 PLANNER = "voters/client/partitions/planner.py"
@@ -24,6 +25,8 @@ HEALTH = "voters/client/partitions/health.py"
 PARTITION = "voters/client/partitions/partition.py"
 POOLS = "voters/client/partitions/pool_threads.py"
 OF_RULES = "core/metadata/partitions/test_half_working.py::test_"
+OF_PLACING = "core/metadata/partitions/test_placing.py::test_"
+DAYS = "partitions/simulation/test_days.py::test_"
 HALF = "partitions/simulation/test_half_working.py::test_"
 GUARD = "trex_core/metadata/partitions/guard.py"
 OF_GUARD = "core/metadata/partitions/test_guard.py::test_"
@@ -377,7 +380,7 @@ MUTANTS = (
         "partitions-6-hidden-threads-unseen",
         "a worker warns if it cannot see its threads",
         POOLS,
-        "if not (trial.result() or has_warned):",
+        "if id(mark) not in seen:",
         "if False:",
         "partitions/test_threads.py::test_a_worker_warns_if_a_tracer_hides_its_threads",
     ),
@@ -385,8 +388,8 @@ MUTANTS = (
         "partitions-6-threads-of-anyio-not-probed",
         "a worker warns if it cannot see the threads of anyio",
         POOLS,
-        ".borrowed_tokens > 0",
-        ".borrowed_tokens < 0",
+        "(marks_of_threads) & await",
+        "(marks_of_threads) | await",
         "partitions/test_threads.py::test_a_worker_warns_if_anyio_has_moved_its_pool",
     ),
     one(
@@ -410,7 +413,7 @@ MUTANTS = (
         "partitions-8-never-given-up",
         "a partition that keeps failing moves",
         FAILURES,
-        "now_s - before.since_s >= GIVE_UP_S",
+        "now_s - before.since_s - longest_s >= GIVE_UP_S",
         "False",
         f"{HALF}the_only_partition_moves_to_a_worker_that_waits",
     ),
@@ -466,16 +469,16 @@ MUTANTS = (
         "partitions-10-first-sign-proves",
         "a sign before the first round is no evidence",
         RUNS,
-        "if self._ended_well or self._grant.signs > 1:",
-        "if self._ended_well or self._grant.signs:",
+        "has_signs = self._grant.signs > 1",
+        "has_signs = self._grant.signs > 0",
         f"{HALF}the_only_partition_moves_to_a_worker_that_waits",
     ),
     one(
         "partitions-10-short-proof",
-        "a failure stands until a call has outlasted the failed ones",
-        FAILURES,
-        "max(PROOF_S_MIN, 2 * lasted_s)",
-        "PROOF_S_MIN",
+        "a function that has promised signs of progress must give them",
+        RUNS,
+        "if self._job.progress_s is None else self._grant.sign_s",
+        "",
         f"{HALF}a_partition_that_fails_everywhere_stops_moving_and_harms_no_other",
     ),
     one(
@@ -498,7 +501,7 @@ MUTANTS = (
         "partitions-11-every-death-counts",
         "workers that die together count once",
         DEATHS,
-        "if health.lives[youngest].slot > counted_slot:",
+        "if not before or health.lives[youngest].slot > counted_slot:",
         "if True:",
         f"{OF_RULES}only_generations_of_deaths_count_and_all_share_one_timer",
     ),
@@ -517,5 +520,102 @@ MUTANTS = (
         "own is None and assigned is not None and not assigned.grace_ms",
         "False",
         f"{OF_RULES}a_quick_successor_inherits_a_share_only_in_a_grace_time",
+    ),
+    one(
+        "partitions-1-collector-runs-during-a-look",
+        "no look at other threads crashes the process",
+        POOLS,
+        "with _look_lock, collector_paused():",
+        "with _look_lock:",
+        "partitions/test_threads.py::test_looks_at_busy_threads_do_not_crash_the_interpreter[3000]",
+    ),
+    one(
+        "partitions-1-call-beside-a-left-thread",
+        "after an error, the next call waits for the threads of the last one",
+        RUNS,
+        "in_pools=not self._ended_well",
+        "in_pools=False",
+        "partitions/test_threads.py::"
+        "test_after_an_error_the_next_call_waits_for_the_thread_that_was_left",
+    ),
+    one(
+        "partitions-6-chosen-name-undrained",
+        "the drain of a chosen name lasts",
+        PLANNING,
+        "drain.has_default_name and worker",
+        "worker",
+        f"{OF_RULES}the_drain_of_a_chosen_name_is_on_no_timer",
+    ),
+    one(
+        "partitions-8-one-error-counts",
+        "a single error says nothing about a worker",
+        FAILURES,
+        "self.failures > 1 or",
+        "self.failures > 0 or",
+        f"{OF_RULES}one_slow_failure_is_shown_for_longer_but_does_not_count",
+    ),
+    one(
+        "partitions-8-two-hiccups-add-up",
+        "two brief troubles give nothing up",
+        FAILURES,
+        " - longest_s >=",
+        " >=",
+        f"{DAYS}two_hiccups_give_nothing_up",
+    ),
+    one(
+        "partitions-12-newcomer-idles",
+        "probation leaves no work undone",
+        LAYOUT,
+        "self.limit is None or not (",
+        "self.limit is None and not (",
+        f"{DAYS}a_healthy_newcomer_takes_over_in_an_outage_after_a_crash_loop",
+    ),
+    one(
+        "partitions-12-failed-newcomer-is-well",
+        "a newcomer that has failed gets nothing",
+        LAYOUT,
+        " or self.has_failed)",
+        ")",
+        f"{OF_PLACING}what_a_worker_gives_up_goes_to_a_newcomer_unless_that_has_failed",
+    ),
+    one(
+        "partitions-12-pile",
+        "a worker gets twice its share at most",
+        PLANNING,
+        "limits = dict(places.most)",
+        "limits = {}",
+        f"{OF_PLACING}a_deployment_on_probation_gives_no_worker_more_than_twice_its_share",
+    ),
+    one(
+        "partitions-12-pile-stays",
+        "nobody keeps a whole group beside idle workers",
+        PLANNING,
+        "held[worker][:most]",
+        "held[worker]",
+        f"{OF_PLACING}newcomers_that_have_lived_take_only_what_is_beyond_twice_a_share",
+    ),
+    one(
+        "partitions-12-dead-newcomers-count",
+        "a crash loop does not pass partitions on to itself",
+        PLACING,
+        "older if newcomer_has_died else well",
+        "well",
+        f"{OF_PLACING}what_a_crash_loop_has_died_with_returns_to_the_older_workers",
+    ),
+    one(
+        "partitions-12-killer-goes-anywhere",
+        "a partition that kills goes where a death costs the least",
+        DEATHS,
+        "if trail.deaths % RETRY_DEATHS == 0:",
+        "if True:",
+        f"{DAYS}a_partition_that_kills_is_named_and_costs_less_than_a_share",
+    ),
+    one(
+        "partitions-12-trail-never-cleared",
+        "a death without partitions clears the trail",
+        DEATHS,
+        " if partitions else ():",
+        ":",
+        f"{OF_PLACING}a_death_without_partitions_clears_the_trail_and_a_whole_group_is_not_named",
     ),
 )

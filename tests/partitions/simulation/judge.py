@@ -37,6 +37,8 @@ class Judge:
         """All calls so far."""
         self.last_change_s = 0.0
         """When a function last began, or the log got a command that was no checkpoint."""
+        self.most_held = 0
+        """The most functions that have run in one process at a time. A scene may reset this."""
         self._world = world
         self._newest_tokens = {}
         self._taken_away = set()
@@ -75,6 +77,7 @@ class Judge:
                 self._world.seen["a function begins while that of a former owner runs"] += 1
         self.running.append(call)
         self.calls.append(call)
+        self.most_held = max(self.most_held, sum(c.process is call.process for c in self.running))
         self.last_change_s = call.began_s
 
     def works(self, process, partition):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import sys
 from contextlib import contextmanager
+from contextvars import ContextVar
 from unittest.mock import patch
 
 PACKAGES = {
@@ -27,5 +28,11 @@ def older_partitions(checkout, folder):
             for old, new in MOVED.items():
                 text = text.replace(old, new)
             (folder / package / file.name).write_text(text)
-    with patch.object(sys, "path", [str(folder), *sys.path]):
-        yield importlib.import_module("older_workers.groups").Partitions
+    try:
+        with patch.object(sys, "path", [str(folder), *sys.path]):
+            threads = importlib.import_module("older_workers.pool_threads")
+            threads.are_probed = ContextVar("no threads", default=False)
+            yield importlib.import_module("older_workers.groups").Partitions
+    finally:  # the next block may load another release
+        for name in [name for name in sys.modules if name.partition(".")[0] in PACKAGES]:
+            del sys.modules[name]

@@ -71,9 +71,7 @@ class Worker(Process):
             name=self.name,
             weight=self.weight,
             grace_s=self.grace_s,
-            stop_s=STOP_S,
-            ttl_ms=TTL_S * 1000,
-            **self.options,
+            **{"stop_s": STOP_S, "ttl_ms": TTL_S * 1000} | self.options,
         ) as worker:
             await self.must_stop.wait()
             if self._is_for_good:

@@ -5,6 +5,7 @@ Each scene begins and ends with a group at rest.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from contextlib import contextmanager
 from itertools import pairwise
@@ -218,6 +219,25 @@ def restart(world):
         assert world.owners == before and not others, f"rule 5: a restart has moved {others}"
 
 
+def deploy(world):
+    """Rule 12: workers that end without a clean stop, one after the other, are replaced. Probation
+    leaves no partition idle, and gives no worker more than twice its share."""
+    workers = world.workers
+    if len(workers) < 3 or not world.names:
+        return
+    world.judge.most_held = 0
+    for worker in workers:
+        worker.kill()
+        Worker(world, worker.name, worker.weight, is_older=worker.is_older)
+        world.clock.run(TTL_S + 2 * AT_ONCE_S)
+        assert world.share_worked_on(1) == 1, f"rule 12: only {world.worked_on} are worked on"
+    weights = sorted(worker.weight for worker in workers)
+    share = len(world.names) * weights[-1] / (sum(weights) - weights[-2])  # while one is away
+    most = math.ceil(2 * share) if world.older_partitions is None else len(world.names)
+    assert world.judge.most_held <= most, f"rule 12: a worker has held {world.judge.most_held}"
+    world.settle()
+
+
 def troubles_of(world, worker):
     return next(each for each in world.ask("info").workers if each.name == worker.name).troubles
 
@@ -259,4 +279,4 @@ def hang(world):
     world.settle()
 
 
-CALM_SCENES = (join, leave_for_good, die, rename, restart, fail, hang)
+CALM_SCENES = (join, leave_for_good, die, rename, restart, deploy, fail, hang)

@@ -1,4 +1,4 @@
-"""Workers that only half work (rules 8 to 11): one costs at most its share, for a bounded time."""
+"""Workers that only half work (rules 8 to 12): one costs at most its share, for a bounded time."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from tests.partitions.simulation.world import QUIET_S, opened
 from trex_paxos.core.metadata.partitions.deaths import PROBATION_S_MIN, RECENT_MS
 from trex_paxos.core.metadata.partitions.failures import REST_S_MAX, REST_S_MIN
 from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
+from trex_paxos.voters.client.partitions.groups import default_name
+from trex_paxos.voters.driver.connection_state import now_ms
 
 pytestmark = pytest.mark.computes
 
@@ -31,14 +33,6 @@ def group(names="ab", count=8, **options):
             scenes.is_even_at_once(world)
         world.settle()
         yield world
-
-
-def share_worked_on(world, seconds):
-    samples = []
-    for _ in range(seconds):
-        world.clock.run(1)
-        samples.append(len(world.worked_on) / len(world.names))
-    return sum(samples) / seconds
 
 
 def grants(world):
@@ -81,7 +75,7 @@ def test_a_crash_loop_gets_nothing(kind):
         crash_loop(world, names, grace_s=grace_s, by_error=kind == "an exception")
         world.clock.run(20)
         before = grants(world)
-        assert share_worked_on(world, 50) == 1 and grants(world) == before
+        assert world.share_worked_on(50) == 1 and grants(world) == before
         info = world.ask("info")
         assert info.deaths > 3 and info.last_dead.startswith("bad")
         assert {each.state for each in info.workers if "bad" in each.name} <= {
@@ -93,16 +87,17 @@ def test_a_crash_loop_gets_nothing(kind):
         world.settle()
 
 
-def test_clean_restarts_in_a_grace_time_do_not_keep_a_partition_that_fails():
+def test_a_clean_restart_just_after_a_failure_is_no_death_and_keeps_the_grace_time():
     with group(count=2, grace_s=scenes.GRACE_S) as world:
-        for _ in range(10):
-            bad = world.workers[1]
-            bad.raises = True
-            world.clock.run(3)
-            bad.stop()
-            world.clock.run(1)
-            Worker(world, "b", grace_s=scenes.GRACE_S).raises = True
-        assert len(world.worked_on) == 2 and world.ask("info").deaths
+        before, worker = world.owners, world.workers[1]
+        worker.raises = True
+        world.until(lambda: len(world.owners) == 1, QUIET_S, "a failure")
+        worker.stop()
+        world.clock.run(1)
+        assert len(world.owners) == 1
+        Worker(world, "b", grace_s=scenes.GRACE_S)
+        world.clock.run(1)
+        assert world.owners == before and not world.ask("info").deaths
 
 
 def test_a_process_that_lives_a_little_longer_each_time_must_wait_longer():
@@ -156,7 +151,7 @@ def test_partitions_that_fail_at_one_worker_move_and_come_back_by_steps():
         bad.raises = True
         world.clock.run(10)
         all_are_worked_on(world, MOVED_S)
-        assert share_worked_on(world, 600) > 0.98, "each try costs one partition some seconds"
+        assert world.share_worked_on(600) > 0.98, "each try costs one partition some seconds"
         tries = [call for call in world.judge.calls if call.process is bad]
         assert len({call.grant for call in tries}) <= 4 + 5, "the rests grow"
         bad.raises, shares = False, set()
@@ -178,9 +173,11 @@ def test_a_partition_that_fails_at_one_worker_stays_where_it_works():
         assert world.judge.token_of(name) == token
 
 
-@pytest.mark.parametrize("fails_after_s", [0, 25])
-def test_a_partition_that_fails_everywhere_stops_moving_and_harms_no_other(fails_after_s):
-    with group("abcd", 12) as world:
+@pytest.mark.parametrize(("fails_after_s", "progress_s"), [(0, None), (5, None), (25, PROGRESS_S)])
+def test_a_partition_that_fails_everywhere_stops_moving_and_harms_no_other(
+    fails_after_s, progress_s
+):
+    with group("abcd", 12, progress_s=progress_s) as world:
         for worker in world.workers:
             worker.fails_after_s = fails_after_s
         before, world.poisoned = grants(world), {"3"}
@@ -195,6 +192,18 @@ def test_a_partition_that_fails_everywhere_stops_moving_and_harms_no_other(fails
         assert grants(world) == after
         world.poisoned = set()
         world.settle()
+
+
+def test_a_slow_failure_is_shown_with_its_time_but_moves_nothing():
+    with group() as world:
+        before, worker = grants(world), world.workers[1]
+        worker.raises, worker.fails_after_s = True, 25
+        world.clock.run(40)
+        for _ in range(20):
+            world.clock.run(7)
+            troubles = scenes.troubles_of(world, worker)
+            assert troubles.failing_count == 4 and troubles.failed_ms
+        assert troubles.failed_after_ms == 25_000 and grants(world) == before
 
 
 def test_nothing_moves_while_all_workers_fail_and_one_that_recovers_takes_over():
@@ -289,18 +298,57 @@ def test_a_function_that_loses_a_cancellation_is_cancelled_again_once_the_lease_
         assert token and again_s - told_s == pytest.approx(TTL_S / 6) and ended_s < again_s + 1
 
 
-def test_a_drained_name_stays_over_a_restart_and_is_forgotten_when_it_is_gone():
+def test_the_drain_of_a_chosen_name_never_expires():
     with group() as world:
         world.ask("drain", "b")
+        world.workers[1].stop()
+        world.settle()
+        Worker(world, "b")
+        world.settle()
+        assert set(world.owners.values()) == {"a"}
+
+
+def test_the_drain_of_a_default_name_stays_over_a_restart_and_is_forgotten_when_it_is_gone():
+    name = default_name()
+    with group(["a", name]) as world:
+        world.ask("drain", name)
         for _ in range(3):
             world.workers[1].stop()
             world.clock.run(1)
-            lease = world.voters.state.config[KEYS.drained + "b"].lease
+            lease = world.voters.state.config[KEYS.drained + name].lease
             assert world.voters.state.leases[lease].ttl_ms == DRAINED_MS
-            Worker(world, "b")
+            Worker(world, name)
             world.clock.run(1)
-            assert not world.voters.state.config[KEYS.drained + "b"].lease
+            assert not world.voters.state.config[KEYS.drained + name].lease
             assert set(world.owners.values()) == {"a"} and len(world.voters.state.leases) == 2
         world.workers[1].stop()
         world.settle()
-        assert not [key for key in world.voters.state.config if key.endswith("/b")]
+        assert not [key for key in world.voters.state.config if key.endswith(name)]
+
+
+def test_end_hold_ends_the_lease_of_a_dead_planner_that_owns_nothing():
+    with group(count=1, ttl_ms=3_600_000) as world:
+        world.ask("drain", "a")
+        world.workers[0].kill()
+        assert world.ask("end_hold", "a") == 0
+        assert world.below(KEYS.workers) == ["b"]
+
+
+def test_an_operator_sees_when_a_probation_and_a_rest_end():
+    def waits_s():
+        workers = (each for each in world.ask("info").workers if each.until_ms)
+        return {each.name: (each.until_ms - now_ms()) / 1000 for each in workers}
+
+    with group("abc") as world:
+        world.workers[2].kill()
+        world.clock.run(TTL_S + 1)
+        Worker(world, "d")
+        world.clock.run(1)
+        assert waits_s() == {"d": pytest.approx(PROBATION_S_MIN - 1, abs=0.2)}
+        world.settle()
+        world.workers[1].raises = True
+        world.until(lambda: world.below(KEYS.failures), MOVED_S, "a partition is given up")
+        assert waits_s() == {"b": pytest.approx(REST_S_MIN, abs=0.2)}
+        world.workers[1].raises = False
+        world.settle()
+        assert not waits_s()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections import Counter
 
 from tests.core.metadata.partitions.oracle import even_shares
@@ -10,13 +11,15 @@ from tests.partitions.simulation.network import Network, running
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import Worker
 from tests.partitions.simulation.voters import Voters
-from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MAX, PROOF_S_MIN, REST_S_MAX
+from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MAX, PROOF_S, REST_S_MAX
 from trex_paxos.core.metadata.partitions.layout import numbered
 from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
 
-QUIET_S = PROOF_S_MIN + 2
+QUIET_S = PROOF_S + 2
 """Longer than every lease, grace time and delay of a message."""
 SETTLE_S = PAUSE_S_MAX + REST_S_MAX + 10 * QUIET_S
+SAMPLE_S = 0.23
+"""No pause or round of work is a multiple of this time."""
 
 
 class World(Network):
@@ -78,6 +81,14 @@ class World(Network):
         return {
             c.partition.name: c.process.name for c in calls if c.process.can_do(c.partition.name)
         }
+
+    def share_worked_on(self, seconds):
+        """Run for ``seconds``. Returns the mean share of the partitions that were worked on."""
+        samples = []
+        for _ in range(round(seconds / SAMPLE_S)):
+            self.clock.run(SAMPLE_S)
+            samples.append(len(self.worked_on) / len(self.names))
+        return statistics.mean(samples)
 
     def calm_down(self):
         """Let the group forget its deaths, and the drained names that are gone."""

@@ -101,10 +101,13 @@ async def test_a_lock_is_lost_for_good_although_the_voters_still_have_its_lease(
                 assert await client.renew((lock._lease.id,)) and not lock.held
 
 
-@pytest.mark.parametrize(("thread_count", "is_hurried"), [(3, False), (96, True)])
+@pytest.mark.parametrize(
+    ("thread_count", "late_s", "is_allowed", "is_hurried"),
+    [(96, 0.1, True, True), (3, 0.1, True, False), (96, 0, True, False), (96, 0.1, False, False)],
+)
 @pytest.mark.parametrize("alive", [(7,), None])
-async def test_many_threads_take_short_turns_only_during_a_renewal(
-    clock, monkeypatch, thread_count, is_hurried, alive
+async def test_many_threads_take_short_turns_only_during_a_late_renewal_that_allows_them(
+    clock, monkeypatch, thread_count, late_s, is_allowed, is_hurried, alive
 ):
     monkeypatch.setattr(threading, "active_count", lambda: thread_count)
     turns_s, usual_s = [], sys.getswitchinterval()
@@ -117,7 +120,10 @@ async def test_many_threads_take_short_turns_only_during_a_renewal(
     voters = Measuring()
     voters.alive = alive
     keeper = LeaseKeeper(voters)
-    async with keeper.keep(7, TTL_MS, clock.now_s):
+    async with keeper.keep(7, TTL_MS, clock.now_s) as lease:
+        if is_allowed:
+            lease.may_switch_faster = True
+        clock.now_s = lease.renew_at_s + late_s
         await keeper._renew(clock.now_s)
     assert turns_s == [0.001 if is_hurried else usual_s]
     assert sys.getswitchinterval() == usual_s

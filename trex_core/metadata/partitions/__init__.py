@@ -22,15 +22,18 @@ The code cites these rules:
    reported, and so is a partition without an owner.
 7. Any worker may die at any step. Each step is one transaction, and a worker has one lease.
 
-Rules 8 to 11 get partitions worked on, not only owned. They win over rules 3 and 4, and they only
+Rules 8 to 12 get partitions worked on, not only owned. They win over rules 3 and 4, and they only
 change the assignment, so rule 1 does not depend on them:
 
 8. Tried elsewhere. A partition that keeps failing goes to a worker that has yet to try it, and
    stays when no such worker is left (``suspects``). The worker that failed regains a full share in
    steps.
 9. Progress. A function that misses a promised sign of progress is stopped, and counts as failing.
-10. Evidence. A failure stands until a call gives signs of progress, or lasts well beyond the failed
-    calls (``failures``).
+10. Evidence. A failure counts until a call gives signs of progress, or lasts 10 s. A function that
+    has promised signs must give them (``failures``).
 11. Probation. After a death, a worker that joins takes nothing from the others until that worker
     has reported having lived for a while (``deaths``).
+12. No pile. Probation leaves no partition idle, and gives no worker more than twice its share while
+    others could work. A partition that seems to kill its workers goes where a death costs the least
+    (``placing``).
 """

@@ -9,19 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from types import MappingProxyType
-from typing import NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 Assignment: TypeAlias = dict[str, tuple[str, ...]]
 """The partitions of each worker, in the order in which the worker got them."""
-
-
-class Room(NamedTuple):
-    """The workers that get no partitions beyond their ``limits`` because they have failed or are on
-    probation (rules 8 and 11). If that leaves partitions without a worker, the ``reserves`` share
-    those partitions."""
-
-    limits: Mapping[str, int] = MappingProxyType({})
-    reserves: Collection[str] = ()
+NO_LIMITS: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 def assign(
@@ -29,22 +21,22 @@ def assign(
     weights: Mapping[str, int],
     before: Mapping[str, Sequence[str]],
     away: Collection[str] = (),
-    room: Room = Room(),  # noqa: B008 - it cannot be changed
+    limits: Mapping[str, int] = NO_LIMITS,
 ) -> Assignment:
     """The assignment of ``partitions`` to the workers in ``weights`` that follows ``before``.
 
     Workers that are ``away`` keep their share, but get no new partition, which would lie idle (rule
-    5). ``before`` may name other workers and partitions, or a partition twice. ``room`` limits how
-    many partitions certain workers get.
+    5). ``before`` may name other workers and partitions, or a partition twice. A worker gets no
+    partitions beyond its number in ``limits``, even if some partitions are then left out.
     """
     wanted = frozenset(partitions)
     held = held_by(wanted, weights, before)
-    even = _evened(wanted, weights, held, room)
+    even = _evened(wanted, weights, held, limits)
     if all(len(even[worker]) <= len(held[worker]) for worker in away):
         return even
     kept = {worker: held[worker] for worker in away}
     present = {worker: weight for worker, weight in weights.items() if worker not in away}
-    return _evened(wanted.difference(*kept.values()), present, held, room) | kept
+    return _evened(wanted.difference(*kept.values()), present, held, limits) | kept
 
 
 def held_by(
@@ -63,9 +55,12 @@ def held_by(
 
 
 def _evened(
-    partitions: frozenset[str], weights: Mapping[str, int], held: Assignment, room: Room
+    partitions: frozenset[str],
+    weights: Mapping[str, int],
+    held: Assignment,
+    limits: Mapping[str, int],
 ) -> Assignment:
-    shares = _limited_shares(len(partitions), weights, held, room)
+    shares = _limited_shares(len(partitions), weights, held, limits)
     # A worker gives up the partitions that came last, on which work may not even have begun.
     kept = {worker: held[worker][:share] for worker, share in shares.items()}
     free = iter(sorted(partitions.difference(*kept.values())))
@@ -75,12 +70,12 @@ def _evened(
 
 
 def _limited_shares(
-    count: int, weights: Mapping[str, int], held: Assignment, room: Room
+    count: int, weights: Mapping[str, int], held: Assignment, limits: Mapping[str, int]
 ) -> dict[str, int]:
     """How many of ``count`` partitions each worker gets, by weight. What exceeds a worker's limit
-    in ``room`` is shared by the others. ``held`` has the partitions that each worker has now. A
+    in ``limits`` is shared by the others. ``held`` has the partitions that each worker has now. A
     limit is never below that number."""
-    most = {worker: max(limit, len(held[worker])) for worker, limit in room.limits.items()}
+    most = {worker: max(limit, len(held[worker])) for worker, limit in limits.items()}
     full: dict[str, int] = {}
     while True:
         others = {worker: weight for worker, weight in weights.items() if worker not in full}
@@ -89,12 +84,8 @@ def _limited_shares(
             worker: most[worker] for worker in shares if shares[worker] > most.get(worker, count)
         }
         if not over:
-            break
+            return dict(sorted((shares | full).items()))
         full |= over
-    shares |= full
-    reserves = {worker: weights[worker] for worker in room.reserves}
-    extra = _shares(count - sum(shares.values()), reserves, held)
-    return {worker: shares[worker] + extra.get(worker, 0) for worker in sorted(shares)}
 
 
 def _shares(count: int, weights: Mapping[str, int], held: Assignment) -> dict[str, int]:

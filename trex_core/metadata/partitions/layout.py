@@ -16,6 +16,7 @@ All keys of the group G begin with ``partitions/G/``::
     health/failures/P  Failure   the workers that have given P up, until P works somewhere
     health/lives/W     Mark      W has joined, and has not stopped cleanly
     health/deaths      Deaths    the recent deaths; on a separate lease
+    health/trail       Trail     the partitions that were at the dead workers; on that lease
 """
 
 from __future__ import annotations
@@ -41,9 +42,11 @@ WORKERS_MAX: Final = 1_000
 NAMES_BYTES_MAX: Final = 960 << 10
 """The most bytes of all names of a group, by :func:`listed_bytes`. One value can list them all."""
 GROUP_CHARS_MAX: Final = 128
-RULES: Final = 11
+RULES: Final = 12
 """The version of the workers' protocol: the number of the last rule, in this package's list, that
-this program follows. The workers of 0.4.0 follow the rules up to 7."""
+this program follows. The workers of 0.4.0 follow the rules up to 7, and those of 0.5.0 up to 11."""
+HEALTH_RULES: Final = 11
+"""From this version on, a worker writes and deletes the records below ``health/``."""
 _GROUP_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{GROUP_CHARS_MAX - 1}}}")
 
 _Weight = Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)]
@@ -71,19 +74,21 @@ class Mark(msgspec.Struct, frozen=True):
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """The record that an operator keeps work away from a worker. While that worker does not run,
-    ``is_timed`` is true and the record expires: it is then on the lease that was granted in the
-    record's slot, and which nobody renews."""
+    """The record that an operator keeps work away from a worker. If that worker
+    ``has_default_name`` and does not run, ``is_timed`` is true and the record expires: it is then
+    on the lease that was granted in the record's slot, and which nobody renews."""
 
     time_ms: _TimeMs
     is_timed: bool = False
+    has_default_name: bool = False
 
 
 class Presence(msgspec.Struct, frozen=True):
     """A running worker. The worker's functions get ``stop_ms`` to end. If ``is_leaving`` is true,
     the worker wants no partitions, now or later. If ``is_newcomer`` is true, the worker has joined
     on probation, and at first takes no partitions from others. ``rules`` is the version of the
-    workers' protocol that the worker follows."""
+    workers' protocol that the worker follows. ``has_default_name`` is true if TRex has made the
+    worker's name from the host and the process id."""
 
     lease: int
     address: str
@@ -94,14 +99,18 @@ class Presence(msgspec.Struct, frozen=True):
     is_leaving: bool = False
     is_newcomer: bool = False
     rules: int = 7
+    has_default_name: bool = False
 
 
 class Troubles(msgspec.Struct, frozen=True):
     """A worker's functions that have lately raised (``failing``, with the error), that were asked
     to stop and have not (``overdue``), and that have ``returned`` by themselves. A list may have
     fewer items than the matching count. ``stalled`` functions have missed their sign of progress,
-    and are among the failing too. ``without_thread_count`` counts the functions that have no thread
-    while a pool is full."""
+    and are among the failing too. ``without_thread_count`` is above 0 while a pool of the worker's
+    threads is full.
+
+    The first of the ``failing`` functions last failed at ``failed_ms``, in milliseconds since 1970
+    (0: unknown), in a call that had lasted ``failed_after_ms``."""
 
     failing: dict[str, str] = {}
     failing_count: int = 0
@@ -112,18 +121,33 @@ class Troubles(msgspec.Struct, frozen=True):
     stalled: tuple[str, ...] = ()
     stalled_count: int = 0
     without_thread_count: int = 0
+    failed_ms: _TimeMs = 0
+    failed_after_ms: _Count = 0
 
 
 class Intake(msgspec.Struct, frozen=True):
     """How much the worker on ``lease`` can take: no partitions beyond ``limit`` (None: a full
     share). A limit never takes partitions away. ``is_broken`` is true while all of the worker's
-    partitions fail, and ``recoveries`` counts how often the worker has recovered from that."""
+    partitions fail, and ``recoveries`` counts how often the worker has recovered from that.
+
+    On probation, the limit is 0. Such a worker can still be given partitions that would else be
+    idle, unless the worker ``has_failed``. The worker ``has_lived`` once it is older than a quick
+    crash loop's processes get. The probation, or the rest after failures, ends at ``until_ms`` (0:
+    neither goes on)."""
 
     lease: int
     limit: _Count | None = None
     is_proven: bool = True
     is_broken: bool = False
     recoveries: int = 0
+    has_failed: bool = False
+    has_lived: bool = False
+    until_ms: _TimeMs = 0
+
+    @property
+    def is_well(self) -> bool:
+        """True if the worker is not known to fail, whether or not it is on probation."""
+        return self.limit is None or not (self.is_proven or self.is_broken or self.has_failed)
 
     @property
     def attempt(self) -> tuple[int, int]:
@@ -135,10 +159,10 @@ class Intake(msgspec.Struct, frozen=True):
 
 class Failure(msgspec.Struct, frozen=True):
     """The record of a failing partition. ``attempts`` identifies the workers that have given the
-    partition up, and ``lasted_ms`` is the duration of their longest failed call."""
+    partition up. ``lasted_ms`` is 0; the workers of 0.5.0 need that field."""
 
     attempts: tuple[tuple[int, int], ...]
-    lasted_ms: _Count
+    lasted_ms: _Count = 0
 
 
 class Deaths(msgspec.Struct, frozen=True):
@@ -152,6 +176,13 @@ class Deaths(msgspec.Struct, frozen=True):
     timer: _Count = 0
 
 
+class Trail(msgspec.Struct, frozen=True):
+    """How strongly the last ``deaths`` point to each partition, as ``scores`` by name."""
+
+    scores: dict[str, _Count] = {}
+    deaths: _Count = 0
+
+
 class Assigned(msgspec.Struct, frozen=True):
     """The partitions that a worker should own, in the order in which they were assigned. ``weight``
     and ``grace_ms`` are copied from the worker's presence, which ends with the worker.
@@ -160,7 +191,9 @@ class Assigned(msgspec.Struct, frozen=True):
     is then on the lease ``timer``, which nobody renews (0: the lease that was granted in the
     record's slot). So the voters measure the time, whichever worker is the planner.
 
-    The first ``suspects`` of the partitions have a :class:`Failure`."""
+    The first ``suspects`` of the partitions have a :class:`Failure`. ``is_newcomer`` is true while
+    the worker is on probation. ``former`` are the partitions that were last taken from the worker:
+    if the worker had died by then, the worker has died with them."""
 
     partitions: tuple[str, ...]
     weight: _Weight
@@ -169,6 +202,8 @@ class Assigned(msgspec.Struct, frozen=True):
     is_away: bool = False
     timer: int = 0
     suspects: _Count = 0
+    is_newcomer: bool = False
+    former: tuple[str, ...] = ()
 
 
 class Planning(msgspec.Struct, frozen=True):
@@ -219,6 +254,7 @@ class Keys:
         self.failures: Final = self.health + "failures/"
         self.lives: Final = self.health + "lives/"
         self.deaths: Final = self.health + "deaths"
+        self.trail: Final = self.health + "trail"
 
 
 class Health(NamedTuple):
@@ -229,6 +265,7 @@ class Health(NamedTuple):
     failures: Mapping[str, Stored[Failure]] = MappingProxyType({})
     lives: Mapping[str, Stored[Mark]] = MappingProxyType({})
     deaths: ConfigEntry | None = None
+    trail: Trail = Trail()
 
 
 def group_of(key: str) -> str:
@@ -268,11 +305,13 @@ def records_below(
 
 def health_in(keys: Keys, entries: Sequence[ConfigEntry]) -> Health:
     """The records below ``health/`` among ``entries``."""
+    by_key = {entry.key: entry for entry in entries}
     return Health(
         intakes=records_below(keys.intakes, entries, Intake),
         failures=records_below(keys.failures, entries, Failure),
         lives=records_below(keys.lives, entries, Mark),
-        deaths=next((entry for entry in entries if entry.key == keys.deaths), None),
+        deaths=by_key.get(keys.deaths),
+        trail=record_of(by_key.get(keys.trail), Trail) or Trail(),
     )
 
 

@@ -21,10 +21,10 @@ from trex_paxos.core.metadata.commands import (
     Operation,
     Txn,
 )
-from trex_paxos.core.metadata.partitions import suspects
-from trex_paxos.core.metadata.partitions.assignment import Assignment, Room, assign, held_by
+from trex_paxos.core.metadata.partitions import deaths, suspects
+from trex_paxos.core.metadata.partitions.assignment import Assignment, assign, held_by
 from trex_paxos.core.metadata.partitions.layout import (
-    RULES,
+    HEALTH_RULES,
     Assigned,
     Drain,
     Failure,
@@ -36,13 +36,14 @@ from trex_paxos.core.metadata.partitions.layout import (
     intake_of,
     text_of,
 )
+from trex_paxos.core.metadata.partitions.placing import Places
 
 BATCH_WRITES: Final = 128
 BATCH_BYTES: Final = 256 << 10
 """A transaction takes no further record beyond BATCH_WRITES records or BATCH_BYTES bytes. One
 record alone always fits."""
 DRAINED_MS: Final = LEASE_TTL_MS_MAX
-"""A drained name under which no worker runs is forgotten after this time."""
+"""The drain of a default name is forgotten when no worker has run under it for this time."""
 
 
 class Seen(NamedTuple):
@@ -90,8 +91,13 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
     for worker, share in shared.items():
         # Suspects go first. Once they work, their worker then gives them away last (rule 8).
         partitions = suspected[worker] + share
-        record = replace(takers[worker], partitions=partitions, suspects=len(suspected[worker]))
         known = old.get(worker)
+        record = replace(
+            takers[worker],
+            partitions=partitions,
+            suspects=len(suspected[worker]),
+            former=_former(known, partitions) if known else (),
+        )
         if record == known:
             continue
         if known is not None and known.is_away and record.is_away:
@@ -107,6 +113,13 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
     return sorted(writes, key=gains)
 
 
+def _former(known: Assigned, partitions: Sequence[str]) -> tuple[str, ...]:
+    """The partitions that were last taken from a worker, whose record was ``known`` and who is to
+    have ``partitions``."""
+    former = set(known.partitions).difference(partitions) or set(known.former)
+    return tuple(sorted(former.difference(partitions)))[: deaths.TRAIL_MAX]
+
+
 def _assignments(
     seen: Seen, takers: Mapping[str, Assigned], before: Mapping[str, Sequence[str]]
 ) -> tuple[Assignment, Assignment]:
@@ -118,29 +131,33 @@ def _assignments(
     intakes = {worker: _intake(seen, worker) for worker in takers if worker in seen.workers}
     failures = _failures(seen)
     held = held_by(frozenset(seen.partitions), takers, before)
-    suspected = suspects.placed(failures, held, weights, intakes)
-    limits = {}
+    gone = (record for worker, (record, _) in seen.assigned.items() if worker not in seen.workers)
+    newcomer_has_died = any(record.is_newcomer and record.partitions for record in gone)
+    places = Places(len(seen.partitions), weights, intakes, newcomer_has_died=newcomer_has_died)
+    places.loads = {worker: len(names) for worker, names in held.items()}
+    free = set(seen.partitions).difference(*held.values())
+    if intakes and (killer := deaths.to_isolate(seen.health.trail, free)):  # rule 12
+        held[places.with_least_to_lose()] += (killer,)
+        places.loads[places.with_least_to_lose()] += 1
+    suspected = suspects.placed(failures, held, places)
+
+    others = frozenset(seen.partitions).difference(*suspected.values())
+    held = held_by(others, takers, held)
+    held |= {worker: held[worker][:most] for worker, most in places.keeps.items()}  # rule 12
+    limits = dict(places.most)
     for worker, intake in intakes.items():
         if intake.limit is not None:
             tried = (suspects.has_given_up(intake, failures[name]) for name in suspected[worker])
             limits[worker] = intake.limit - (len(suspected[worker]) - sum(tried))
-    others = set(seen.partitions).difference(*suspected.values())
-    return suspected, assign(others, weights, held, away, Room(limits, _reserves(intakes)))
+    even = assign(others, weights, held, away, limits)
+
+    places.loads = {worker: len(suspected[worker] + names) for worker, names in even.items()}
+    rest = places.spread(sorted(others.difference(*even.values())))
+    return suspected, {worker: (*names, *rest[worker]) for worker, names in even.items()}
 
 
 def _intake(seen: Seen, worker: str) -> Intake:
     return intake_of(seen.workers[worker].record, seen.health.intakes.get(worker))
-
-
-def _reserves(intakes: Mapping[str, Intake]) -> list[str]:
-    """The workers that get the partitions for which no worker has room: those most likely to do the
-    work, judged by what each has reported (``intakes``)."""
-
-    def promise(intake: Intake) -> tuple[bool, bool, bool]:
-        return not intake.is_broken, intake.is_proven, intake.limit != 0
-
-    best = max(map(promise, intakes.values()), default=None)
-    return [worker for worker, intake in intakes.items() if promise(intake) == best]
 
 
 def _failures(seen: Seen) -> dict[str, Failure]:
@@ -148,7 +165,7 @@ def _failures(seen: Seen) -> dict[str, Failure]:
     so the partitions of such a worker are left out."""
     names = set(seen.partitions) if seen.health.failures else set()
     for worker, (presence, _) in seen.workers.items():
-        if presence.rules < RULES and worker in seen.assigned:
+        if presence.rules < HEALTH_RULES and worker in seen.assigned:
             names.difference_update(seen.assigned[worker].record.partitions)
     return {name: stored.record for name, stored in seen.health.failures.items() if name in names}
 
@@ -165,8 +182,14 @@ def _takers(seen: Seen) -> dict[str, Assigned]:
             known = seen.assigned.get(worker)
             time_ms = known.record.time_ms if known else 0
             # Rule 11: a grace time would keep a share for a crash loop for ever.
-            grace_ms = presence.grace_ms if _intake(seen, worker).is_proven else 0
-            takers[worker] = Assigned((), presence.weight, grace_ms, time_ms)
+            is_newcomer = not _intake(seen, worker).is_proven
+            takers[worker] = Assigned(
+                partitions=(),
+                weight=presence.weight,
+                grace_ms=0 if is_newcomer else presence.grace_ms,
+                time_ms=time_ms,
+                is_newcomer=is_newcomer,
+            )
     return {worker: record for worker, record in takers.items() if worker not in seen.drained}
 
 
@@ -217,20 +240,20 @@ def _operations(keys: Keys, write: _Write) -> list[Operation]:
 
 
 def tidying(keys: Keys, seen: Seen) -> list[Txn]:
-    """The transactions that delete needless records of failures, and that let the record of a
-    drained worker expire only while that worker does not run."""
+    """The transactions that delete needless records of failures, and that let the drain of a
+    default name expire while no worker runs under that name. Nobody would undo such a drain."""
     transactions = []
     if needless := sorted(seen.health.failures.keys() - _failures(seen).keys())[:BATCH_WRITES]:
         slots = {keys.failures + name: seen.health.failures[name].slot for name in needless}
         compares = tuple(ConfigCompare(key, slot=slot) for key, slot in slots.items())
         transactions.append(Txn(compares, tuple(map(ConfigDelete, slots))))
     for worker, (drain, slot) in seen.drained.items():
-        is_gone = worker not in seen.workers
-        if drain.is_timed == is_gone:
+        must_expire = drain.has_default_name and worker not in seen.workers
+        if drain.is_timed == must_expire:
             continue
-        key, value = keys.drained + worker, text_of(replace(drain, is_timed=is_gone))
+        key, value = keys.drained + worker, text_of(replace(drain, is_timed=must_expire))
         operations: tuple[Operation, ...] = (ConfigPut(key, value),)
-        if is_gone:
+        if must_expire:
             operations = LeaseGrant(DRAINED_MS), KeyPut(key, value, GRANTED)
         transactions.append(Txn((ConfigCompare(key, slot=slot),), operations))
     return transactions

@@ -28,6 +28,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.core.metadata.partitions.layout import (
     Assigned,
+    Drain,
     Failure,
     Group,
     Intake,
@@ -297,9 +298,9 @@ def deleting(keys: Keys) -> Txn:
     return Txn(compares, (ConfigDeleteRange(keys.prefix, prefix_end(keys.prefix)),))
 
 
-def draining(keys: Keys, worker: str, is_drained: bool, time_ms: int) -> Txn:
-    """The transaction that keeps all work away from ``worker`` if ``is_drained``, and else ends the
-    drain. The transaction does not hold if the worker is in that state already."""
+def draining(keys: Keys, worker: str, drain: Drain | None, time_ms: int) -> Txn:
+    """The transaction that keeps all work away from ``worker`` by the record ``drain``, or else
+    ends the drain. The transaction does not hold if the worker is in that state already."""
     key = keys.drained + worker
-    mark = ConfigPut(key, text_of(Mark(time_ms))) if is_drained else ConfigDelete(key)
-    return Txn((ConfigCompare(key, exists=not is_drained),), (mark, _changed(keys, time_ms)))
+    mark = ConfigPut(key, text_of(drain)) if drain else ConfigDelete(key)
+    return Txn((ConfigCompare(key, exists=drain is None),), (mark, _changed(keys, time_ms)))

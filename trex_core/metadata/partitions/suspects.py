@@ -11,18 +11,17 @@ from typing import Final
 
 from trex_paxos.core.metadata.partitions.assignment import Assignment
 from trex_paxos.core.metadata.partitions.layout import Failure, Intake
+from trex_paxos.core.metadata.partitions.placing import Places
 
 ATTEMPTS_MAX: Final = 8
 """A partition that has failed at this many workers counts as failing everywhere."""
 
 
-def with_attempt(before: Failure | None, intake: Intake, lasted_s: float) -> Failure:
+def with_attempt(before: Failure | None, intake: Intake) -> Failure:
     """The failure record of a partition after the worker with ``intake`` has given the partition
-    up. ``before`` is the record so far, if any, and ``lasted_s`` is how long the failed calls
-    lasted."""
-    before = before or Failure((), 0)
-    attempts = (*before.attempts, intake.attempt)[-ATTEMPTS_MAX:]
-    return Failure(attempts, max(before.lasted_ms, round(lasted_s * 1000)))
+    up. ``before`` is the record so far, if any."""
+    earlier = before.attempts if before else ()
+    return Failure((*earlier, intake.attempt)[-ATTEMPTS_MAX:])
 
 
 def has_given_up(intake: Intake | None, failure: Failure | None) -> bool:
@@ -47,38 +46,23 @@ class Tries:
                     yield name
 
 
-def placed(
-    failures: Mapping[str, Failure],
-    held: Assignment,
-    weights: Mapping[str, int],
-    intakes: Mapping[str, Intake],
-) -> Assignment:
+def placed(failures: Mapping[str, Failure], held: Assignment, places: Places) -> Assignment:
     """Assign the partitions in ``failures``, which some worker has given up, to workers. ``held``
     has all partitions of each worker so far. Such a partition moves only if the present worker has
-    given up, and a worker with room has yet to try the partition. ``intakes`` has what each running
-    worker has reported about its room. Returns only these partitions, by worker."""
+    given up, and a worker with room has yet to try the partition. Returns only these partitions, by
+    worker."""
     suspects: dict[str, list[str]] = {worker: [] for worker in held}
     given_up: list[tuple[str, str]] = []
-    kept = {worker: len(names) for worker, names in held.items()}
     for worker, names in held.items():
         for name in filter(failures.__contains__, names):
-            if has_given_up(intakes.get(worker), failures[name]):
-                kept[worker] -= 1
+            if has_given_up(places.intakes.get(worker), failures[name]):
+                places.loads[worker] -= 1
                 given_up.append((name, worker))
             else:
                 suspects[worker].append(name)
-
-    def has_room(worker: str) -> bool:
-        limit = intakes[worker].limit
-        return limit is None or kept[worker] < limit
-
-    def load(worker: str) -> tuple[float, str]:
-        return (kept[worker] + 1) / weights[worker], worker
-
-    tries = Tries(intakes)
+    tries = Tries(places.intakes)
     for name, worker in given_up:
-        others = filter(has_room, tries.left_for(failures[name]))
-        chosen = min(others, key=load, default=worker)
+        chosen = places.with_room(tries.left_for(failures[name])) or worker
         suspects[chosen].append(name)
-        kept[chosen] += chosen != worker
+        places.loads[chosen] += chosen != worker
     return {worker: tuple(sorted(names)) for worker, names in suspects.items()}

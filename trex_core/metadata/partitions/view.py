@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from trex_paxos.core.metadata.commands import ConfigEntry
+from trex_paxos.core.metadata.partitions.deaths import HIT, MISS, deadly
 from trex_paxos.core.metadata.partitions.layout import (
     Assigned,
     Deaths,
@@ -34,6 +35,8 @@ WorkerState: TypeAlias = Literal["working", "probation", "leaving", "drained", "
 
 UNTOUCHED_LISTED: Final = 64
 """How many partitions that are neither owned nor assigned an overview of a group lists."""
+DEADLY_MAX: Final = 8
+"""If more partitions than this were at the same dead workers, that says nothing about one."""
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -70,7 +73,8 @@ class WorkerInfo(msgspec.Struct, frozen=True):
     """One worker. ``state`` is "working"; on "probation" after a death in the group; "leaving";
     "drained"; "away" during the grace time; or "gone" until another worker has noticed the absence.
     ``owns`` and ``assigned`` count partitions. After failures, the worker takes no partitions
-    beyond ``limit``."""
+    beyond ``limit``. The worker's probation, or its rest after failures, ends at ``until_ms``, in
+    milliseconds since 1970 (None: neither goes on, or the worker is too old to say)."""
 
     name: str
     state: WorkerState
@@ -81,6 +85,7 @@ class WorkerInfo(msgspec.Struct, frozen=True):
     assigned: int
     troubles: Troubles
     limit: int | None = None
+    until_ms: int | None = None
 
 
 class GroupInfo(msgspec.Struct, frozen=True):
@@ -91,7 +96,9 @@ class GroupInfo(msgspec.Struct, frozen=True):
     ``partitions``. ``unlisted`` is 0 in the results of ``client.partitions``.
 
     The partitions in ``failing_everywhere`` have no worker left to try. ``deaths`` counts the
-    workers that have died one after another in the last minutes; the last was ``last_dead``."""
+    workers that have died one after another in the last minutes; the last was ``last_dead``.
+    The partitions in ``deadly`` were at several of those workers, so their work may be the
+    cause."""
 
     name: str
     count: int
@@ -101,6 +108,7 @@ class GroupInfo(msgspec.Struct, frozen=True):
     failing_everywhere: tuple[str, ...] = ()
     deaths: int = 0
     last_dead: str | None = None
+    deadly: tuple[str, ...] = ()
 
     @property
     def total(self) -> int:
@@ -192,6 +200,7 @@ def info_of(
         failing_everywhere=reading.failing_everywhere(),
         deaths=deaths.count if deaths else 0,
         last_dead=deaths.worker if deaths else None,
+        deadly=reading.deadly(),
     )
 
 
@@ -210,7 +219,7 @@ class _Reading:
         self._assigned = records_below(keys.assigned, entries, Assigned)
         self._owners = records_below(keys.owners, entries, Owner)
         health = health_in(keys, entries)
-        self._failures = health.failures
+        self._failures, self._trail = health.failures, health.trail
         self._intakes = {
             name: intake_of(presence, health.intakes.get(name))
             for name, (presence, _) in self._workers.items()
@@ -251,6 +260,13 @@ class _Reading:
             and not any(tries.left_for(failure))
         )
 
+    def deadly(self) -> tuple[str, ...]:
+        """The partitions with about the highest score. Two that kill take turns in the lead."""
+        scores = self._trail.scores
+        least = max(scores.values(), default=0) - HIT - MISS
+        names = tuple(name for name in deadly(self._trail) if scores[name] >= least)
+        return names if len(names) <= DEADLY_MAX else ()
+
     def worker_names(self) -> list[str]:
         return sorted({*self._workers, *self._assigned, *self._drained})
 
@@ -288,6 +304,7 @@ class _Reading:
             assigned=len(assigned.partitions) if assigned else 0,
             troubles=self._troubles[name].record if name in self._troubles else Troubles(),
             limit=self._intakes[name].limit if name in self._intakes else None,
+            until_ms=(self._intakes[name].until_ms or None) if name in self._intakes else None,
         )
 
     def _state_of(

@@ -51,6 +51,7 @@ class BlockingPartitions:
         ttl_ms: int = TTL_MS,
         progress_s: float | None = None,
         restart: bool = False,
+        may_switch_faster: bool = True,
     ) -> AbstractContextManager[Worker]:
         """As :meth:`Partitions.worker`. ``work`` runs in a thread for each partition, and must
         return soon after ``partition.stopping`` is set."""
@@ -75,6 +76,7 @@ class BlockingPartitions:
             weight=weight,
             grace_s=grace_s,
             ttl_ms=ttl_ms,
+            may_switch_faster=may_switch_faster,
         )
         return thread.within(worker(client, keeper, settings, Runs(settings.keys, job)))
 

@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.commands import (
     TxnDone,
 )
 from trex_paxos.core.metadata.partitions import layout, steps
-from trex_paxos.core.metadata.partitions.layout import Keys, Presence, record_of
+from trex_paxos.core.metadata.partitions.layout import Drain, Keys, Presence, record_of
 from trex_paxos.core.metadata.partitions.view import GroupInfo, WorkerInfo, info_of
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient, revoke_within
@@ -75,6 +75,7 @@ class Partitions:
         ttl_ms: int = TTL_MS,
         progress_s: float | None = None,
         restart: bool = False,
+        may_switch_faster: bool = True,
     ) -> AbstractAsyncContextManager[Worker]:
         """Be a worker of ``group`` for the block, and run ``work`` in a task for each partition
         that the worker owns. The partitions are "0" to ``count - 1``, or else the names from
@@ -90,6 +91,9 @@ class Partitions:
         after ``ttl_ms``, and the partitions of a dead or stopped worker wait another ``grace_s``
         for a worker of the same ``name`` (default: host and process id). After a lost lease the
         worker joins again.
+
+        If many computing threads delay a renewal of the lease, the worker lowers
+        ``sys.setswitchinterval`` to 1 ms for that renewal, unless ``may_switch_faster`` is False.
 
         The end of the block waits for all functions while the lease lasts, and raises Behind if a
         function never stops. Raises Rejected with the reason invalid (the group has another
@@ -115,6 +119,7 @@ class Partitions:
             weight=weight,
             grace_s=grace_s,
             ttl_ms=ttl_ms,
+            may_switch_faster=may_switch_faster,
         )
         return worker(self._client, self._keeper, settings, Runs(settings.keys, job))
 
@@ -160,9 +165,10 @@ class Partitions:
 
     async def drain(self, group: str, name: str, *, deadline_s: float | None = None) -> None:
         """Move all partitions away from the worker ``name``, and wait until the worker has released
-        them. The worker gets no partitions until :meth:`undrain`, also after a restart within a
-        day. Raises Behind at the deadline (None: no limit); the worker stays drained. Raises
-        Rejected with the reason not_found for an unknown group or worker."""
+        them. The worker gets no partitions until :meth:`undrain`, also after a restart. Only a
+        default name is forgotten, when no worker has run under that name for a day. Raises Behind
+        at the deadline (None: no limit); the worker stays drained. Raises Rejected with the reason
+        not_found for an unknown group or worker."""
         ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
         await self._mark(group, name)
         if owns := await self._wait_for(group, name, ends_s, lambda found: found.owns):
@@ -176,7 +182,7 @@ class Partitions:
         """Give the worker ``name`` its share again. Returns True if the worker was drained. Raises
         Rejected with the reason not_found for an unknown group or worker."""
         _worker_in(await self.info(group, deadline_s=deadline_s), name)
-        step = steps.draining(Keys(group), name, is_drained=False, time_ms=now_ms())
+        step = steps.draining(Keys(group), name, drain=None, time_ms=now_ms())
         done = await self._client.execute(step, deadline_s=deadline_s)
         return isinstance(done, TxnDone) and done.held
 
@@ -186,9 +192,7 @@ class Partitions:
         still run are then kept from writing only by their fencing tokens. Returns the number of
         partitions that the worker still owned. Raises Rejected with the reason not_found, or denied
         if the worker's record names a lease that holds anything outside the group."""
-        await self._mark(group, name)
-        entry = await self._client.get(Keys(group).workers + name)
-        presence = record_of(entry, Presence)
+        presence = await self._mark(group, name)
         if presence is None:
             return 0
         ends_s = anyio.current_time() + presence.stop_ms / 1000
@@ -196,8 +200,8 @@ class Partitions:
             group, name, ends_s, lambda found: max(0, found.owns - found.troubles.overdue_count)
         )
         owns = _worker_in(await self.info(group), name).owns
-        if owns:
-            await self._end_lease(Keys(group), name, presence.lease)
+        # Also without partitions, the lease holds the name, and perhaps the role of the planner.
+        await self._end_lease(Keys(group), name, presence.lease)
         return owns
 
     async def _end_lease(self, keys: Keys, name: str, lease: int) -> None:
@@ -215,11 +219,14 @@ class Partitions:
                     "who writes there",
                 ) from error
 
-    async def _mark(self, group: str, name: str) -> None:
+    async def _mark(self, group: str, name: str) -> Presence | None:
+        """Record the drain of the worker ``name``. Returns the worker's record; None if the worker
+        does not run."""
         _worker_in(await self.info(group), name)
-        await self._client.execute(
-            steps.draining(Keys(group), name, is_drained=True, time_ms=now_ms())
-        )
+        presence = record_of(await self._client.get(Keys(group).workers + name), Presence)
+        drain = Drain(now_ms(), has_default_name=bool(presence and presence.has_default_name))
+        await self._client.execute(steps.draining(Keys(group), name, drain, now_ms()))
+        return presence
 
     async def _wait_for(
         self, group: str, name: str, ends_s: float, left: Callable[[WorkerInfo], int]
@@ -284,6 +291,17 @@ class Partitions:
         return {entry.key.removeprefix(keys.names) for entry in entries}
 
 
+class _DefaultName(str):
+    """A worker's name that no user has chosen, and that will probably never return."""
+
+    __slots__ = ()
+
+
+def default_name() -> str:
+    """The name of a worker in this process, if the user gives none."""
+    return _DefaultName(f"{socket.gethostname()}-{os.getpid()}")
+
+
 def checked_settings(
     client: BaseClient,
     keeper: LeaseKeeper,
@@ -296,6 +314,7 @@ def checked_settings(
     weight: int,
     grace_s: float,
     ttl_ms: int,
+    may_switch_faster: bool,
 ) -> Settings:
     """Check and collect the arguments of :meth:`Partitions.worker`. Raises ``TypeError`` or
     ``ValueError`` for an invalid argument, and :class:`Unauthorized` if the client may not read the
@@ -316,14 +335,23 @@ def checked_settings(
             "changes at each start. Give the worker a name"
         )
     if name is None:
-        name = f"{socket.gethostname()}-{os.getpid()}"
+        name = default_name()
     _check_name(name, "the name of a worker")
     _warn_of_spaces(keys, [name])
     if address != "":
         _check_name(address, "an address")
     _check_readable(grant_held_by(client.driver), keys)
-    grace_ms = math.ceil(grace_s * 1000)
-    return Settings(keys, name, count or 0, address, weight, grace_ms, ttl_ms)
+    return Settings(
+        keys=keys,
+        name=name[:],  # a plain str
+        partitions=count or 0,
+        address=address,
+        weight=weight,
+        grace_ms=math.ceil(grace_s * 1000),
+        ttl_ms=ttl_ms,
+        has_default_name=isinstance(name, _DefaultName),
+        may_switch_faster=may_switch_faster,
+    )
 
 
 def _check_range(name: str, value: float, kinds: tuple[type, ...], least: float, most: int) -> None:

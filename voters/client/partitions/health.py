@@ -15,6 +15,7 @@ from trex_paxos.core.metadata.commands import Reason, TxnDone
 from trex_paxos.core.metadata.partitions import deaths, steps, suspects
 from trex_paxos.core.metadata.partitions.failures import Pace
 from trex_paxos.core.metadata.partitions.layout import (
+    Assigned,
     Failure,
     Health,
     Intake,
@@ -23,6 +24,7 @@ from trex_paxos.core.metadata.partitions.layout import (
     Stored,
     health_in,
     intake_of,
+    record_of,
     records_below,
 )
 from trex_paxos.voters.client.base import BaseClient
@@ -46,19 +48,23 @@ async def record_deaths(
     client: BaseClient, keys: Keys, health: Health, workers: Collection[str]
 ) -> bool:
     """Record in the group's keys which workers have died: those that ``health`` shows as not
-    stopped cleanly, and that are missing from ``workers``. Returns True if there are any."""
-    notice = deaths.noticing(keys, health, workers, now_ms())
-    if notice is None:
+    stopped cleanly, and that are missing from ``workers``. Returns True if any were recorded."""
+    if not (dead := deaths.dead_among(health, workers)):
         return False
+    records = [record_of(await client.get(keys.assigned + name), Assigned) for name in dead]
+    partitions = [name for each in records if each for name in each.partitions + each.former]
+    notice = deaths.noticing(keys, health, dead, partitions, now_ms())
     try:
-        await client.execute(notice.step)
+        done = await client.execute(notice.step)
+        assert isinstance(done, TxnDone)
     except Rejected as error:
         if error.reason != Reason.LEASE_NOT_FOUND:
             raise
         await client.delete(keys.deaths)  # the key was copied from elsewhere, without the timer
+        return True
     if notice.timer:
         await client.renew((notice.timer,))
-    return True
+    return done.held
 
 
 class HealthReporter:
@@ -72,7 +78,9 @@ class HealthReporter:
         self._name = name
         self._runs = runs
         self._pace = Pace()
-        self._proven_at_s = 0.0
+        self._joined_s = self._proven_at_s = 0.0
+        self._until_s, self._until_ms = 0.0, 0
+        """The end of the probation or the rest, by both clocks."""
         self._given_up: set[str] = set()
         self._was_broken = False
         self._recoveries = 0
@@ -88,7 +96,8 @@ class HealthReporter:
     def begin_probation(self, probation_s: float) -> None:
         """Record that the worker has just joined, and must live for ``probation_s`` seconds before
         taking partitions from others."""
-        self._proven_at_s = anyio.current_time() + probation_s
+        self._joined_s = anyio.current_time()
+        self._proven_at_s = self._joined_s + probation_s
 
     async def run(self, presence: Presence, news: Signal) -> None:
         """Keep writing the worker's health for the lease of ``presence``, until cancelled. ``news``
@@ -111,24 +120,41 @@ class HealthReporter:
 
     def _judge(self, lease: int) -> Intake:
         runs, now_s = self._runs, anyio.current_time()
-        streaks = {name: each for name, each in runs.streaks.items() if name in runs.assigned}
+        counted = {name: streak for name, streak in runs.streaks.items() if streak.counts}
+        streaks = {name: streak for name, streak in counted.items() if name in runs.assigned}
         given_up = {name for name, streak in streaks.items() if streak.is_given_up}
         kept = len(runs.assigned) - len(given_up)
-        if new := given_up - self._given_up:
-            self._pace.gave_up(kept, max(streaks[name].lasted_s for name in new), now_s)
+        if given_up - self._given_up:
+            self._pace.gave_up(kept, now_s)
         self._given_up = given_up
         is_broken = 0 < len(streaks) == len(runs.assigned) and not self._has_only_a_suspect(lease)
         if is_broken:
             self._was_broken = True
         elif self._was_broken or self._pace.limit is not None:
-            working = sum(run.works(self._pace.lasted_s) for run in runs.by_name.values())
+            working = sum(run.works() for run in runs.by_name.values())
             self._pace.step(kept, working, now_s)
             if self._was_broken and working:
                 self._was_broken = False
                 self._recoveries += 1
         is_proven = self.is_proven()
-        limit = self._pace.limit if is_proven and not is_broken else 0
-        return Intake(lease, limit, is_proven, is_broken, self._recoveries)
+        return Intake(
+            lease=lease,
+            limit=self._pace.limit if is_proven and not is_broken else 0,
+            is_proven=is_proven,
+            is_broken=is_broken,
+            recoveries=self._recoveries,
+            has_failed=self._pace.limit is not None,
+            has_lived=not is_proven and now_s >= self._joined_s + deaths.YOUNG_S,
+            until_ms=self._end_of_wait_ms(now_s),
+        )
+
+    def _end_of_wait_ms(self, now_s: float) -> int:
+        """When the probation and the rest will both be over, by the wall clock; 0 if they are. The
+        time is converted once, because each new value costs a write."""
+        until_s = max(self._proven_at_s, self._pace.rests_until_s)
+        if until_s != self._until_s:
+            self._until_s, self._until_ms = until_s, now_ms() + round((until_s - now_s) * 1000)
+        return self._until_ms if now_s < until_s else 0
 
     def _has_only_a_suspect(self, lease: int) -> bool:
         """True if the worker's only partition has failed elsewhere too, so that the failure says
@@ -147,14 +173,12 @@ class HealthReporter:
             self._failures = records_below(self._keys.failures, entries, Failure)
             self._must_read = False
         known = self._failures = {n: s for n, s in self._failures.items() if n in runs.assigned}
-        changes: dict[str, Failure | None] = {}
-        for name, (failure, _) in known.items():
-            if name in runs.by_name and runs.by_name[name].works(failure.lasted_ms / 1000):
-                changes[name] = None
+        working = (name for name in known if name in runs.by_name and runs.by_name[name].works())
+        changes: dict[str, Failure | None] = dict.fromkeys(working)
         for name in sorted(self._given_up & runs.streaks.keys()):
             before = known[name].record if name in known else None
             if not suspects.has_given_up(intake, before):
-                changes[name] = suspects.with_attempt(before, intake, runs.streaks[name].lasted_s)
+                changes[name] = suspects.with_attempt(before, intake)
         left = iter(changes.items())
         while not self._must_read and (batch := dict(islice(left, steps.BATCH))):
             await self._write_failures(batch)

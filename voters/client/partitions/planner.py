@@ -127,10 +127,12 @@ class Planner:
             assigned=await self._read(keys.assigned, Assigned),
             health=health,
         )
+        # The deaths go first, while the dead workers' partitions are known.
+        with suppress(Rejected):  # a full quota of leases must not stop the planning
+            if await record_deaths(self._client, keys, health, seen.workers):
+                return None
         if transactions := planned(keys, seen, planner_slot, now_ms()):
             await self._carry_out(transactions)
-            return None
-        if await record_deaths(self._client, keys, health, seen.workers):
             return None
         if transactions := tidying(keys, seen):
             if await self._carry_out(transactions):
@@ -155,11 +157,10 @@ class Planner:
         return True
 
     async def _end_timers(self, seen: Seen) -> None:
-        """Revoke the timer of each drained worker that has returned: the lease that ends the drain
-        if the worker stays away. Each restart of such a worker would otherwise leave a lease for a
-        day."""
+        """Revoke the timer of each drain that no longer expires. Each restart of a drained worker
+        would otherwise leave a lease for a day."""
         for worker, (drain, slot) in seen.drained.items():
-            if drain.is_timed and worker in seen.workers:
+            if drain.is_timed and (worker in seen.workers or not drain.has_default_name):
                 with suppress(Rejected):  # the timer has ended, or the mark is a forgery
                     await revoke_within(self._client, slot, (self._keys.drained + worker,))
 

@@ -26,6 +26,7 @@ from trex_paxos.voters.client.partitions.partition import (
     grant_of,
 )
 from trex_paxos.voters.client.partitions.waiting import LOG
+from trex_paxos.voters.driver.connection_state import now_ms
 
 LOOK_S: Final = 1.0
 """Seconds between two checks whether a function that has failed before now works."""
@@ -83,19 +84,16 @@ class Run:
         """True if the function has been asked to stop."""
         return self.partition.stopping.is_set()
 
-    def works(self, lasted_s: float = 0.0) -> bool:
+    def works(self) -> bool:
         """True if there is evidence that the partition's function works (rule 10): a call has ended
-        well, gives signs of progress, or has lasted well beyond the failed calls. ``lasted_s`` is
-        the duration of failed calls of which this object does not know."""
+        well, gives signs of progress, or has lasted PROOF_S. With ``progress_s``, a call has only
+        lasted until its last sign."""
         if self.is_stopping or not self.is_calling:
             return self._ended_well
+        until_s = self._grant.clock() if self._job.progress_s is None else self._grant.sign_s
         # The first sign alone is no evidence: many loops give a sign before their first round.
-        if self._ended_well or self._grant.signs > 1:
-            return True
-        if self._job.progress_s is not None and not self._grant.signs:
-            return False
-        lasted_s = max(lasted_s, self.streak.lasted_s if self.streak else 0.0)
-        return self._grant.clock() - self._began_s >= failures.proof_s(lasted_s)
+        has_signs = self._grant.signs > 1
+        return self._ended_well or has_signs or until_s - self._began_s >= failures.PROOF_S
 
     def stop(self) -> None:
         """Ask the partition's function to stop. If the function does not stop in time, report that
@@ -126,12 +124,14 @@ class Run:
         try:
             await self._call_until_stopped()
         finally:
-            await self._wait_for_threads()
+            await self._wait_for_threads(in_pools=True)
 
-    async def _wait_for_threads(self) -> None:
+    async def _wait_for_threads(self, *, in_pools: bool) -> None:
+        """Wait for the threads of ``run_in_thread``, and with ``in_pools`` for those that the
+        function has left in a pool. Finding the latter means reading other threads' stacks."""
         while self._grant.threads:
             await asyncio.wait(self._grant.threads)
-        if not self._job.in_threads:
+        if in_pools and not self._job.in_threads:
             await pool_threads.wait_for_threads(self.partition.fence)
 
     async def _call_until_stopped(self) -> None:
@@ -143,7 +143,9 @@ class Run:
             if self.has_returned:
                 # Keep the partition, which the worker would only get again.
                 await anyio.sleep_forever()
-            await self._wait_for_threads()  # two calls of one grant have the same fencing token
+            # Two calls of one grant have the same fencing token. A timeout around a pool's call
+            # raises, and leaves the thread running.
+            await self._wait_for_threads(in_pools=not self._ended_well)
             await anyio.sleep(self.streak.pause_s if self.streak else failures.PAUSE_S_MIN)
 
     async def _call(self) -> None:
@@ -186,8 +188,7 @@ class Run:
             return
         now_s = self._grant.clock()
         before = None if self._has_lasted() else self.streak
-        lasted_s = 0.0 if self._grant.signs > 1 else now_s - self._began_s
-        self._set_streak(failures.after_failure(before, error, lasted_s, now_s))
+        self._set_streak(failures.after_failure(before, error, now_s - self._began_s, now_s))
 
     def _look(self) -> None:
         """During a call: forget the earlier failures once the function evidently works, and stop a
@@ -196,14 +197,16 @@ class Run:
             return
         now_s, progress_s = self._grant.clock(), self._job.progress_s
         if progress_s is not None and now_s >= self._grant.sign_s + progress_s:  # rule 9
-            stall = failures.after_stall(progress_s, now_s)
+            stall = failures.after_stall(progress_s, now_s - self._began_s, now_s)
             self._log(logging.ERROR, "client.partition.stalled", stall.error)
             self._ended_well = False
             self._set_streak(stall)
             self.stop()
             return
         if self.streak and self.works():
-            self._set_streak(None)
+            is_past = self._grant.signs > 1 or now_s >= self._began_s + self.streak.shown_s
+            if is_past:
+                self._set_streak(None)
         waits_s = [LOOK_S] if self.streak else []
         if progress_s is not None:
             waits_s.append(max(self._grant.sign_s + progress_s - now_s, 0.001))
@@ -211,7 +214,7 @@ class Run:
             self._set_timer("look", min(waits_s), self._look)
 
     def _set_streak(self, streak: Streak | None) -> None:
-        self.streak = streak
+        self.streak = streak and streak._replace(time_ms=now_ms())
         self._on_change(self)
 
     def _set_timer(self, purpose: str, after_s: float, action: Callable[[], None]) -> None:
@@ -255,7 +258,7 @@ class Runs:
         """Callbacks that get the partition of each run that has ended, or whose trouble has
         changed."""
         self._troubled: dict[str, Run] = {}
-        self._without_thread = 0
+        self._are_pools_full = False
         self._keys = keys
 
     def assign(self, names: Collection[str], suspects: Sequence[str]) -> None:
@@ -293,15 +296,9 @@ class Runs:
         self.stop()
 
     def pools_are_full(self, are_full: bool) -> None:
-        """Record whether a call in a pool of threads has to wait. Python does not tell whose calls
-        wait, so each running function without a thread is reported as waiting."""
-        count = 0
-        if are_full:
-            marks = pool_threads.marks_of_threads()
-            calling = (run.partition for run in self.by_name.values() if run.is_calling)
-            count = sum(not (id(each.fence) in marks or grant_of(each).threads) for each in calling)
-        if count != self._without_thread:
-            self._without_thread = count
+        """Record whether a call in a pool of threads has to wait."""
+        if are_full != self._are_pools_full:
+            self._are_pools_full = are_full
             self._tell(NO_PARTITION)
 
     def troubles(self) -> Troubles:
@@ -312,6 +309,7 @@ class Runs:
         stalled = [name for name, streak in self.streaks.items() if streak.is_stall]
         overdue = [name for name, run in runs if run.is_overdue]
         returned = [name for name, run in runs if run.has_returned]
+        first = next(iter(self.streaks.values()), None)
         return Troubles(
             failing=dict(islice(failing, NAMED_MAX)),
             failing_count=len(self.streaks),
@@ -321,7 +319,9 @@ class Runs:
             returned_count=len(returned),
             stalled=tuple(stalled[:NAMED_MAX]),
             stalled_count=len(stalled),
-            without_thread_count=self._without_thread,
+            without_thread_count=int(self._are_pools_full),
+            failed_ms=first.time_ms if first else 0,
+            failed_after_ms=round(first.lasted_s * 1000) if first else 0,
         )
 
     def _ended(self, name: str) -> None:

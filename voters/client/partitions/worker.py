@@ -58,6 +58,8 @@ class Settings(NamedTuple):
     weight: int
     grace_ms: int
     ttl_ms: int
+    has_default_name: bool
+    may_switch_faster: bool
 
 
 class Worker:
@@ -183,6 +185,7 @@ class _Membership:
         lease_id = (await client.grant(ttl_ms)).slot
         self._leases[lease_id] = []
         async with self._keeper.keep(lease_id, ttl_ms, sent_s) as lease:
+            lease.may_switch_faster = self._settings.may_switch_faster
             probation_s = await self._probation_s()
             presence, slot = await self._join(lease_id, is_newcomer=probation_s > 0)
             self._health.begin_probation(probation_s)
@@ -320,13 +323,11 @@ class _Membership:
         if not (health.lives or health.deaths):
             return 0.0
         workers = {each.key.removeprefix(keys.workers) for each in await client.list(keys.workers)}
-        entry = health.deaths
-        if await record_deaths(client, keys, health, workers):
-            entry = await client.get(keys.deaths)
+        await record_deaths(client, keys, health, workers)
         is_back_in_time = name in workers and self._health.is_proven()  # as after an election
         if is_back_in_time or not workers - {name}:
             return 0.0
-        return deaths.probation_s(record_of(entry, Deaths))
+        return deaths.probation_s(record_of(await client.get(keys.deaths), Deaths))
 
     async def _join(self, lease: int, *, is_newcomer: bool) -> tuple[Presence, int]:
         """Join on ``lease``. Returns the worker's record, and the slot of that record.
@@ -343,6 +344,7 @@ class _Membership:
             since_ms=now_ms(),
             is_newcomer=is_newcomer,
             rules=RULES,
+            has_default_name=settings.has_default_name,
         )
         assigned = await client.get(keys.assigned + settings.name) if is_newcomer else None
         for _ in range(JOIN_TRIES):
@@ -383,9 +385,6 @@ class _Membership:
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program
-            # Rule 8: restarts must not keep a partition from failing long enough to be given up.
-            if any(not streak.is_given_up for streak in self._runs.streaks.values()):
-                is_for_good = self.has_crashed = True
             step = steps.leaving(
                 self._keys,
                 self._settings.name,

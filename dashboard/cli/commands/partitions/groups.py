@@ -107,7 +107,7 @@ async def partitions_show(client: Client, call: Call, group: Group) -> None:
                 print()
         call.show(rows[: views.ROWS_MAX])
     is_cut = max(len(workers), len(shares)) > views.ROWS_MAX
-    call.explain(views.paragraphs(info, is_cut=is_cut))
+    call.explain(views.paragraphs(info, now_ms(), is_cut=is_cut))
 
 
 @partitions_app.command("owner")
@@ -189,9 +189,9 @@ def partitions_drain(
 ) -> None:
     """Move all partitions away from WORKER, and wait until it has released them.
 
-    WORKER gets no partitions until --undo, also after a restart. A name under which no worker has
-    run for a day is forgotten. Exit code 4: WORKER still owned partitions at the deadline, and
-    stays drained.
+    WORKER gets no partitions until --undo, also after a restart. Only a default name (host and
+    process id) is forgotten, when no worker has run under it for a day. Exit code 4: WORKER still
+    owned partitions at the deadline, and stays drained.
     """
     from trex_paxos.voters.driver.errors import Behind
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Annotated
 
 import typer
@@ -126,8 +125,6 @@ def partitions_run(
 
     SIGTERM or Ctrl-C ends all commands, and then the worker with exit code 0.
     """
-    import socket
-
     from trex_paxos.core.metadata.commands import LEASE_TTL_MS_MAX
     from trex_paxos.dashboard.cli.wrapper.front import run_keeper
     from trex_paxos.dashboard.cli.wrapper.job import check_startable, not_started
@@ -138,6 +135,7 @@ def partitions_run(
     )
     from trex_paxos.dashboard.cli.wrapper.trees import last_chance_s
     from trex_paxos.runtime.portable import IS_LINUX
+    from trex_paxos.voters.client.partitions.groups import default_name
 
     if not IS_LINUX:
         end(
@@ -154,7 +152,7 @@ def partitions_run(
     job, ttl_ms = PartitionJob(command, kill_after, restart, progress), round(ttl * 1000)
     # The worker's default name would have the keeper's process id, but a signal must go to this
     # process.
-    worker = f"{socket.gethostname()}-{os.getpid()}" if name is None else name
+    worker = default_name() if name is None else name
     join: Join = lambda client, work: client.partitions.worker(  # noqa: E731
         group,
         work,

@@ -11,10 +11,12 @@ from trex_paxos.dashboard.cli.commands.partitions.advice import command_line
 from trex_paxos.dashboard.cli.common import Rows
 from trex_paxos.dashboard.fmt import age, count, plural
 from trex_paxos.dashboard.health.group_advice import (
+    DEADLY_ADVICE,
     DEATHS_ADVICE,
     EVERYWHERE_ADVICE,
     RETURNED_ADVICE,
     THREAD_ADVICE,
+    deadly_words,
     deaths_words,
     takes_partitions,
 )
@@ -134,23 +136,24 @@ def _ranges(names: Sequence[str]) -> list[tuple[str, int]]:
     return [(f"{run[0]}-{run[-1]}" if run[1:] else run[0], len(run)) for run in runs]
 
 
-def paragraphs(group: GroupInfo, *, is_cut: bool) -> Iterator[tuple[str, str]]:
+def paragraphs(group: GroupInfo, now_ms: int, *, is_cut: bool) -> Iterator[tuple[str, str]]:
     """Pairs of a sentence and advice, to print below the tables of a group of workers: a summary,
     then the problems. ``is_cut`` is True if the tables omit rows."""
     yield _summary(group)
     if names := group.failing_everywhere:
         listed = _listed(names, len(names), group)
         yield f"The work on {listed} fails everywhere, so it no longer moves", EVERYWHERE_ADVICE
+    if group.deadly:
+        yield deadly_words(group), DEADLY_ADVICE
     if group.deaths:
         yield deaths_words(group), DEATHS_ADVICE
     troubled = [
         each
         for each in group.workers
-        if any(_trouble_counts([each]).values())
-        or (each.state == "working" and each.limit is not None)
+        if any(_trouble_counts([each]).values()) or each.limit is not None
     ]
     for worker in troubled[:TROUBLED_MAX]:
-        yield from _troubles(group, worker)
+        yield from _troubles(group, worker, now_ms)
     if is_cut or troubled[TROUBLED_MAX:]:
         yield "Not all is shown", f"`trex partitions show {group.name} --json` has everything."
 
@@ -167,11 +170,14 @@ def _summary(group: GroupInfo) -> tuple[str, str]:
     return text, ""
 
 
-def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]:
+def _troubles(group: GroupInfo, worker: WorkerInfo, now_ms: int) -> Iterator[tuple[str, str]]:
     troubles, at = worker.troubles, f"At worker {worker.name!r}, the work on"
     if troubles.failing:
         names = _listed(list(troubles.failing), troubles.failing_count, group)
         name, error = next(iter(troubles.failing.items()))
+        if troubles.failed_ms:
+            ago, lasted = age(now_ms - troubles.failed_ms), age(troubles.failed_after_ms)
+            error += f" ({ago} ago, in a call of {lasted})"
         yield f"{at} {names} fails, and is started again", f"Partition {name}: {error}"
     if troubles.overdue:
         names = _listed(troubles.overdue, troubles.overdue_count, group)
@@ -182,8 +188,11 @@ def _troubles(group: GroupInfo, worker: WorkerInfo) -> Iterator[tuple[str, str]]
     if troubles.returned:
         names = _listed(troubles.returned, troubles.returned_count, group)
         yield f"{at} {names} has returned", RETURNED_ADVICE
-    if waiting := troubles.without_thread_count:
-        yield f"{at} up to {plural(waiting, 'partition')} waits for a thread", THREAD_ADVICE
-    if worker.state == "working" and worker.limit is not None:
+    if troubles.without_thread_count:
+        yield f"At worker {worker.name!r}, a pool of threads is full", THREAD_ADVICE
+    left = f" for another {age(worker.until_ms - now_ms)}" if worker.until_ms else ""
+    if worker.state == "probation":
+        yield f"Worker {worker.name!r} is on probation{left}", ""
+    elif worker.limit is not None:
         words = f"After failures, worker {worker.name!r} takes no partitions beyond {worker.limit}"
-        yield words, "It gets its share back by steps, while its partitions work."
+        yield words + left, "It gets its share back by steps, while its partitions work."

@@ -111,6 +111,10 @@ class GroupLog:
         assert self.planned(time_ms + 1) == []
         return {worker: record.partitions for worker, record in self.assigned.items()}
 
+    def had(self, worker):
+        record = self.assigned.get(worker)
+        return record.partitions + record.former if record else ()
+
     @property
     def assigned(self):
         stored = self.records(self.keys.assigned, Assigned)

@@ -1,4 +1,4 @@
-"""Rules 8 to 11 on the real state machine: failures, limits, deaths, and what is cleared away."""
+"""Rules 8 to 12 on the real state machine: failures, limits, deaths, and what is cleared away."""
 
 from __future__ import annotations
 
@@ -12,8 +12,15 @@ from msgspec.structs import replace
 from tests.core.metadata.partitions.group_log import TIME_MS, GroupLog
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseExpire
 from trex_paxos.core.metadata.partitions import deaths, failures, steps, suspects
-from trex_paxos.core.metadata.partitions.assignment import Room, assign
-from trex_paxos.core.metadata.partitions.layout import Assigned, Deaths, Intake, numbered, record_of
+from trex_paxos.core.metadata.partitions.assignment import assign
+from trex_paxos.core.metadata.partitions.layout import (
+    Assigned,
+    Deaths,
+    Drain,
+    Intake,
+    numbered,
+    record_of,
+)
 from trex_paxos.core.metadata.partitions.planning import DRAINED_MS, tidying
 from trex_paxos.core.metadata.partitions.view import info_of
 
@@ -27,7 +34,7 @@ def report(log, worker, **fields):
 def give_up(log, worker, *names, **fields):
     intake, known = report(log, worker, **fields), log.health.failures
     before = {name: known[name].record if name in known else None for name in names}
-    changes = {name: suspects.with_attempt(each, intake, 1) for name, each in before.items()}
+    changes = {name: suspects.with_attempt(each, intake) for name, each in before.items()}
     assert log.do(steps.reporting_failures(log.keys, changes, known, TIME_MS)).held
 
 
@@ -48,8 +55,11 @@ def planned_group(*workers, count=4):
 
 
 def notice(log):
-    found = deaths.noticing(log.keys, log.health, log.seen.workers, TIME_MS)
-    assert found is None or log.do(found.step).held
+    if not (dead := deaths.dead_among(log.health, log.seen.workers)):
+        return None
+    partitions = [name for worker in dead for name in log.had(worker)]
+    found = deaths.noticing(log.keys, log.health, dead, partitions, TIME_MS)
+    assert log.do(found.step).held
     return found
 
 
@@ -70,29 +80,38 @@ def test_a_partition_is_given_up_when_it_still_fails_after_a_while():
     assert streak._replace(failures=10**6).pause_s == failures.PAUSE_S_MAX
 
 
-@pytest.mark.parametrize(("lasted_s", "proof_s"), [(0, 10), (30, 60), (86_400, 10)])
-def test_a_slow_failure_needs_a_longer_proof_but_one_after_a_day_of_work_does_not(
-    lasted_s, proof_s
-):
-    assert failures.proof_s(failures.after_failure(None, "e", lasted_s, 0).lasted_s) == proof_s
+def test_two_brief_troubles_with_a_good_call_between_them_give_nothing_up():
+    streak = None
+    for lasted_s, now_s in (60, 0), (0, 0.1), (0, 0.3), (9.5, 10.2), (0, 11):
+        streak = failures.after_failure(streak, "error", lasted_s, now_s)
+    assert streak.counts and not streak.is_given_up
+    assert failures.after_failure(streak, "error", 9, 21).is_given_up
+
+
+@pytest.mark.parametrize(("lasted_s", "shown_s"), [(0, 0), (30, 60), (86_400, 0)])
+def test_one_slow_failure_is_shown_for_longer_but_does_not_count(lasted_s, shown_s):
+    streak = failures.after_failure(None, "error", lasted_s, 0)
+    assert streak.shown_s == shown_s and not streak.counts
 
 
 def test_a_stall_gives_a_partition_up_at_once():
-    stall = failures.after_stall(60, 0)
-    assert stall.is_given_up and failures.proof_s(stall.lasted_s) > 60
+    stall = failures.after_stall(60, 70, 0)
+    assert stall.is_given_up and stall.counts
     assert failures.after_failure(stall, "error", 0, 1).is_given_up
 
 
 def test_a_share_returns_by_steps_after_rests_that_grow():
     pace, now_s, rests = failures.Pace(), 0, []
     for _ in range(6):
-        pace.gave_up(1, 0, now_s)
-        pace.gave_up(0, 0, now_s)
+        pace.gave_up(1, now_s)
+        pace.gave_up(0, now_s)
+        until_s = pace.rests_until_s
         began_s = now_s
         while not pace.limit:
             now_s += 1
             pace.step(0, 0, now_s)
         rests.append(now_s - began_s)
+        assert (until_s, pace.rests_until_s) == (now_s, 0)
     assert rests == [30, 60, 120, 240, 300, 300]
     pace.step(1, 0, now_s + 100)
     assert pace.limit == 1, "no step without evidence of work"
@@ -102,7 +121,7 @@ def test_a_share_returns_by_steps_after_rests_that_grow():
         pace.step(kept, kept, now_s)
         limits.append(pace.limit)
     assert limits == [2, 4, None, None]
-    pace.gave_up(0, 0, now_s + failures.FORGET_S)
+    pace.gave_up(0, now_s + failures.FORGET_S)
     pace.step(0, 0, now_s + failures.FORGET_S + 30)
     assert pace.limit == 1
 
@@ -111,19 +130,19 @@ def test_a_share_returns_by_steps_after_rests_that_grow():
 
 
 @given(st.data())
-def test_limits_hold_unless_nobody_has_room_and_a_second_plan_changes_nothing(data):
+def test_limits_hold_and_a_second_plan_changes_nothing(data):
     names = numbered(data.draw(st.integers(1, 12)))
     weights = data.draw(st.dictionaries(st.sampled_from("abcd"), st.integers(1, 3), min_size=1))
     owners = {name: data.draw(st.sampled_from("abcde")) for name in names}
     before = {worker: [n for n in names if owners[n] == worker] for worker in weights}
     limits = data.draw(st.dictionaries(st.sampled_from(sorted(weights)), st.integers(0, 4)))
-    room = Room(limits, sorted(weights)[:1])
-    after = assign(names, weights, before, (), room)
-    assert sorted(itertools.chain(*after.values())) == sorted(names)
+    after = assign(names, weights, before, (), limits)
+    given = list(itertools.chain(*after.values()))
+    room = sum(max(limits.get(each, len(names)), len(before[each])) for each in weights)
+    assert len(set(given)) == len(given) == min(len(names), room)
     for worker, limit in limits.items():
-        is_reserve = len(limits) == len(weights) and worker in room.reserves
-        assert is_reserve or len(after[worker]) <= max(limit, len(before[worker]))
-    assert assign(names, weights, after, (), room) == after
+        assert len(after[worker]) <= max(limit, len(before[worker]))
+    assert assign(names, weights, after, (), limits) == after
 
 
 def test_a_partition_that_is_given_up_goes_round_once_and_moves_no_other():
@@ -191,7 +210,7 @@ def test_only_generations_of_deaths_count_and_all_share_one_timer():
     assert notice(log).timer == 0 and notice(log) is None
     timer = log.get(log.keys.deaths).lease
     log.die("c")
-    assert notice(log).timer == 0 and counted(log).count == 1
+    assert notice(log).timer == timer and counted(log).count == 1
     for count in (2, 3):
         log.join("e")
         log.die("e")
@@ -210,7 +229,7 @@ def test_a_crash_that_leaves_the_group_in_order_is_a_death():
 
 def test_a_worker_that_joins_between_two_reads_has_not_died():
     log = planned_group("a")
-    assert not log.do(deaths.noticing(log.keys, log.health, (), TIME_MS).step).held
+    assert not log.do(deaths.noticing(log.keys, log.health, ["a"], [], TIME_MS).step).held
 
 
 def test_the_probation_grows_up_to_a_limit():
@@ -259,7 +278,9 @@ def tidy(log):
 
 
 def test_the_failures_of_a_removed_partition_or_at_an_older_worker_are_forgotten():
-    log = planned_group("a")
+    log = GroupLog(4)
+    log.join("a", rules=11)  # 0.5.0
+    log.plan()
     give_up(log, "a", "0", "removed")
     tidy(log)
     assert list(log.health.failures) == ["0"]
@@ -270,10 +291,20 @@ def test_the_failures_of_a_removed_partition_or_at_an_older_worker_are_forgotten
     assert "0" in log.plan()["old"] and not log.health.failures
 
 
-def test_a_drained_name_is_on_a_timer_just_while_its_worker_does_not_run():
+@pytest.mark.parametrize("was_timed_by_0_5_0", [False, True])
+def test_the_drain_of_a_chosen_name_is_on_no_timer(was_timed_by_0_5_0):
+    log = planned_group("a")
+    log.do(steps.draining(log.keys, "a", Drain(TIME_MS, is_timed=was_timed_by_0_5_0), TIME_MS))
+    log.die("a")
+    tidy(log)
+    assert log.seen.drained["a"].record == Drain(TIME_MS)
+    assert not log.get(log.keys.drained + "a").lease
+
+
+def test_a_drained_default_name_is_on_a_timer_just_while_its_worker_does_not_run():
     log = planned_group("a")
     key = log.keys.drained + "a"
-    log.do(steps.draining(log.keys, "a", True, TIME_MS))
+    log.do(steps.draining(log.keys, "a", Drain(TIME_MS, has_default_name=True), TIME_MS))
     for _ in range(2):
         tidy(log)
         assert not log.get(key).lease

@@ -23,7 +23,7 @@ from trex_paxos.core.metadata.commands import (
     lease_keys_max,
 )
 from trex_paxos.core.metadata.partitions import layout, steps
-from trex_paxos.core.metadata.partitions.layout import Group, Mark, Owner, Planning, Presence
+from trex_paxos.core.metadata.partitions.layout import Drain, Group, Mark, Owner, Planning, Presence
 from trex_paxos.core.metadata.partitions.steps import Obstacle
 from trex_paxos.core.metadata.state import state_of
 from trex_paxos.core.metadata.transitions import apply
@@ -249,7 +249,7 @@ def test_names_are_added_up_to_the_limits(nearly_full):
 def test_a_drain_and_its_end_each_hold_once():
     log = GroupLog()
     for is_drained in (True, False):
-        step = steps.draining(log.keys, "a", is_drained, TIME_MS)
+        step = steps.draining(log.keys, "a", Drain(TIME_MS) if is_drained else None, TIME_MS)
         assert log.do(step).held and not log.do(step).held
         assert ("a" in log.records(log.keys.drained, Mark)) == is_drained
 
@@ -259,8 +259,8 @@ def test_each_step_that_outdates_the_assignment_wakes_the_planner():
     for make in (
         lambda: log.joining("a"),
         lambda: log.naming(added=("x",)),
-        lambda: steps.draining(log.keys, "a", True, TIME_MS),
-        lambda: steps.draining(log.keys, "a", False, TIME_MS),
+        lambda: steps.draining(log.keys, "a", Drain(TIME_MS), TIME_MS),
+        lambda: steps.draining(log.keys, "a", None, TIME_MS),
         lambda: steps.leaving(log.keys, "a", log.presences["a"], True, TIME_MS),
     ):
         assert log.do(make()).slot == log.get(log.keys.changed).slot

@@ -14,7 +14,7 @@ from trex_paxos.core.metadata.commands import (
     LeaseExpire,
 )
 from trex_paxos.core.metadata.partitions import layout, planning, steps
-from trex_paxos.core.metadata.partitions.layout import Planning, Presence, Stored
+from trex_paxos.core.metadata.partitions.layout import Drain, Planning, Presence, Stored
 from trex_paxos.core.metadata.partitions.planning import Seen, planned
 
 HALVES = {"a": ("0", "1"), "b": ("2", "3")}
@@ -115,7 +115,7 @@ def test_a_drained_worker_has_no_share(is_away):
     if is_away:
         log.die("a")
         log.plan()
-    log.do(steps.draining(log.keys, "a", True, TIME_MS))
+    log.do(steps.draining(log.keys, "a", Drain(TIME_MS), TIME_MS))
     assert log.plan() == {"b": ("2", "3", "0", "1")}
 
 
