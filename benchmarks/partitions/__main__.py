@@ -16,11 +16,15 @@ over partitions times time. A time of null means never, within ``waited_s``.
     deadly              one partition kills each process that takes it; a restart takes 1 s
     deadly-fixed-names  the same, and a worker keeps its name
     slow-deployments    four times, each worker gets SIGTERM and is replaced, one every 15 s
-    quick-deployments   the same, one every 3 s
+    late-deployments    the same, but each new worker starts 11 s after the signal
+    quick-deployments   one every 3 s, and each new worker starts at once
     newcomer            a crash loop, then all lose their database, then a healthy worker joins
     outage              the database is down for two minutes; the figures count from its return
     crash-loop          a fourth worker is killed 0.5 s after each join
     no-database         one of two workers has no database
+
+A busy machine starts workers slowly. That makes a crash loop milder (compare ``deaths``), and can
+leave one worker alone in a quick deployment. Run such a day again by itself.
 
 ``faults`` are the last two days.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import signal
 import sys
 import threading
 import time
@@ -95,11 +94,11 @@ class Crew:
         self.processes.append(Process(self, arguments, lives - 1))
         return self.processes[-1]
 
-    def begin(self, workers: int, *, is_named: bool = False, **arguments: object) -> float:
+    def begin(self, workers: int, *, has_fixed_names: bool = False, **arguments: object) -> float:
         """Start the first workers, and wait until their shares are even. Returns the time then."""
         with _STARTING:
             for number in range(workers):
-                self.start(name=f"worker-{number}" if is_named else None, **arguments)
+                self.start(name=f"worker-{number}" if has_fixed_names else None, **arguments)
             if not self.wait(SETTLE_S, until=lambda: self.deaths > 0 or self._is_even(workers)):
                 raise TimeoutError(f"{self.group} has not settled after {SETTLE_S:g} s")
         if self.deaths:
@@ -107,13 +106,6 @@ class Crew:
             raise ChildProcessError(f"a worker of {self.group} has ended at its start:\n{output}")
         self.wait(QUIET_S)
         return time.monotonic()
-
-    def replace(self, process: Process) -> Process:
-        """Send SIGTERM to a worker, and start another at once."""
-        process.child.send(signal.SIGTERM)
-        process.child.wait(SETTLE_S)
-        process.ended_s = time.monotonic()
-        return self.start()
 
     def wait(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
         """Supervise for ``seconds``. Returns True as soon as ``until`` does."""

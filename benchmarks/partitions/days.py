@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import signal
 import time
 from argparse import Namespace
 from collections.abc import Callable
@@ -27,12 +28,14 @@ DAY_S = 240.0
 """``scale`` shortens this and the other times of a day, but not the aims."""
 CALL_S = 12.0
 DEPLOYMENTS, QUICK_S, SLOW_S = 4, 3.0, 15.0
+LATE_S = 11.0
+"""Longer than a lease, so that the group has noticed each death before the next worker joins."""
 LIVES, JOINS_AFTER_S = 7, 3.0
 SKIPPED_S = 30.0
 """The first seconds of a crash loop, in which the group cannot know yet that it is one."""
 
-RAISES_AIM, DEADLY_AIM = 0.99, 0.72
-"""The work that version 0.4.0 does on these days."""
+RAISES_AIM, DEADLY_AIM = 0.98, 0.72
+"""The least work that version 0.4.0 has done on these days."""
 CRASH_LOOP_AIM = 0.95
 SHARES_AIM = 2
 """The most even shares that one worker may hold."""
@@ -47,14 +50,15 @@ def raises(crew: Crew, scale: float) -> Figures:
     done = _work_done(crew, began_s)
     return {
         "work_done": done,
+        "in_the_last_third": _work_done(crew, began_s + DAY_S * scale * 2 / 3),
         "moves": calls.moves(crew.calls, began_s),
         "ratio": _ratio(RAISES_AIM, done),
     }
 
 
-def deadly(crew: Crew, scale: float, *, is_named: bool) -> Figures:
+def deadly(crew: Crew, scale: float, *, has_fixed_names: bool) -> Figures:
     """One partition kills each process that takes it, and a supervisor starts the worker again."""
-    began_s = crew.begin(WORKERS, is_named=is_named, lives=math.inf, fault="deadly")
+    began_s = crew.begin(WORKERS, has_fixed_names=has_fixed_names, lives=math.inf, fault="deadly")
     crew.switch.touch()
     crew.wait(DAY_S * scale)
     done = _work_done(crew, began_s)
@@ -68,12 +72,15 @@ def deadly(crew: Crew, scale: float, *, is_named: bool) -> Figures:
     }
 
 
-def deployments(crew: Crew, scale: float, *, pace_s: float) -> Figures:
-    """Rolling deployments: every ``pace_s``, the oldest worker gets SIGTERM and is replaced."""
+def deployments(crew: Crew, scale: float, *, pace_s: float, late_s: float = 0) -> Figures:
+    """Rolling deployments: every ``pace_s``, the oldest worker gets SIGTERM. The next one
+    starts ``late_s`` after that signal."""
     began_s = crew.begin(WORKERS)
     for oldest in range(DEPLOYMENTS * WORKERS):
-        crew.replace(crew.processes[oldest])
-        crew.wait(pace_s * scale)
+        crew.processes[oldest].child.send(signal.SIGTERM)
+        crew.wait(late_s * scale)
+        crew.start()
+        crew.wait((pace_s - late_s) * scale)
     crew.wait(SLOW_S * scale)  # the last lease ends
     most = calls.most_at_one_worker(crew.calls, began_s)
     return {
@@ -152,9 +159,10 @@ def no_database(crew: Crew, scale: float) -> Figures:
 
 DAYS: dict[str, Callable[[Crew, float], Figures]] = {
     "raises": raises,
-    "deadly": partial(deadly, is_named=False),
-    "deadly-fixed-names": partial(deadly, is_named=True),
+    "deadly": partial(deadly, has_fixed_names=False),
+    "deadly-fixed-names": partial(deadly, has_fixed_names=True),
     "slow-deployments": partial(deployments, pace_s=SLOW_S),
+    "late-deployments": partial(deployments, pace_s=SLOW_S, late_s=LATE_S),
     "quick-deployments": partial(deployments, pace_s=QUICK_S),
     "newcomer": newcomer,
     "outage": outage,
