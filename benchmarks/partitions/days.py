@@ -63,7 +63,7 @@ def deadly(crew: Crew, scale: float, *, has_fixed_names: bool) -> Figures:
     crew.wait(DAY_S * scale)
     done = _work_done(crew, began_s)
     with connect_blocking(crew.environment["TREX_CONFIG"]) as client:
-        named = getattr(client.partitions.info(crew.group), "deadly", ())
+        named = client.partitions.info(crew.group).deadly
     return {
         "work_done": done,
         "named": list(named),

@@ -12,7 +12,8 @@ DEATHS_OFTEN: Final = 3
 number."""
 DEATHS_ADVICE: Final = (
     "A worker that joins now is on probation: it gets its share only when it has lived for a "
-    "while. The dead worker's log says why it has died."
+    "while. The dead worker's log says why it has died. If the log says nothing, the program may "
+    "lack a handler for SIGTERM."
 )
 DEADLY_ADVICE: Final = (
     "That work may end its process: see the dead workers' logs. While the deaths go on, TRex gives "

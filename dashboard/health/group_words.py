@@ -98,7 +98,10 @@ def _failing(group: GroupInfo, workers: Sequence[WorkerInfo]) -> Finding:
     short = words = plural(total, "function fails", "functions fail")
     if example := next(iter(workers[0].troubles.failing.items()), None):
         words += f", such as that of partition {one_line(example[0])}: {one_line(example[1])}"
-    advice = "Each is started again after a pause, and then at another worker."
+    advice = (
+        "Each is started again, and moves to another worker if it keeps failing. Without "
+        "progress_s, only calls below 10 s count for that."
+    )
     if group.failing_everywhere:
         words += f". No worker is left to try {_some(group.failing_everywhere)}"
         advice = group_advice.EVERYWHERE_ADVICE

@@ -15,7 +15,7 @@ import time
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.voters.client.partitions import pool_threads
 
-DEADLOCK_S = 60
+DEADLOCK_S = 20
 
 
 class Session:
@@ -38,7 +38,7 @@ async def main(looks):
     ways = [call_aside] * 56 + [asyncio.to_thread] * 8
     tasks = [asyncio.create_task(work(way)) for way in ways]
     for look in range(looks):
-        if look % 100 == 0:
+        if look % 10 == 0:
             faulthandler.dump_traceback_later(DEADLOCK_S, exit=True)
         pool_threads.marks_of_threads()
         await asyncio.sleep(0)

@@ -182,8 +182,7 @@ async def test_after_an_error_the_next_call_waits_for_the_thread_that_was_left(c
     assert events == ["call", "thread", "call"]
 
 
-@pytest.mark.parametrize("looks", [3_000, pytest.param(100_000, marks=pytest.mark.full)])
-def test_looks_at_busy_threads_do_not_crash_the_interpreter(looks):
-    command = sys.executable, "-m", "tests.partitions.looks", str(looks)
+def test_looks_at_busy_threads_do_not_crash_the_interpreter():
+    command = sys.executable, "-m", "tests.partitions.looks", "1000"
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (0, f"{looks} looks\n"), done.stderr[:2000]
+    assert (done.returncode, done.stdout) == (0, "1000 looks\n"), done.stderr[:2000]

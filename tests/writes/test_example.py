@@ -82,3 +82,7 @@ def test_two_applications_in_javascript_share_a_cluster(cluster):
             late = start(f"late-{name}", lines[2].replace("cache/2", f"cache/{name}"))
             late.wait_for_line("is in use", SOON_S)
             assert late.wait(SOON_S) == 1 and '"joined"' not in late.output
+        assert holder.terminate(SOON_S) == 0
+        follower.wait_for_line(
+            re.escape('"left":["cache/3"]'), SOON_S
+        )  # long before the lease ends

@@ -58,7 +58,7 @@ def test_the_ends_of_waits_a_slow_failure_and_a_deadly_partition_are_described()
     assert "Partition 1 was at several of the workers that have died" in text
     assert "'a' is on probation for another 35 s" in text
     assert "TimeoutError (12 s ago, in a call of 25 s)" in text
-    assert "'b' takes no partitions beyond 2 for another 20 s" in text
+    assert "'b' gets no further partitions for another 20 s" in text
 
 
 @pytest.mark.parametrize(

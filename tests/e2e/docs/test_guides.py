@@ -123,6 +123,7 @@ def test_three_equal_processes_go_on_when_their_scheduler_is_killed(start, tmp_p
     survivor.wait_for_line("writes the report", SOON_S, survivor.line_count)
     tokens = re.findall(r"with token (\d+)", "\n".join(c.output for c in (killed, *alive.values())))
     assert len(set(tokens)) == len(tokens)
+    assert survivor.terminate(SOON_S) == 0, survivor.output
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")

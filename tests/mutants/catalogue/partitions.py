@@ -527,7 +527,7 @@ MUTANTS = (
         POOLS,
         "with _look_lock, collector_paused():",
         "with _look_lock:",
-        "partitions/test_threads.py::test_looks_at_busy_threads_do_not_crash_the_interpreter[3000]",
+        "partitions/test_threads.py::test_looks_at_busy_threads_do_not_crash_the_interpreter",
     ),
     one(
         "partitions-1-call-beside-a-left-thread",

@@ -334,6 +334,13 @@ def test_end_hold_ends_the_lease_of_a_dead_planner_that_owns_nothing():
         assert world.below(KEYS.workers) == ["b"]
 
 
+def test_end_hold_of_a_healthy_worker_is_no_death():
+    with group() as world:
+        assert world.ask("end_hold", "b") == 0
+        world.clock.run(QUIET_S)
+        assert world.below(KEYS.workers) == ["a", "b"] and not world.ask("info").deaths
+
+
 def test_an_operator_sees_when_a_probation_and_a_rest_end():
     def waits_s():
         workers = (each for each in world.ask("info").workers if each.until_ms)

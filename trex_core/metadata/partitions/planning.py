@@ -137,8 +137,9 @@ def _assignments(
     places.loads = {worker: len(names) for worker, names in held.items()}
     free = set(seen.partitions).difference(*held.values())
     if intakes and (killer := deaths.to_isolate(seen.health.trail, free)):  # rule 12
-        held[places.with_least_to_lose()] += (killer,)
-        places.loads[places.with_least_to_lose()] += 1
+        victim = places.with_least_to_lose()
+        held[victim] += (killer,)
+        places.loads[victim] += 1
     suspected = suspects.placed(failures, held, places)
 
     others = frozenset(seen.partitions).difference(*suspected.values())

@@ -200,6 +200,8 @@ class Partitions:
             group, name, ends_s, lambda found: max(0, found.owns - found.troubles.overdue_count)
         )
         owns = _worker_in(await self.info(group), name).owns
+        with suppress(Rejected):  # an operator's act is no death, which would cause a probation
+            await self._client.delete(Keys(group).lives + name)
         # Also without partitions, the lease holds the name, and perhaps the role of the planner.
         await self._end_lease(Keys(group), name, presence.lease)
         return owns

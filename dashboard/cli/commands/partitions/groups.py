@@ -243,7 +243,7 @@ def partitions_end_hold(call: Call, group: Group, worker: WorkerName) -> None:
 
 def _stays_drained(group: str, worker: str) -> str:
     undo = command_line("drain", group, worker, "--undo")
-    return f"It stays drained, also after a restart. To give it work again: {undo}"
+    return f"It stays drained, also after a restart with that name. To give it work again: {undo}"
 
 
 def _may_be_drained(group: str, worker: str) -> str:

@@ -194,5 +194,7 @@ def _troubles(group: GroupInfo, worker: WorkerInfo, now_ms: int) -> Iterator[tup
     if worker.state == "probation":
         yield f"Worker {worker.name!r} is on probation{left}", ""
     elif worker.limit is not None:
-        words = f"After failures, worker {worker.name!r} takes no partitions beyond {worker.limit}"
-        yield words + left, "It gets its share back by steps, while its partitions work."
+        words = f"After failures, worker {worker.name!r} gets its share back only by steps"
+        if left:
+            words = f"After failures, worker {worker.name!r} gets no further partitions{left}"
+        yield words, "The worker gets more while its partitions work."
