@@ -49,12 +49,15 @@ async def repeat(job: Callable[[Client], Awaitable[None]], client: Client) -> No
 
 async def main() -> None:
     """Be a voter, and a client of whichever voter leads."""
-    async with open_voter(voter_id=ME) as voter, voter.connect() as client:
-        async with anyio.create_task_group() as tasks:
-            # At SIGTERM the jobs release their locks, so the others need not wait for a lease.
-            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.cancel_scope.cancel)
-            for job in follow_setting, write_report, schedule:
-                tasks.start_soon(repeat, job, client)
+    async with (
+        open_voter(voter_id=ME) as voter,
+        voter.connect() as client,
+        anyio.create_task_group() as tasks,
+    ):
+        # At SIGTERM the jobs release their locks, so the others need not wait for a lease.
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, tasks.cancel_scope.cancel)
+        for job in follow_setting, write_report, schedule:
+            tasks.start_soon(repeat, job, client)
 
 
 asyncio.run(main())

@@ -65,7 +65,7 @@ group are those that are not simply owned, up to 8 of each kind:
 - **unowned**: nobody works on it. The worker beside it should. "up to" means that all workers died
   before this dashboard started, so nobody knows the time.
 - **does not stop**: its function was told to stop, and has not. So it cannot move.
-- **fails**: its function raises, and is started again: after a pause, and then at another worker.
+- **fails**: its function raises, and is started again. If it keeps failing, another worker tries.
   If it **fails everywhere**, no worker is left to try.
 - **stalled**: its function has missed a promised sign of progress, and was stopped.
 - **returned**: its function has returned, and is not called again.
