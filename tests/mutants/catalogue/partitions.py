@@ -230,7 +230,7 @@ MUTANTS = (
         WORKER,
         "self._leaves_for_good = not settings.grace_ms",
         "self._leaves_for_good = True",
-        f"{SIMULATED}one_change[restart]",
+        f"{HALF}a_clean_restart_just_after_a_failure_is_no_death_and_keeps_the_grace_time",
     ),
     one(
         "partitions-5-never-for-good",
