@@ -35,7 +35,6 @@ def listeners(
         float | None,
         typer.Option(
             "--wait",
-            envvar="TREX_LISTENERS_WAIT",
             min=0,
             help="Seconds to wait until all listeners have the slot "
             f"(default with --slot: {WAIT_S:g}).",
@@ -45,7 +44,6 @@ def listeners(
         int | None,
         typer.Option(
             "--slot",
-            envvar="TREX_LISTENERS_SLOT",
             min=0,
             help="The slot to wait for (default with --wait: the cluster's newest).",
         ),

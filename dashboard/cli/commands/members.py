@@ -64,7 +64,7 @@ def flag(name: str, command: str = "") -> Any:  # noqa: ANN401 - as typer.Option
     """The option ``--name``. ``command`` becomes part of the environment variable's name."""
     return typer.Option(
         f"--{name}",
-        envvar=f"TREX_{command}{name.upper().replace('-', '_')}",
+        envvar=f"TREX_{command}{name.upper()}",
         help=FLAGS[name],
         callback=_check_attributes if name == "attribute" else None,
     )
@@ -198,10 +198,12 @@ def members_join(
             f"(default: {TTL_S:g}).",
         ),
     ] = None,
-    check: Annotated[str | None, flag("check", "MEMBERS_JOIN_")] = None,
-    check_command: Annotated[str | None, flag("check-command", "MEMBERS_JOIN_")] = None,
-    grace: Annotated[str | None, flag("grace", "MEMBERS_JOIN_")] = None,
-    linger: Annotated[str | None, flag("linger", "MEMBERS_JOIN_")] = None,
+    check: Annotated[str | None, typer.Option("--check", help=FLAGS["check"])] = None,
+    check_command: Annotated[
+        str | None, typer.Option("--check-command", help=FLAGS["check-command"])
+    ] = None,
+    grace: Annotated[str | None, typer.Option("--grace", help=FLAGS["grace"])] = None,
+    linger: Annotated[str | None, typer.Option("--linger", help=FLAGS["linger"])] = None,
     ring: RingName = None,
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
@@ -303,9 +305,7 @@ async def _warn_if_state_ends(client: Client, member: str) -> None:
 async def members_drain(
     client: Client,
     member: MemberId,
-    undo: Annotated[
-        bool, typer.Option("--undo", envvar="TREX_MEMBERS_DRAIN_UNDO", help="End the drain.")
-    ] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="End the drain.")] = False,
     ring: RingName = None,
 ) -> Rows:
     """Give the keys of MEMBER to the others, until --undo.
@@ -329,7 +329,6 @@ def members_leave(
         bool,
         typer.Option(
             "--silent",
-            envvar="TREX_MEMBERS_LEAVE_SILENT",
             help="Remove all silent members of the default ring, or of --ring. Drained members "
             "stay. A process that was only cut off joins again.",
         ),

@@ -41,9 +41,7 @@ def render(
             help="The file to write. It keeps its mode and owner. A symbolic link is followed.",
         ),
     ],
-    once: Annotated[
-        bool, typer.Option("--once", envvar="TREX_RENDER_ONCE", help="Write the file and end.")
-    ] = False,
+    once: Annotated[bool, typer.Option("--once", help="Write the file and end.")] = False,
     check: Annotated[
         str | None,
         typer.Option(

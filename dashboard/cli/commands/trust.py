@@ -32,7 +32,6 @@ def cert_trust(
         Path | None,
         typer.Option(
             "--ca",
-            envvar="TREX_TRUST_CA",
             metavar="FILE",
             help="The certificates of the other authority, as PEM. Alone, this replaces only the "
             "rule's authorities.",
@@ -42,7 +41,6 @@ def cert_trust(
         str | None,
         typer.Option(
             "--match",
-            envvar="TREX_TRUST_MATCH",
             metavar="PATTERN",
             help="The DNS name or SPIFFE URI that a certificate must have. A * stands for one "
             "label or segment.",
@@ -50,13 +48,12 @@ def cert_trust(
     ] = None,
     role: Annotated[
         str | None,
-        typer.Option("--role", envvar="TREX_TRUST_ROLE", help="reader, writer or listener."),
+        typer.Option("--role", help="reader, writer or listener."),
     ] = None,
     prefix: Annotated[
         list[str] | None,
         typer.Option(
             "--prefix",
-            envvar="TREX_TRUST_PREFIX",
             help="A writer may only change keys and member ids that begin with this (default: "
             "all). {name}/ stands for the part that fits the *. May be repeated.",
         ),
@@ -65,7 +62,6 @@ def cert_trust(
         list[str] | None,
         typer.Option(
             "--read-prefix",
-            envvar="TREX_TRUST_READ_PREFIX",
             help="A reader or writer may only read what begins with this or with a --prefix "
             "(default: all). May be repeated.",
         ),
@@ -74,15 +70,12 @@ def cert_trust(
         bool,
         typer.Option(
             "--follow",
-            envvar="TREX_TRUST_FOLLOW",
             help="A writer may also receive the stream, with all data.",
         ),
     ] = False,
     common_name: Annotated[
         bool,
-        typer.Option(
-            "--common-name", envvar="TREX_TRUST_COMMON_NAME", help="PATTERN is for the common name."
-        ),
+        typer.Option("--common-name", help="PATTERN is for the common name."),
     ] = False,
     confirm: Annotated[
         bool, typer.Option("--confirm", help="Turn the rule on again after a restore.")

@@ -541,25 +541,22 @@ def options():
     return list(walk(group, ("trex",)))
 
 
-def test_every_flag_can_come_from_the_environment():
-    skipped = {"--help", "--version", "--install-completion", "--show-completion"}
-    skipped |= {"--all", "--file"}  # without them, `cert renew` and `config cas` do something else
-    skipped |= {"--arg"}  # it is an argument of the method that `trex call` calls
-    skipped |= {"--password-stdin"}  # from the environment, it would make a command wait unseen
-    found = 0
+def test_no_forgotten_variable_loses_data_or_changes_access():
+    risky = {"ring": {"--accept-loss"}, "cert": {"--confirm", "--remove", "--undo"}}
+    for group, flags in risky.items():
+        found = [each for path, each in options() if group in path and flags & set(each.opts)]
+        assert {each.opts[0] for each in found} == flags
+        assert not any(each.envvar for each in found)
+
+
+def test_a_variable_has_our_prefix_or_the_name_that_etcdctl_reads():
     for path, option in options():
-        if "ring" in path and "--accept-loss" in option.opts:
-            assert not option.envvar, "one that was left set would lose data unasked"
-        elif "cert" in path and {"--confirm", "--remove", "--undo"} & set(option.opts):
-            assert not option.envvar, "one that was left set would change access unasked"
-        elif path[1:] == ("config", "import") and str(option.envvar).startswith("ETCDCTL_"):
-            assert option.envvar == "ETCDCTL_" + option.opts[0][2:].upper().replace("-", "_")
-        elif not skipped & set(option.opts):
-            found += 1
-            named = option.envvar
-            names = [named] if isinstance(named, str) else list(named or [])
-            assert names and all(name.startswith("TREX_") for name in names), (path, option.opts)
-    assert found > 40
+        names = [option.envvar] if isinstance(option.envvar, str) else option.envvar or ()
+        for name in names:
+            if path[1:] == ("config", "import") and name.startswith("ETCDCTL_"):
+                assert name == "ETCDCTL_" + option.opts[0][2:].upper().replace("-", "_")
+            else:
+                assert name.startswith("TREX_"), (path, option.opts)
 
 
 def test_every_verb_takes_the_cluster_file():
