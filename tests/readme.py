@@ -47,16 +47,21 @@ def run_block(block: str, cwd: Path, **environment: str) -> str:
     return output
 
 
-def follow_the_ring(cwd: Path, readme: Path = README) -> str:
-    """Type the README's example in its two terminals, and return what the program has printed."""
+def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) -> str:
+    """Type the README's example in its two terminals, and return what the program has printed. The
+    example's servers get the ports from ``first_port`` on."""
     (cwd / "engine.py").write_text(blocks("python", readme)[0])
-    start, program, join, stop = blocks("sh", readme)[2:]
+    start, program, change, stop = blocks("sh", readme)[2:]
+    start = start.replace("800$id", f"$(({first_port - 1} + id))")
+    # A user takes some seconds to save the program.
+    count_up = ".venv/bin/trex members list --json | grep -oE '\"state\": ?\"up\"' | wc -l"
+    start += f"\nuntil [ $({count_up}) = 2 ]; do sleep 0.05; done"
 
     def wait_for(lines: int) -> str:
         return f"until [ $(wc -l <said) -ge {lines} ]; do kill -0 $!; sleep 0.05; done"
 
     second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
     stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
-    typed = (stop_at_failure, start, second_terminal, wait_for(1), join, wait_for(2), stop)
+    typed = (stop_at_failure, start, second_terminal, wait_for(1), change, wait_for(2), stop)
     run_block("\n".join(typed), cwd, TREX_DEADLINE="60")
     return (cwd / "said").read_text().strip()

@@ -57,7 +57,8 @@ def test_the_service_and_etcds_api(tmp_path):
 
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     (tmp_path / ".venv").symlink_to(VENV)
-    assert [follow_the_ring(tmp_path)] == blocks("text")
+    with closing(PortBlock()) as free:
+        assert [follow_the_ring(tmp_path, first_port=free.ports[0])] == blocks("text")
 
 
 def percent_of_three_servers(tokens):
