@@ -2,45 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
-import msgspec
-
+from tests import cluster_keys, sql_tables
 from tests.command_pages import commands
 from tests.core.monitoring.metric_tables import tables
 from tests.reference import reference
-from trex_paxos.dashboard.admin.cluster_init import KNOBS, TABLES, VOTER_KNOBS
 
-EMPTY = '""'
 DOCS = Path(__file__).parent.parent / "docs"
-
-
-def settings() -> str:
-    """The settings of the cluster file."""
-    parts = []
-    for table, kind in TABLES.items():
-        defaults = {field.name: field.default for field in msgspec.structs.fields(kind)}
-        rows = [
-            f"| `{name}` | `{str(defaults[name]) or EMPTY}` | {_line(meaning)} |"
-            for name, meaning in KNOBS[table].items()
-        ]
-        parts.append(
-            "\n".join([f"| `[{table}]` | default | meaning |", "| --- | --- | --- |", *rows])
-        )
-    rows = [f"| `{name}` | {_line(meaning)} |" for name, meaning in VOTER_KNOBS.items()]
-    parts.append("\n".join(["| `[[voters]]` | meaning |", "| --- | --- |", *rows]))
-    return "\n\n".join(parts) + "\n"
-
-
-def _line(text: str) -> str:
-    """``text`` in one line, as Markdown in a table."""
-    return re.sub(r"\s*\n#?\s*", " ", text.strip()).replace("|", "\\|")
-
-
 PARTS = {
     "monitoring.md": tables,
-    "configuration.md": settings,
+    "configuration.md": cluster_keys.keys,
+    "sql.md": sql_tables.tables,
     "cli.md": commands,
     "reference.md": reference,
 }

@@ -2,70 +2,9 @@
 
 This module builds SQL and rows; ``database`` runs them.
 
-Tables::
-
-    members   id, address, zone, weight, state, attributes JSON, tokens (NULL: derived from id),
-              joined_slot, updated_slot, lease (NULL: none), node (JSON of ``NodeState``; NULL: not
-              a node of a store; the column is there from feature level 7 on)
-    ring      the default ring: start_token, end_token (inclusive; they cover 0 .. 2**64 - 1),
-              replicas, owner first
-    rings     name (the default ring's is 'default'), prefix, replication_factor, spread,
-              tokens_per_weight. This table and the next three are there from feature level 5 on
-    ring_ranges   ring, and the columns of ``ring``: the ranges of all rings
-    ring_members  ring, and the columns of ``members``
-    member_health  ring, id, state, why, since, error: see ``member_health``
-    ring_shares   ring, member, ranges (as first owner), share (of the tokens, 0 .. 1), copies (the
-              share of which the member is any replica)
-    ring_nodes    ring, id, zone, status, since, since_slot, has_data: the nodes of stores. This
-              and the next three are there from feature level 7 on
-    ring_health   ring, min_current, and the shares with fewer current copies than wanted
-              (degraded), than a write needs (unwritable), and with none (unreadable)
-    ring_zone_loss  ring, zone, and the same shares if that zone failed now
-    ring_plans    ring, member, change, step, since, waits_for, why, stuck
-    config    key, value (NULL: not text in UTF-8), slot, value_base64 (of such a value; the
-              column is there from feature level 3 on), created, version (etcd's; from level 4 on)
-    leases    lease, ttl_ms, granted_slot, alias (the id for etcd's clients; NULL: that is
-              ``lease``; from level 4 on)
-    leased    key, lease: the keys of ``config`` attached to a lease (from feature level 2 on)
-    locks     holders and waiters of each lock, in order: name, claim (the slot of the request),
-              value (the holder's), lease, shared, permits, token (the slot of the grant; NULL:
-              the claim waits), waiting
-    elections as ``locks``; the holder is the leader
-    partitions    group_name, partition, owner, address, token, since, count: see ``partitions``
-    commits   slot, ballot ("era.round.voter" first proposed under), voter, time (the proposer's
-              clock, UTC, informational), kind, key, bytes (of the command), chain; from feature
-              level 6 on also writer (the name in the certificate) and caller (at a listener's port)
-    history   slot, kind ("member", "config", "lease", "claim"), key, old JSON, new JSON, op; from
-              level 6 on also writer and caller
-    listener  one row: name, applied, stored, tip, lag (slots behind the tip), history_from_slot;
-              applied and tip are as of the last transaction
-    history_gaps  first_slot, last_slot: slots before history_from_slot that ``commits`` and
-              ``history`` lack, although they have earlier slots (see ``history``)
-    voters    one row for each voter after each change of the voters: id, host, peer_port,
-              client_port, archive_port, key (the public key; NULL: see keys.toml),
-              first_slot, last_slot (NULL: no end is known). Changes are announced in advance, so
-              both may be above ``stored``. Before the first change, address and key come from
-              the listener's files
-    ballots   leadership as the log shows it, ordered by first_slot: ballot, voter, first_slot,
-              last_slot, slots (how many were first proposed under the ballot; what a later leader
-              took over keeps its ballot), first_time, last_time (the proposer's clock)
-    internal.*  the rest of the state; internal, may change
-
-Time travel, by walking back from the present through ``history``::
-
-    members_at(slot)  the rows of ``members`` as they were at ``slot``, with the same columns
-    config_at(slot)   as members_at, of ``config``
-    ring_members_at(slot)  as members_at, of ``ring_members``
-    diff(a, b)        kind, key, old, new (JSON): the rows that differ between the states at slot a
-                      (``old``) and at slot b (``new``); a may be the later slot. A row that was
-                      only written again, or changed and changed back, does not differ: config's
-                      ``slot``, ``created`` and ``version`` and a member's ``updated_slot`` are not
-                      compared.
-
-All times are UTC, and so are ``now()`` and ``current_date``, whatever the machine's time zone.
-
-A slot is a number, or a scalar subquery, from ``history_from_slot - 1`` up to ``stored``, or a slot
-before a gap that has a bridge. Any other slot is an error.
+docs/sql.md describes each table and column, from the meanings in tests/sql_tables.py. The tables
+``internal.*`` hold the rest of the state, and may change. LEVEL_STEPS says which feature level adds
+what. Time travel walks back from the present through ``history``.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
 So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the
