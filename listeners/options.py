@@ -38,8 +38,9 @@ class Observer(Protocol):
     """
 
     def heard(self, voter: int, message: StreamTip) -> None:
-        """A heartbeat of ``voter`` arrived. Late, duplicate and old heartbeats are passed on
-        too."""
+        """A heartbeat of ``voter`` arrived. It may be late, or come from a former leader. The
+        listener drops a duplicate, and a heartbeat that is clearly older than that voter's newest.
+        """
         ...
 
     def reported(self, report: ListenerReport) -> None:

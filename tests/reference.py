@@ -9,11 +9,13 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import sys
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
 from itertools import zip_longest
-from typing import Any, NamedTuple
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeVar
 
 from tests.readme import API
 from trex_paxos.core.errors import BaseTrexError
@@ -22,11 +24,27 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
     "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
     "trex_paxos.voters.client.partitions.groups": ["Partitions"],
-    "trex_paxos.voters.client.plans.api": ["Plans"],
-    "trex_paxos.voters.client.rings": ["Rings"],
-    "trex_paxos.core.metadata.rings.ring": ["Move", "Range"],
+    "trex_paxos.voters.client.plans.api": ["Plans", "BlockingPlans"],
+    "trex_paxos.voters.client.rings": ["Rings", "BlockingRings"],
+    "trex_paxos.voters.client.blocking": ["BlockingBarrier", "BlockingCounter"],
+    "trex_paxos.voters.client.partitions.blocking": ["BlockingPartitions"],
+    "trex_paxos.voters.driver.connection_state": ["States"],
+    "trex_paxos.core.metadata.rings.ring": ["Effect", "Move", "Range", "RingDelta"],
+    "trex_paxos.core.metadata.rings.balanced": ["Entry"],
+    "trex_paxos.core.metadata.ordered": ["Ordered"],
+    "trex_paxos.core.metadata.nodes.status": ["NodeStatus"],
+    "trex_paxos.core.cluster": ["VoterEntry"],
+    "trex_paxos.core.snapshot": ["Snapshot"],
+    "trex_paxos.core.wire.messages": ["Eras", "Genesis", "Levels"],
+    "trex_paxos.listeners.source.catchup": ["CatchupAnswer"],
+    "trex_paxos.listeners.source.network": ["Archives", "Heard", "Stream"],
 }
-"""Classes that programs get from public names, but do not import."""
+"""Types that programs get from public names, but do not import."""
+PARTS_OF_TRANSACTIONS = {
+    "trex_paxos.voters.do": "an operation",
+    "trex_paxos.voters.when": "a condition",
+}
+"""Modules whose results a program only passes on. One sentence describes all their types."""
 INTERNAL = {
     "BlockingClient": "client run",
     "BlockingDriver": "client run",
@@ -36,6 +54,7 @@ INTERNAL = {
     "HeldClaim": "release",
     "HeldLease": "is_kept logs_loss revocations",
     "Listener": "revoked running vitals",
+    "Ordered": "chunks edited find merged of",
     "Plan": "effect last leavers",
     "ReadReplica": "apply_within",
     "Ring": "add_around parts places_as range_end range_ending rules",
@@ -58,6 +77,7 @@ COMMON_PARAMETERS = (
 )
 """Parameters that many signatures share. The page gives their types and defaults once."""
 WIDTH = 100
+CONSTANT = r"\b[A-Z]+(?:_[A-Z]+)+\b"
 _PROPERTIES = {"property", "cached_property"}
 _ERRORS = (
     "An `except` clause for a class also catches all the classes that are indented below it. "
@@ -179,6 +199,34 @@ def undocumented() -> list[str]:
     return names
 
 
+def undescribed() -> list[str]:
+    """Our types that a described function or property returns, and that have no heading."""
+    shown = [*titles(), *(each for entry in titles() for each in _shown(entry))]
+    missing = set()
+    for function in shown:
+        if function.module in PARTS_OF_TRANSACTIONS:
+            continue
+        if isinstance(function.node, Function) and function.node.returns:
+            for name in re.findall(r"\b[A-Z]\w+", ast.unparse(function.node.returns)):
+                kind = _our_definition(function.module, name)
+                if kind and kind not in titles() and not _is_type_variable(kind):
+                    missing.add(f"{kind.module}.{name}")
+    return sorted(missing)
+
+
+def _is_type_variable(entry: Entry) -> bool:
+    return isinstance(getattr(import_module(entry.module), entry.name), TypeVar)
+
+
+def _our_definition(module: str, name: str) -> Entry | None:
+    """As ``definition``, but None for a name of Python or of a library."""
+    try:
+        entry = definition(module, name)
+    except (LookupError, OSError, TypeError):  # the last two: a module without source
+        return None
+    return entry if entry.module.startswith("trex_paxos.") else None
+
+
 def reference() -> str:
     """All public names, by module."""
     common = "\n".join(COMMON_PARAMETERS).replace("'", '"')  # the formatter checks this block
@@ -190,6 +238,8 @@ def reference() -> str:
         if entries:
             index = ", ".join(_link(titles()[each]) for each in entries)
             parts += [f"## {module}", index]
+            if part := PARTS_OF_TRANSACTIONS.get(module):
+                parts.append(f"Each function returns {part}, to pass to [`txn`](#client-txn).")
             parts += [_section(each) for each in entries if each not in described]
             described |= set(entries)
     parts += ["## Returned objects", "You get these from the names above, and do not import them."]
@@ -220,7 +270,7 @@ def _section(entry: Entry) -> str:
         parts.append(_code(_signature(entry, inside="...")))
     else:
         parts.append(_code(_heading_code(entry)))
-    parts.append(_markdown(entry.doc))
+    parts.append(_markdown(entry))
     same, plain, items, methods = [], [], [], []
     inherited: dict[str, list[str]] = {}
     for each in _shown(entry):
@@ -230,11 +280,11 @@ def _section(entry: Entry) -> str:
         elif owner != title and each.doc:
             inherited.setdefault(owner, []).append(f"`{each.name}`")
         elif _repeats_parameters(each, _async_member(entry, each.name)):
-            items.append(_item(_signature(each, inside="..."), each.doc))
+            items.append(_item(_signature(each, inside="..."), each))
         elif _is_method(each):
             methods.append(_method(title, each))
         elif each.doc:
-            items.append(_item(_signature(each), each.doc))
+            items.append(_item(_signature(each), each))
         else:
             plain.append(f"`{_signature(each)}`")
     if plain:
@@ -280,8 +330,8 @@ def _repeats_parameters(blocking: Entry, twin: Entry | None) -> bool:
     return bool(ours) and ours == _parameters(twin.module, twin.node.args)
 
 
-def _item(name: str, doc: str) -> str:
-    text = _markdown(doc).replace("\n", "\n  ").replace("\n  \n", "\n\n")
+def _item(name: str, member: Entry) -> str:
+    text = _markdown(member).replace("\n", "\n  ").replace("\n  \n", "\n\n")
     return f"- `{name}`\\\n  {text}"
 
 
@@ -299,7 +349,7 @@ def _method(title: str, method: Entry) -> str:
     With a dot, ``Listener.status`` would get the anchor of a class ``ListenerStatus``.
     """
     heading = f"#### {title}: {method.name}"
-    return f"{heading}\n\n{_code(_heading_code(method))}\n\n{_markdown(method.doc)}"
+    return f"{heading}\n\n{_code(_heading_code(method))}\n\n{_markdown(method)}"
 
 
 def _only_refers(member: Entry) -> bool:
@@ -385,20 +435,40 @@ def _parameters(module: str, args: ast.arguments) -> list[str]:
 
 
 def _default(module: str, node: ast.expr | None) -> str:
-    """`` = VALUE``, with the value of a named constant in place of its name."""
+    """`` = VALUE``. A named constant is shown as its value, or as the call that makes it."""
     if node is None:
         return ""
     text = ast.unparse(node)
-    value = vars(import_module(module)).get(text)
-    return f" = {value!r}" if type(value) in {int, float, str} else f" = {text}"
+    name = text.partition(".")[0]
+    if not (name.isidentifier() and name.isupper()):
+        return f" = {text}"
+    value = attrgetter(text)(import_module(module))
+    if type(value) in {int, float, str}:
+        return f" = {value!r}"
+    call = definition(module, name).node.value
+    return f" = {ast.unparse(call.func)}({'...' if call.args or call.keywords else ''})"
+
+
+def _constant(module: str, name: str) -> str:
+    """The value of the constant ``name``, which a docstring of ``module`` mentions but may not
+    import. Any other name stays, such as that of an environment variable."""
+    ours = [each for path, each in sys.modules.items() if path.startswith("trex_paxos.")]
+    for modules in ([import_module(module)], ours):
+        match list({vars(each)[name] for each in modules if name in vars(each)}):
+            case [int() | float() as number]:
+                return f"{number:,}".removesuffix(".0")
+            case [str() as text]:
+                return f"`{text}`"
+    return name
 
 
 def _link(title: str, text: str = "") -> str:
     return f"[`{text or title}`](#{title.lower().replace('.', '')})"
 
 
-def _markdown(doc: str) -> str:
-    """A docstring as Markdown, with links to the names that have a heading."""
+def _markdown(entry: Entry) -> str:
+    """A docstring as Markdown, with links to the names that have a heading, and with the values of
+    constants in place of their names."""
 
     def role(found: re.Match[str]) -> str:
         text = re.sub(r"^(?:trex_paxos|trex_core|listeners)\.(?:[a-z_]+\.)*", "", found[2])
@@ -406,4 +476,5 @@ def _markdown(doc: str) -> str:
         is_member = found[1] in {"meth", "attr"} and "." not in text
         return _link(title, text) if title in titles().values() and not is_member else f"`{text}`"
 
-    return re.sub(r":(\w+):`~?([\w.]+)`", role, doc.replace("``", "`"))
+    text = re.sub(r":(\w+):`~?([\w.]+)`", role, entry.doc.replace("``", "`"))
+    return re.sub(CONSTANT, lambda found: _constant(entry.module, found[0]), text)

@@ -9,7 +9,16 @@ import re
 import pytest
 
 from tests.readme import README, blocks
-from tests.reference import INTERNAL, members, public, titles, undocumented
+from tests.reference import (
+    CONSTANT,
+    INTERNAL,
+    members,
+    public,
+    reference,
+    titles,
+    undescribed,
+    undocumented,
+)
 
 ROOT = README.parent
 PACKAGES = {"trex_paxos", "trex_core", "voters", "listeners", "dashboard"}
@@ -48,6 +57,16 @@ def test_every_public_name_exists():
 
 def test_every_public_name_has_a_docstring():
     assert undocumented() == []
+
+
+def test_the_reference_describes_each_returned_type():
+    assert undescribed() == [], "add them to RETURNED in tests/reference.py"
+
+
+def test_the_reference_names_no_private_constant():
+    names = set(re.findall(CONSTANT, reference()))
+    variables = {name for name in names if name.startswith(("TREX_", "SSL_"))}
+    assert names - variables == {"TASK_STATUS_IGNORED"}  # which is anyio's
 
 
 def test_what_the_reference_leaves_out_exists():

@@ -68,6 +68,7 @@ _BEYOND: Final = 1 << 62
 committed slot and its hash."""
 
 CatchupAnswer: TypeAlias = CatchupEntries | SnapshotOffer | AskOther
+"""Committed entries, the offer of a snapshot in their place, or the advice to ask another node."""
 
 
 class CatchupError(BaseTrexError):

@@ -94,11 +94,11 @@ class StateRecord:
 
 class States(AsyncIterator[ConnectionState]):
     """An iterator over the current state and each new state, until the client is closed. A slow
-    reader gets the newest state, but after a loss always LOST first. ``check`` raises if the client
-    cannot be used in this process.
+    reader gets the newest state, but after a loss always LOST first.
     """
 
     def __init__(self, record: StateRecord, check: Callable[[], None]) -> None:
+        """``check`` raises if the client cannot be used in this process."""
         self._record = record
         self._check = check
         self._losses = record.losses

@@ -10,6 +10,8 @@ from trex_paxos.core.metadata.commands import Change, Member, NodeState, with_no
 from trex_paxos.core.metadata.rings.places import place_of
 
 NodeStatus: TypeAlias = Literal["joining", "current", "down", "returning"]
+"""The status of a node of a data store. A current node has every acknowledged write of its
+ranges."""
 
 
 def status_of(member: Member) -> NodeStatus:

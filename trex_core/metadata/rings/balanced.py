@@ -36,7 +36,7 @@ SORTED_PER_COST: Final = 64
 look-up that has walked far sorts many tokens."""
 
 Entry: TypeAlias = tuple[int, str, str | None]
-"""(token, member, zone)"""
+"""A token of a ring, with its member and that member's zone."""
 
 
 class _Member(Protocol):
