@@ -41,8 +41,11 @@ class _PlainHelp:
         sections["Arguments"] = [
             (_argument(each), each.help) for each in _parameters(ctx, "argument") if each.help
         ]
-        options = filter(None, (each.get_help_record(ctx) for each in _parameters(ctx, "option")))
-        sections["Options"] = [_option(flags, text) for flags, text in options]
+        sections["Options"] = []  # before the options that have a heading of their own
+        for each in _parameters(ctx, "option"):
+            if record := each.get_help_record(ctx):
+                heading = getattr(each, "rich_help_panel", None) or "Options"
+                sections.setdefault(heading, []).append(_option(*record))
         for title, rows in sections.items():
             if rows:
                 with formatter.section(title):

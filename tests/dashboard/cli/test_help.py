@@ -92,6 +92,14 @@ def test_the_commands_of_hand_run_plans_are_the_last_group_of_the_ring():
     assert {"leave", "move", "run", "cancel"} <= set(re.findall(r"^  (\S+)", usual, re.MULTILINE))
 
 
+def test_the_options_of_a_listener_stand_under_headings():
+    sections = re.findall(r"^(\S.*):\n((?:  .*\n)+)", help_of("trex-listener run"), re.MULTILINE)
+    flags = {title: re.findall(r"^  (--[\w-]+)", rows, re.MULTILINE) for title, rows in sections}
+    assert next(iter(flags)) == "Options" and flags["Options"][:2] == ["--name", "--dir"]
+    assert flags["The store"] == ["--no-store", "--history", "--memory"]
+    assert max(map(len, flags.values())) <= 10
+
+
 @pytest.mark.parametrize("verb", ["join", "update"])
 def test_the_help_explains_each_state_of_a_member(verb):
     text = " ".join(help_of(f"trex members {verb}").split())
