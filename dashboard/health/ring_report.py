@@ -264,7 +264,7 @@ def advice_on_report(view: NodeRing, wait: NodeWait) -> str:
     if wait.report is not None and wait.report.is_word:
         return (
             "Check its disk and its log, and the network between it and that writer. "
-            "The complaint ends by itself when no writer repeats it."
+            "The report takes no node out, and ends by itself when no writer repeats it."
         )
     if wait.status != "current":
         return (

@@ -138,7 +138,7 @@ def dash(
         typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    """Show the cluster, as a listener that the voters do not notice, until q is pressed."""
+    """Show the cluster live until q is pressed. The dashboard runs as a listener."""
     del version
     if replay is None and not (speed is None and at is None):
         _end(USAGE, "--speed and --at are of a replay: name a recording with --replay")

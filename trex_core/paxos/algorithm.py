@@ -54,7 +54,7 @@ E9  Until the first slot is committed, the voters are those of the local cluster
     committed, so no vote of another disk can count there. After that the file only lists further
     voters to catch up from.
 
-A leader's ballot never changes. A higher ballot needs a new election with phase 1 (defect D1).
+A leader's ballot never changes. A higher ballot needs a new election with phase 1.
 """
 
 from __future__ import annotations
@@ -676,7 +676,7 @@ class _Turn:
         )
 
     def on_promise(self, sender: int, incarnation: int, message: Promise) -> None:
-        """R3: count promises for this exact ballot only (defect D2); merge parts by slot range."""
+        """R3: count promises for this exact ballot only; merge parts by slot range."""
         role = self.state.role
         if not isinstance(role, Candidate) or message.ballot != role.ballot:
             return
@@ -1192,8 +1192,8 @@ class _Turn:
             return
         if not self.has_seat(sender, incarnation):  # E5
             return
-        # The sender promised a higher ballot. A ballot is never raised in place (defect D1), so
-        # this needs a new election.
+        # The sender promised a higher ballot. A ballot is never raised in place, so this needs a
+        # new election.
         if isinstance(role, Leader):
             # An established leader with a quorum starts the election at once: the leader must win
             # back a peer whose election failed, and no other voter can pass a pre-vote. A new

@@ -189,7 +189,7 @@ def _check_role(config: Config, before: State, after: State) -> None:
         _require(role.ballot.voter == config.voter, "I7: a ballot is used by its voter only")
     if isinstance(role, Leader):
         if isinstance(before.role, Leader):
-            _require(role.ballot == before.role.ballot, "D1: a leader never changes its ballot")
+            _require(role.ballot == before.role.ballot, "a leader never changes its ballot")
         else:
             _require(
                 isinstance(before.role, Candidate) and before.role.ballot == role.ballot,

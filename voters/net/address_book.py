@@ -2,7 +2,7 @@
 
 The log defines the voters (``trex_core.eras``). Until the first slot is committed, the local
 cluster file defines them. An address is only a hint, because the certificate identifies the other
-end. So a voter may have several known addresses. These are tried in this order (E10): the address
+end. So a voter may have several known addresses. These are tried in this order: the address
 that the voter announced over TLS, the address in the log, the address announced to another voter,
 the address in the local cluster file.
 """

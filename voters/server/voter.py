@@ -667,7 +667,7 @@ class Voter(OwnClients):
             raise HaltedError(after.halted)
         self.state = after
         role, was = after.role, before.role
-        leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot (D1)
+        leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot
         if (role is not was and not leads_on) or after.leader != before.leader:
             self._roles.add(before, after)
         if effects.records:

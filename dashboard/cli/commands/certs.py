@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 cert_app = typer.Typer(
     help="Certificates: issue, renew, list, revoke, trust.", no_args_is_help=True
 )
-keys_app = typer.Typer(help="Keys that encrypt datagrams: list, rotate.", no_args_is_help=True)
+keys_app = typer.Typer(help="Keys that encrypt datagrams: show, rotate.", no_args_is_help=True)
 
 REVOKED_S: Final = 1.0
 """Seconds that `trex cert show` waits for the revocation list of the cluster."""
@@ -310,7 +310,7 @@ def keys_show(call: Call) -> None:
 
     cluster, base = call.read_cluster()
     keys = read_authority(base, cluster).keys
-    rows = _key_rows(keys)
+    rows = _key_rows(call, keys)
     progress = anyio.run(read_progress, cluster, call.credentials_folder(base), keys)
     if call.as_json:
         call.show([row | _gaps_of_ring(progress, row["ring"]) for row in rows])
@@ -335,9 +335,13 @@ def _gaps_of_ring(progress: Progress | str, ring: object) -> dict[str, object]:
     return {"gaps": gaps, "doubts": progress.doubts if ring == "stream" else []}
 
 
-def _key_rows(keys: Keys) -> list[dict[str, object]]:
+def _key_rows(call: Call, keys: Keys) -> list[dict[str, object]]:
+    if call.as_json:  # scripts compare these released values
+        first, other = "seals and opens", "opens"
+    else:
+        first, other = "encrypts and decrypts", "decrypts"
     return [
-        {"ring": name, "epoch": key.epoch, "use": "opens" if place else "seals and opens"}
+        {"ring": name, "epoch": key.epoch, "use": other if place else first}
         for name, ring in (("voter", keys.voter), ("stream", keys.stream))
         if ring is not None
         for place, key in enumerate(ring.keys)
@@ -369,7 +373,7 @@ def keys_rotate(
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
     step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
-    call.show(_key_rows(authority.keys))
+    call.show(_key_rows(call, authority.keys))
     say(step)
     say(
         f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "

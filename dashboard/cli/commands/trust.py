@@ -337,25 +337,25 @@ def _rule_row(call: Call, name: str, rules: OutsideRules) -> dict[str, object]:
     # A table shows None as "-", which people take for "nothing".
     unlimited = None if call.as_json else "all"
     authorities = [
-        {"subject": each.subject, "good until": date(each.not_after_s)}
+        {"subject": each.subject, "good_until": date(each.not_after_s)}
         for each in authorities_of(rule)
     ]
-    lines = "\n".join(f"{each['subject']} until {each['good until']}" for each in authorities)
+    lines = "\n".join(f"{each['subject']} until {each['good_until']}" for each in authorities)
     return {
         "rule": name,
         "state": "on" if rules.is_on(rule) else "off",
         "match": rule.match,
-        "common name": rule.by_common_name,
+        "common_name": rule.by_common_name,
         "role": rule.role,
         "prefixes": ", ".join(rule.prefixes) or (unlimited if rule.role == "writer" else None),
-        "read prefixes": ", ".join(rule.read_prefixes) or unlimited,
+        "read_prefixes": ", ".join(rule.read_prefixes) or unlimited,
         "follows": _follows(rule),
         "authorities": authorities if call.as_json else lines,
     }
 
 
 def _shut_out_row(name: str, slot: int) -> dict[str, object]:
-    return {"shut out": name, "slot": slot}
+    return {"shut_out": name, "slot": slot}
 
 
 @on_cluster()

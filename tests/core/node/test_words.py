@@ -48,7 +48,7 @@ def test_a_complaint_without_enough_witnesses_is_shown_and_never_becomes_a_repor
     for _ in range(3):
         say(log, is_alone=True)
     assert log.fault("c") == report and health.failing(log.view) == ["c"]
-    said = "It is only one writer's word that gateway cannot write to c: slow"
+    said = "An unconfirmed report says that gateway cannot write to c: slow"
     assert words_on_c(log) == f"c stays current. Writes of its keys may fail or wait. {said}"
     assert health.why_not_stop(log.view, ["a"]).endswith(f"Wait for c. {said}")
 
@@ -60,7 +60,7 @@ def test_a_gateway_gets_a_node_reported_only_if_the_node_stores_no_writes():
     answer(accused, "write")
     accused.until("lapsing")
     assert health.disputed(log.view) == ["c"] and not health.failing(log.view)
-    assert words_on_c(log).startswith("c stays current, and stores other writes. It is only")
+    assert words_on_c(log).startswith("c stays current, and stores other writes. An unconfirmed")
     for _ in range(words.CREDIT):
         say(log)
     say(log, seen=0)

@@ -196,7 +196,7 @@ SPOILED: tuple[Spoiled, ...] = (
         state(role=msgspec.structs.replace(CANDIDATE.role, ballot=NEW)),
         "I7: a ballot is used by its voter only",
     ),
-    (PROPOSE, was(role=msgspec.structs.replace(LEADER.role, ballot=OLD)), "D1: a leader never"),
+    (PROPOSE, was(role=msgspec.structs.replace(LEADER.role, ballot=OLD)), "a leader never changes"),
     (PROPOSE, was(role=st.Follower()), "a leader was candidate"),
     (
         PROPOSE,

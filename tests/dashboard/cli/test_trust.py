@@ -52,6 +52,7 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert changed.code == 0 and "has lost the authority 'CN=company'" in changed.err
     (after,) = cert("rules", "--json").rows
     assert [each["subject"] for each in after["authorities"]] == ["CN=next"]
+    assert all(key.isidentifier() for key in (*after, *after["authorities"][0]))
     assert after | {"authorities": None} == before | {"authorities": None}
     assert cert("shut-out", "fleet/Web-1.web.example.com").code == 0
     assert "CN=next until" in cert("rules").out and "web-1.web.example.com" in cert("rules").out
@@ -108,7 +109,7 @@ def test_many_names_are_shut_out_at_once(ca):
         given = [f"mesh/{names[0]}", *names[1:]]
         ran = list(pool.map(lambda name: trex("cert", "shut-out", name, *PATIENT), given))
     assert [each.returncode for each in ran] == [0] * len(names)
-    assert [row["shut out"] for row in cert("rules", "--json").rows[1:]] == names
+    assert [row["shut_out"] for row in cert("rules", "--json").rows[1:]] == names
 
 
 def test_a_bundle_that_no_rule_should_trust_is_refused(tmp_path):

@@ -133,7 +133,7 @@ def test_two_full_disks_are_shown_although_nobody_can_be_taken_out(nodes, tmp_pa
         writing = pool.submit(nodes.has_put, "a", "new", KEYS[0])
         until(lambda: all(nodes.rows()[name]["report"] for name in "bc"), SOON_S, every_s=0.1)
         assert nodes.rows()["b"]["report"]["one_writers_word"]
-        words, (code, warnings) = "one writer's word that s/a cannot write to s/b", doctor()
+        words, (code, warnings) = "unconfirmed report says that s/a cannot write to s/b", doctor()
         assert words in said("ring") and words in warnings and code != 0
         refused = Ran("ring", "may-stop", "s/a")
         assert refused.code == 1 and words in " ".join(refused.err.split())

@@ -143,7 +143,11 @@ async def test_a_rotation_shows_who_lacks_a_step_and_old_folders_work_on(tmp_pat
     with LocalCluster(tmp_path / "c", voters=1) as cluster:
         file = cluster.config_path
         file.write_text(file.read_text().replace("[stream]", f'[stream]\nmode = "{mode}"'))
-        assert "were not checked: no voter answers" in trex(cluster, "keys", "show").stderr
+        shown = trex(cluster, "keys", "show")
+        assert "were not checked: no voter answers" in shown.stderr
+        assert "encrypts and decrypts" in shown.stdout
+        as_json = json.loads(trex(cluster, "keys", "show", "--json").stdout)
+        assert as_json[0]["use"] == "seals and opens", "as released"
         old, image, voter = (tmp_path / name for name in ("old", "image", "voter"))
         for name, copy in (("listener", old), ("listener", image), ("voter-1", voter)):
             shutil.copytree(cluster.credentials(name), copy)

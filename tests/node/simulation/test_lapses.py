@@ -143,7 +143,7 @@ def test_full_disks_are_shown_although_nobody_can_be_taken_out(full):
         world.write_on([gateway], LONG_MS)
         assert health.failing(world.view) == list(full) and leases(world) == before
         why = health.why_not_stop(world.view, ["a"])
-        assert f"one writer's word that {gateway.name} cannot write to b: No space left" in why
+        assert f"report says that {gateway.name} cannot write to b: No space left" in why
         world.full.clear()
         world.write_on([gateway], (QUIET_TIMES + 3) * REPORT_AFTER_MS)
         assert not health.why_not_stop(world.view, ["a"]) and leases(world) == before

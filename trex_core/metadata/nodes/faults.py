@@ -93,7 +93,7 @@ def in_words(name: str, fault: Fault) -> str:
         let_in = f"trex ring let-in {quoted(name)}"
         return f"An operator holds {name} out: {fault.why}. `{let_in}` ends that"
     if fault.is_word:
-        return f"It is only one writer's word that {fault.by} cannot write to {name}: {fault.why}"
+        return f"An unconfirmed report says that {fault.by} cannot write to {name}: {fault.why}"
     if fault.by == name:
         return f"{name} has reported itself: {fault.why}"
     return f"{fault.by} has reported {name}: {fault.why}"

@@ -1,7 +1,7 @@
 """Reconfiguration: changing the set of voters at an admin's request.
 
-The leader receives a :class:`VoterRequest`. If the change would endanger the cluster's availability
-(E8), the leader refuses and explains what to do first. Otherwise the leader proposes the change,
+The leader receives a :class:`VoterRequest`. If the change would endanger the availability of the
+cluster, the leader refuses and explains what to do first. Otherwise the leader proposes the change,
 and replies once the new voters have committed a slot. Requests are idempotent: a client that lost
 the reply can repeat the request to any leader.
 
@@ -174,7 +174,7 @@ class Reconfiguration:
         public = self._public()
         return tuple(self._seats.today(seat, public) for seat in seats)
 
-    # --- reasons to refuse (E8) -------------------------------------------------------------
+    # --- reasons to refuse ------------------------------------------------------------------
 
     def _why_not(
         self, state: State, role: Leader, eras: Eras, change: EraChange, request: VoterRequest

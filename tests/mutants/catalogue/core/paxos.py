@@ -387,7 +387,7 @@ MUTANTS = (
     ),
     one(
         "unchecked-ballot-of-a-leader",
-        "D1 is checked",
+        "it is checked that a leader never changes its ballot",
         INVARIANTS,
         "            _require(role.ballot == before.role.ballot, ",
         "            _require(role.ballot >= before.role.ballot, ",
