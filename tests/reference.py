@@ -9,7 +9,6 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-import sys
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
@@ -78,6 +77,14 @@ COMMON_PARAMETERS = (
 """Parameters that many signatures share. The page gives their types and defaults once."""
 WIDTH = 100
 CONSTANT = r"\b[A-Z]+(?:_[A-Z]+)+\b"
+HOMES_OF_CONSTANTS = (
+    "trex_paxos.core.metadata.commands",
+    "trex_paxos.core.wire.messages",
+    "trex_paxos.listeners.replica",
+    "trex_paxos.voters.driver.driver",
+    "trex_paxos.voters.server.voter",
+)
+"""Where to look for a constant that a docstring names, if its own module does not have it."""
 _PROPERTIES = {"property", "cached_property"}
 _ERRORS = (
     "An `except` clause for a class also catches all the classes that are indented below it. "
@@ -452,12 +459,11 @@ def _default(module: str, node: ast.expr | None) -> str:
 def _constant(module: str, name: str) -> str:
     """The value of the constant ``name``, which a docstring of ``module`` mentions but may not
     import. Any other name stays, such as that of an environment variable."""
-    ours = [each for path, each in sys.modules.items() if path.startswith("trex_paxos.")]
-    for modules in ([import_module(module)], ours):
-        match list({vars(each)[name] for each in modules if name in vars(each)}):
-            case [int() | float() as number]:
+    for home in (module, *HOMES_OF_CONSTANTS):
+        match vars(import_module(home)).get(name):
+            case int() | float() as number:
                 return f"{number:,}".removesuffix(".0")
-            case [str() as text]:
+            case str() as text:
                 return f"`{text}`"
     return name
 
