@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -25,6 +26,8 @@ from trex_paxos.core.cluster import address_mark
 from trex_paxos.core.credentials import KEYS_FILE, keys_text, parse_keys
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.listeners import DeadlineError, SlotChanges
+from trex_paxos.listeners.source.catchup import CatchupError
+from trex_paxos.listeners.source.detours import Detours
 
 
 class Pruned(Changing):
@@ -109,6 +112,24 @@ async def test_a_removed_voter_is_not_asked_while_a_known_one_answers(backbone):
             del backbone.asked[:]
             await backbone.until(asked_often(backbone, 9 - down))
             assert backbone.asked_from(1) <= {4, 5}
+
+
+async def test_the_voters_of_the_file_are_asked_only_when_all_known_ones_have_failed():
+    asked = []
+
+    class Silent:
+        def by_files(self):
+            return self
+
+        async def entries(self, voter, _first):
+            asked.append(voter)
+            raise CatchupError(voter, "it does not answer")
+
+    detours = Detours(Silent(), lambda: SimpleNamespace(ids=(4, 5), listed=(1,)))
+    for voter in 4, 5:
+        with pytest.raises(CatchupError):
+            await detours.ask(voter, 1, skip=False)
+    assert asked == [4, 5, 1]
 
 
 async def test_a_revoked_voter_of_the_cluster_file_is_not_believed(backbone):

@@ -190,7 +190,7 @@ MUTANTS = (
         "listeners/source/detours.py",
         "errors if errors.keys() >= set(self._voters().ids) else {}",
         "errors and {each: next(iter(errors.values())) for each in self._voters().ids} | errors",
-        "listeners/source/test_detours.py::test_a_removed_voter_is_not_asked_while_a_known_one_answers",
+        "listeners/source/test_detours.py::test_the_voters_of_the_file_are_asked_only_when_all_known_ones_have_failed",
     ),
     one(
         "removed-voter-is-back-after-a-restart",
