@@ -16,7 +16,7 @@ from typing import Final
 
 LEVEL: Final = 9
 """The highest feature level this program knows. Version 0.1.0 knows 1, 0.2.0 knows 6, 0.3.0
-knows 7, 0.4.0 knows 8, and 0.5.0 knows 9."""
+knows 7, 0.4.0 knows 8, and all from 0.5.0 on know 9."""
 
 TXN_LEVEL: Final = 2
 """Transactions, locks, elections, and keys on a lease."""

@@ -14,7 +14,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: admin
-      image: trex:0.5.0
+      image: trex:0.6.0
       command: [sleep, infinity]
       workingDir: /var/lib/trex
       env:

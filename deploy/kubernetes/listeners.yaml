@@ -31,7 +31,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: listener
-          image: trex:0.5.0
+          image: trex:0.6.0
           command:
             - trex-listener
             - run
