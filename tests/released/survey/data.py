@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
-from tests.released.survey.session import Session
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from tests.released.survey.session import PATIENT_S, Session
+from tests.waiting import until
 
 TRANSACTION = {
     "compare": [{"config": "colour", "exists": True}],
@@ -26,6 +33,9 @@ def lines(checkout: Path) -> set[str]:
         _members(session)
         _plans(session)
         _locks(session, cluster)
+        _kept_member(session, cluster)
+        _rules(session)
+        _lacking_keys(session, cluster)
         _credentials(session)
     return session.lines
 
@@ -91,6 +101,55 @@ def _locks(session: Session, cluster: Any) -> None:
         if session.has(f"trex {command}"):
             session.hold(cluster, command, f"my-{command}")
     session.trex("locks")
+
+
+def _kept_member(session: Session, cluster: Any) -> None:
+    """A member with a grace time is drained, and is removed after its holder has crashed."""
+    if not session.has("trex members drain"):
+        return
+    join = "members", "join", "kept", "--keep", "--grace", "1h", "--ttl", "600", "--json"
+    holder = cluster.start("holder", "dashboard.cli", *join)
+    lease = holder.wait_for_line(r'"lease": ?(\d+)', PATIENT_S)[1]
+    session.trex("members drain", "kept")
+    session.trex("members drain", "kept --undo")
+    holder.kill()
+    session.trex("lease revoke", lease)
+    until(lambda: session.trex("members leave", "--silent"))
+
+
+def _rules(session: Session) -> None:
+    if not session.has("trex cert trust"):
+        return
+    Path("company.pem").write_bytes(_other_authority())
+    session.trex("cert trust", "fleet --ca company.pem --match *.example.com --role writer")
+    session.trex("cert rules")
+    session.trex("cert trust", "fleet --remove")
+
+
+def _other_authority() -> bytes:
+    key, now = Ed25519PrivateKey.generate(), dt.datetime.now(dt.UTC)
+    name = x509.Name.from_rfc4514_string("CN=company")
+    builder = x509.CertificateBuilder(
+        issuer_name=name,
+        subject_name=name,
+        public_key=key.public_key(),
+        serial_number=1,
+        not_valid_before=now,
+        not_valid_after=now + dt.timedelta(days=365),
+    )
+    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    return builder.sign(key, None).public_bytes(Encoding.PEM)
+
+
+def _lacking_keys(session: Session, cluster: Any) -> None:
+    """The voter lacks a step that is taken in a copy of the folders, whenever it is asked."""
+    if not session.has("trex listeners"):  # in older releases, `keys show` asks no process
+        return
+    for folder in ("authority", "credentials"):
+        shutil.copytree(cluster.directory / folder, Path("copy", folder))
+    config = f"--config {shutil.copy(cluster.config_path, 'copy')}"
+    session.trex("keys rotate", config)
+    until(lambda: any(row.get("gaps") for row in session.trex("keys show", config) or ()))
 
 
 def _credentials(session: Session) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.released.survey import ports
 from tests.released.survey.data import TRANSACTION
-from tests.released.survey.session import Port, Session, options
+from tests.released.survey.session import PATIENT_S, Port, Session, options
 from tests.waiting import until
 
 COLUMNS = "SELECT table_name, column_name FROM information_schema.columns"
@@ -19,6 +19,12 @@ FUNCTIONS = {"members_at": "1", "config_at": "1", "ring_members_at": "1", "diff"
 """The table functions of SQL, with arguments for them."""
 LATE_METRICS = ("trex_ring_zone_loss_share", "trex_partitions_workers", "trex_etcd_ready")
 NODES = ("store-1", "store-2")
+TEMPLATE = """{{ config.colour }} {{ members("default") | length }}
+{% for each in serving("default") -%}
+{{ each.id }} {{ each.address }} {{ each.host }} {{ each.ip }} {{ each.port }}
+{{ each.zone }} {{ each.weight }} {{ each.state }} {{ each.attributes.rack }}
+{% endfor %}"""
+"""Uses each name that ``trex render`` gives to a template, and fails if one is gone."""
 
 
 def lines(checkout: Path) -> set[str]:
@@ -37,8 +43,10 @@ def lines(checkout: Path) -> set[str]:
         if web := opened.get("--http"):
             session.lines.update(ports.api(web))
             _requests(session, web)
+            _render(session, cluster, web)
             _nodes(session, web)
         _sql(session, cluster)
+        _listeners(session)
         if "--etcd" in opened:
             session.lines.update(ports.etcd(opened["--etcd"], checkout))
         for flag, port in opened.items():
@@ -79,11 +87,36 @@ def _requests(session: Session, web: Port) -> None:
     session.request(web, f"GET {key}", "/v1/config/binary?read=linearizable")
     session.request(web, f"GET {key}", "/v1/config/nothing")
     session.request(web, f"GET {member}", "/v1/members/one")
-    for path in ("config", "members", "ring", "rings", "prometheus/targets"):
+    for path in ("config", "members", "ring", "ring/members", "rings", "prometheus/targets"):
         session.request(web, f"GET /v1/{path}")
     session.request(web, "GET /v1/ring/owner", "/v1/ring/owner?key=apple")
+    session.request(web, "GET /v1/ring/pick", "/v1/ring/pick?key=apple")
     session.request(web, "GET /v1/partitions/route", "/v1/partitions/route?group=jobs&key=first")
     session.request(web, "POST /v1/sql", body={"sql": "SELECT 1"})
+
+
+def _render(session: Session, cluster: Any, web: Port) -> None:
+    """This command has no JSON. Its users rely on the names in a template, and on a variable."""
+    if not session.has("trex render"):
+        return
+    template, printed = Path("all.j2").absolute(), Path("variables").absolute()
+    template.write_text(TEMPLATE)
+    source = "--via", f"http://{web.address}", "--deadline", str(PATIENT_S)
+    target = "--to", template.with_suffix(".conf"), "--check", f"env > '{printed}'"
+    child = cluster.start("render", "dashboard.cli", "render", template, "--once", *source, *target)
+    if code := child.wait(2 * PATIENT_S):
+        session.problem(f"trex render: exit code {code}", child.output)
+        return
+    session.lines.add("exit-code trex render 0")
+    session.add_child_variables("render", printed.read_text())
+
+
+def _listeners(session: Session) -> None:
+    if not session.has("trex listeners"):
+        return
+    until(lambda: session.trex("listeners", code=None, keep=False))
+    session.trex("listeners")
+    session.trex("listeners", "--slot 1000000 --wait 0", code=1)
 
 
 def _nodes(session: Session, web: Port) -> None:

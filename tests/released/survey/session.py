@@ -106,7 +106,11 @@ class Session:
             command, "dashboard.cli", *command.split(), *arguments, "--", *program
         )
         child.wait_for_line("^started", PATIENT_S)
-        given = set(re.findall(r"^(TREX_\w+)=", child.output, re.MULTILINE)) - set(os.environ)
+        self.add_child_variables(command, child.output)
+
+    def add_child_variables(self, command: str, printed: str) -> None:
+        """Keep the variables that ``trex COMMAND`` has set for ``env``, which has ``printed``."""
+        given = set(re.findall(r"^(TREX_\w+)=", printed, re.MULTILINE)) - set(os.environ)
         self.lines |= {f"child-variable trex {command} {name}" for name in given}
 
     def ports(self, command: str, *flags: str) -> dict[str, Port]:
