@@ -1,4 +1,4 @@
-"""The pytest plugin, and the examples of docs/testing.md, in a project of a user."""
+"""The pytest plugin, and the examples of the pages on testing, in a project of a user."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from tests.readme import README, blocks
 
 PROJECT = tomllib.loads((README.parent / "pyproject.toml").read_text())["project"]
 ((NAME, PLUGIN),) = PROJECT["entry-points"]["pytest11"].items()
-PAGE = README.parent / "docs" / "testing.md"
 FIXTURES = """
 import os, sys, pytest
 
@@ -105,7 +106,8 @@ def test_the_fixtures_and_the_marker(tmp_path):
     assert "6 passed" in run_pytest(tmp_path)
 
 
-def test_the_examples_of_the_page_pass(tmp_path):
-    text = "\n\n".join(blocks("python", PAGE))
+@pytest.mark.parametrize("page", ["testing.md", "testing-services.md"])
+def test_the_examples_of_the_page_pass(tmp_path, page):
+    text = "\n\n".join(blocks("python", README.parent / "docs" / page))
     (tmp_path / "test_page.py").write_text(text)
     assert f"{text.count('def test_')} passed" in run_pytest(tmp_path)
