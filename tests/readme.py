@@ -11,6 +11,7 @@ from pathlib import Path
 README = Path(__file__).parent.parent / "README.md"
 API = README.parent / "docs" / "api.md"
 LAPTOPS = README.parent / "docs" / "laptops.md"
+ACCOUNTS = README.parent / "examples" / "accounts.py"  # the service of laptops.md
 
 
 def blocks(language: str, document: Path = README) -> list[str]:

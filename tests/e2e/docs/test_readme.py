@@ -19,7 +19,7 @@ import pytest
 import trex_paxos
 from tests.core.metadata.members.test_routing import member
 from tests.e2e.harness import LocalCluster
-from tests.readme import API, LAPTOPS, blocks, follow_the_ring, run_block, shell_blocks
+from tests.readme import ACCOUNTS, API, LAPTOPS, blocks, follow_the_ring, run_block, shell_blocks
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners import Ring
 
@@ -36,9 +36,8 @@ def test_no_block_is_left_out():
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_the_service_and_etcds_api(tmp_path):
-    (program,), (session,) = blocks("python", LAPTOPS), blocks("console", LAPTOPS)
-    assert len(program.splitlines()) <= 15
-    (tmp_path / "accounts.py").write_text(program)
+    (session,) = blocks("console", LAPTOPS)
+    shutil.copy(ACCOUNTS, tmp_path)
     lines = session.splitlines()
     dev, *typed = (line[2:].partition("#")[0] for line in lines if line.startswith("$ "))
     wait = "timeout 200 sh -c 'until grep -q Ctrl-C dev; do sleep 0.05; done'"
@@ -102,8 +101,6 @@ def test_each_program_of_the_api_runs_as_often_as_you_like(cluster, tmp_path, nu
     command = [sys.executable, "-W", "error", script]
     if "open_voter(" not in PROGRAMS[number]:  # it makes a cluster of its own
         environment |= cluster.environment
-    if "\nawait " in PROGRAMS[number]:
-        command.insert(3, ROOT / "tests" / "e2e" / "notebook.py")
     for _ in range(2):
         ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
         assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -71,8 +71,8 @@ def next_worker(server, level, *known):
     return int(server.wait_for_line(rf"^{others}(\d+) logs at level {level}$", SOON_S)[1])
 
 
-def test_the_guide_shows_the_whole_example_and_its_links_lead_somewhere():
-    assert blocks("python", PAGE) == [file.read_text().strip() for file in FILES]
+def test_the_guide_links_to_the_whole_example_and_its_links_lead_somewhere():
+    assert all(f"examples/workers/{file.name})" in PAGE.read_text() for file in FILES)
     for target, anchor in re.findall(r"\]\(([^)#]+)#?([^)]*)\)", PAGE.read_text()):
         linked = PAGE.parent / target
         assert linked.exists() and (not anchor or anchor in anchors(linked.read_text())), target

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import MARK, Child, LocalCluster, marked_processes, wait_until_gone
-from tests.readme import LAPTOPS, blocks, run_block
+from tests.readme import ACCOUNTS, LAPTOPS, blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 BIN = Path(sys.executable).parent
@@ -56,7 +56,7 @@ def test_fixture(trex_client):
 def place():
     """A folder with the page's service, near the root: paths of sockets must be short."""
     with tempfile.TemporaryDirectory(prefix="trex-test-") as directory:
-        Path(directory, "accounts.py").write_text(*blocks("python", LAPTOPS))
+        shutil.copy(ACCOUNTS, directory)
         yield Path(directory)
 
 
