@@ -376,9 +376,8 @@ def _heading_code(entry: Entry) -> str:
         lines = [f"    {each},\n" for each in _parameters(entry.module, node.args)]
         return _signature(entry, inside="\n" + "".join(lines))
     if not isinstance(node, ast.ClassDef):
-        return (
-            "" if isinstance(node.value, ast.Call) else f"{entry.name} = {ast.unparse(node.value)}"
-        )
+        value = ast.unparse(node.value).replace("'", '"')  # the formatter checks this block
+        return "" if isinstance(node.value, ast.Call) else f"{entry.name} = {value}"
     cls = getattr(import_module(entry.module), entry.name)
     if entry.name in {
         "BlockingListener",
