@@ -22,6 +22,7 @@ from trex_paxos.dashboard.tui.replay import open_replay
 HERE = Path(__file__).parent
 PLACE = HERE.parent.parent / "docs" / "screenshots"
 SCREENS = (
+    ("listeners", "lagging", 20_000, (100, 24), ("2",)),
     ("members-nodes", "nodes", 15_000, (120, 26), ("3",)),
     ("keys", "applications", 10_500, (80, 24), ("6", "down", "right", *["down"] * 3)),
     ("keys-filter", "applications", 10_500, (80, 24), ("6", "slash", *"time", "enter")),

@@ -46,6 +46,11 @@ PATH = f"{BIN}:{os.environ['PATH']}"
 USER = 1234
 DEADLINE_S = 120
 OLD = [f"trex-2020{number:04}T000000Z.backup" for number in range(168)]
+COMPANY_PORT = """
+trex user add billing --users users.json --role reader --password-stdin < password.txt
+exec trex-listener run --name web --dir web --http 127.0.0.1:8270 \\
+  --http-certificate server.pem --client-ca company.crt --users users.json
+"""
 
 
 def block(language: str, word: str) -> str:
@@ -364,9 +369,8 @@ def test_the_company_s_certificates_are_accepted_and_a_deleted_secret_stays(tmp_
 
     with own_network(), LocalCluster(tmp_path, 1) as cluster:
         cluster.start_voters()
-        script = block("sh", "--client-ca").replace("trex-listener", "exec trex-listener")
-        variables = {**cluster.environment, "PATH": PATH, "ADDRESS": "127.0.0.1:8270"}
-        command = [shutil.which("sh"), "-euc", f"cd {tmp_path}\n{script}"]
+        variables = {**cluster.environment, "PATH": PATH}
+        command = [shutil.which("sh"), "-euc", f"cd {tmp_path}\n{COMPANY_PORT}"]
         cluster.children["web"] = Child("web", command, tmp_path / "web.log", variables)
         with connect_blocking(cluster.config_path, deadline_s=DEADLINE_S) as client:
             client.put("password", secret)
