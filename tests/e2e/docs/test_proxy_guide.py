@@ -15,6 +15,7 @@ import pytest
 from tests.dashboard.render.test_template import facts
 from tests.e2e.docs.proxy_site import (
     NUMBERS,
+    PAGE,
     PROXIES,
     RELOADED,
     SETTINGS_COMMANDS,
@@ -126,6 +127,15 @@ def assert_accepted(program, text, file):
     assert (ran.returncode, ran.stderr) == (0, "")
     if program == "nginx":
         assert ran.stdout == f"# configuration file {file}:\n{text}\n"
+
+
+@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not on the PATH")
+def test_nginx_takes_the_advice_for_a_service_without_servers(tmp_path):
+    (advice,) = re.findall(r"`({%- else %}[^`]+)`", PAGE.read_text())
+    source = PROXIES["nginx"].template.replace("{%- endfor %}", advice + "{%- endfor %}")
+    with closing(PortBlock()) as block:
+        template = FileTemplate(with_ports(source, block.ports), "nginx", allow_empty=True)
+        assert_accepted("nginx", template.text(facts()).decode(), tmp_path / "nginx.conf")
 
 
 @pytest.mark.parametrize("prints_all", [False, True], ids=["as-printed", "with-attributes"])
