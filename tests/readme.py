@@ -55,7 +55,7 @@ def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) ->
     start, program, change, stop = blocks("sh", readme)[2:]
     start = start.replace("800$id", f"$(({first_port - 1} + id))")
     # A user takes some seconds to save the program.
-    count_up = ".venv/bin/trex members list --json | grep -oE '\"state\": ?\"up\"' | wc -l"
+    count_up = '.venv/bin/trex members list --json | grep -oE \'"state": ?"up"\' | wc -l'
     start += f"\nuntil [ $({count_up}) = 2 ]; do sleep 0.05; done"
 
     def wait_for(lines: int) -> str:
