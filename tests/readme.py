@@ -63,6 +63,7 @@ def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) ->
 
     second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
     stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
-    typed = (stop_at_failure, start, second_terminal, wait_for(1), change, wait_for(2), stop)
+    typed = (stop_at_failure, start, second_terminal, wait_for(1), change, wait_for(2))
+    typed += ("kill $!; wait $! || :", stop)  # Ctrl-C
     run_block("\n".join(typed), cwd, TREX_DEADLINE="60")
     return (cwd / "said").read_text().strip()
