@@ -1,0 +1,448 @@
+"""A cluster of 0.5.0 is upgraded, goes back and is upgraded again, by docs/upgrading.md.
+
+Clients write all the time. Two listeners stay on 0.5.0: one in an application, one with a store.
+The test tells the versions apart by what they can do, because their version texts may be equal.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.command import Ran, patient
+from tests.e2e.fleet.clusters import status_of
+from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
+from tests.e2e.harness import DEADLINE_S, run
+from tests.releases import SIXTH, check_out, environment_of
+from tests.waiting import until
+from trex_paxos import connect_blocking
+from trex_paxos.dashboard.health.member_checks import holding_lease
+from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.listeners.sql.unix_socket import query_socket
+
+pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
+
+NEW: dict[str, str] = {}
+"""A version is the environment in which its programs run. This one needs none."""
+TREX = "trex_paxos.dashboard.cli"
+WRITERS = ("old-writer", "new-writer")
+STORES = ("old-store", "moving-store")
+"""Listeners with a store. The first stays on 0.5.0, and the second has the voters' version."""
+OWNERS = "partitions/jobs/owners/"
+GRACE = ("--grace", "1h", "--linger", "0")
+WRITES_BETWEEN_STEPS = 10
+
+INIT = """
+from pathlib import Path
+from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.dashboard.admin.authority import make_authority
+from trex_paxos.dashboard.admin.cluster_init import format_voters
+
+file = Path("cluster.toml").absolute()
+config = parse_cluster(file.read_text(), str(file))
+make_authority(file.parent, config)
+format_voters(file, config)
+"""
+
+WRITER = """
+import itertools, signal, sys, threading
+from trex_paxos import connect_blocking
+
+must_end = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: must_end.set())
+with connect_blocking(deadline_s=90) as client:
+    for count in itertools.count():
+        key = f"load/{sys.argv[1]}/{count}"
+        print("acknowledged", key, count, client.put(key, str(count)).slot)
+        if must_end.wait(0.02):
+            break
+"""
+
+APPLICATION = """
+import json, logging, signal, sys
+import anyio
+from trex_paxos import connect, open_listener
+
+async def show_state_when_asked(listener, since):
+    async for _ in listener.changes(since, kind="config", prefix="look"):
+        state = listener.state
+        keys = [(each.key, each.value, each.slot) for each in state.config.values()]
+        members = [(each.id, each.state, each.updated_slot) for each in state.members.values()]
+        shown = {"keys": keys, "members": members, "stream": listener.status.stream}
+        print("state", state.config["look"].slot, json.dumps(shown))
+
+async def main(directory, credentials):
+    async with (
+        connect(deadline_s=90) as client,
+        client.registered("application", ttl_ms=30_000),
+        open_listener(credentials=credentials, name="application", directory=directory) as listener,
+        anyio.create_task_group() as tasks,
+    ):
+        assert not hasattr(listener, "pick"), "this is not the listener of 0.5.0"
+        await listener.wait_ready(90)
+        tasks.start_soon(show_state_when_asked, listener, listener.applied)
+        with anyio.open_signal_receiver(signal.SIGTERM) as signals:
+            print("application runs")
+            await anext(signals)
+        tasks.cancel_scope.cancel()
+
+logging.basicConfig(level=logging.INFO)
+anyio.run(main, *sys.argv[1:])
+"""
+
+
+def up_to(slot, keys):
+    """The rows of keys that were last written in ``slot`` or before."""
+    return {(key, value, written) for key, value, written in keys if written <= slot}
+
+
+def init_with(cluster, version):
+    """Replace the authority, the credentials and the voters' disks by those of ``version``."""
+    for name in ("authority", "credentials", *(f"voter-{each}" for each in cluster.voter_ids)):
+        shutil.rmtree(cluster.directory / name)
+    command = [sys.executable, "-P", "-c", INIT]
+    subprocess.run(command, cwd=cluster.directory, env=version, check=True, timeout=DEADLINE_S)
+
+
+class Site:
+    """The processes of a cluster, and what its operator does with them."""
+
+    def __init__(self, cluster, admin, old):
+        self.cluster, self.admin, self.old = cluster, admin, old
+        self.tools = old
+        """The version of the operator's `trex`."""
+
+    # --- commands ---------------------------------------------------------------------------
+
+    def run_new(self, *words):
+        """Run the new `trex` in the test's process, which is much quicker."""
+        return Ran(*map(str, words), "--config", str(self.cluster.config_path))
+
+    def trex(self, *words):
+        """The output of a command of the operator's `trex`, which must succeed."""
+        if self.tools is NEW:
+            ran = self.run_new(*words)
+            assert ran.code == 0, ran.err
+            return ran.out
+        code, said = run(self.cluster, TREX, *words, extra=self.tools)
+        assert code == 0, said
+        return said
+
+    def rows(self, *words):
+        return json.loads(self.trex(*words, "--json"))
+
+    def put_as(self, credentials):
+        return self.run_new("config", "put", "colour", "green", "--credentials", credentials)
+
+    # --- processes --------------------------------------------------------------------------
+
+    def stop(self, name):
+        child = self.cluster.children[name]
+        assert child.running, child.output
+        assert child.terminate(DEADLINE_S) == 0, child.output
+
+    def start_program(self, name, text, version, *arguments):
+        folder = self.cluster.directory / "programs"
+        folder.mkdir(exist_ok=True)
+        module = name.replace("-", "_")
+        (folder / f"{module}.py").write_text(text)
+        path = os.pathsep.join([str(folder), *version.values()])
+        return self.cluster.start(name, module, *arguments, extra={"PYTHONPATH": path})
+
+    def start_application(self):
+        arguments = self.cluster.directory / "application", self.cluster.credentials("listener")
+        child = self.start_program("application", APPLICATION, self.old, *arguments)
+        child.wait_for_line("^application runs", DEADLINE_S)
+
+    def start_voter(self, voter, version):
+        words = "trex_paxos.voters", "run", "--id", str(voter)
+        return self.cluster.start(f"voter-{voter}", *words, extra=version)
+
+    def start_store(self, name, version):
+        folder = self.cluster.directory / name
+        (folder / "status.json").unlink(missing_ok=True)
+        words = "trex_paxos.listeners", "run", "--name", name, "--dir", folder
+        child = self.cluster.start(name, *words, extra=version)
+        child.wait_for_line(r"listener\.ready", DEADLINE_S)
+        status = until(lambda: status_of(self.cluster, name))
+        assert ("age_s" in status) == (version is NEW), f"{name} runs the wrong version"
+
+    def start_worker(self, version):
+        words = "partitions", "run", "jobs", "--count", "2", "--name", "worker"
+        self.cluster.start("worker", TREX, *words, "--", "sleep", "900", extra=version)
+        until(self.worker_has_all, DEADLINE_S)
+
+    def worker_has_all(self):
+        return len(self.admin.list(OWNERS)) == 2
+
+    def stop_worker(self):
+        assert self.worker_has_all()
+        self.stop("worker")
+        assert not self.admin.list(OWNERS)
+
+    def hold(self, member, *options):
+        """Start the process that holds ``member``, and wait until the member is up."""
+        words = "members", "join", member, "--keep", *options
+        self.cluster.start(member, TREX, *words, extra=self.tools)
+        self.until_state(member, "up")
+
+    # --- what must hold ---------------------------------------------------------------------
+
+    def state_of(self, member):
+        return getattr(self.admin.member(member), "state", None)
+
+    def until_state(self, member, state):
+        until(lambda: self.state_of(member) == state, DEADLINE_S, explain=self.admin.members)
+
+    def until_no_problem(self):
+        """Wait until `trex status` shows no problem, and return the leader."""
+        rows = []
+
+        def is_well():
+            ran = self.run_new("status", "--json", "--deadline", "10")
+            rows[:] = ran.rows if ran.code == 0 else []
+            return rows and all(row["may_stop"] and not row["problems"] for row in rows)
+
+        until(is_well, DEADLINE_S, explain=lambda: rows)
+        return rows[0]["leader"]
+
+    def until_more_writes(self):
+        for name in WRITERS:
+            writer = self.cluster.children[name]
+            for _ in range(WRITES_BETWEEN_STEPS):
+                writer.wait_for_line("^acknowledged", DEADLINE_S, since=writer.line_count)
+
+    def acknowledged(self):
+        """The key, the value and the slot of each write that a writer was told of."""
+        logs = "".join(self.cluster.children[name].log.read_text() for name in WRITERS)
+        found = re.findall(r"^acknowledged (\S+) (\d+) (\d+)\n", logs, re.MULTILINE)
+        return {(key, value, int(slot)) for key, value, slot in found}
+
+    def keys_of_voters(self):
+        return {(each.key, each.value, each.slot) for each in self.admin.list()}
+
+    def stored(self, name, sql, slot):
+        socket = self.cluster.directory / name / "sql.sock"
+        return query_socket(socket, sql, at_least_slot=slot, deadline_ms=60_000).rows
+
+    def differences(self):
+        """Write a key, and compare each listener with the voters, up to that write."""
+        application = self.cluster.children["application"]
+        since = application.line_count
+        slot = self.admin.put("look", "now").slot
+        keys = up_to(slot, self.keys_of_voters())
+        members = {(each.id, each.state, each.updated_slot) for each in self.admin.members()}
+        shown = application.wait_for_line(f"^state {slot} (.*)", DEADLINE_S, since)
+        views = {"application": json.loads(shown[1])}
+        for name in STORES:
+            views[name] = {
+                "keys": self.stored(name, "SELECT key, value, slot FROM config", slot),
+                "members": self.stored(name, "SELECT id, state, updated_slot FROM members", slot),
+                "stream": status_of(self.cluster, name)["stream"],
+            }
+        found = []
+        for name, view in views.items():
+            found += [(name, row) for row in up_to(slot, view["keys"]) ^ keys]
+            found += [(name, row) for row in set(map(tuple, view["members"])) ^ members]
+            if view["stream"] != "multicast":  # catch-up would hide a wrong stream key
+                found.append((name, view["stream"]))
+        return found
+
+    def check_all(self):
+        """The level is 9, no acknowledged write is lost, and the listeners equal the voters."""
+        assert {row["level"] for row in self.rows("upgrade")} == {9}
+        acknowledged = self.acknowledged()
+        assert acknowledged
+        assert acknowledged - self.keys_of_voters() == set()
+        # A member or a worker's key may change between two reads.
+        until(lambda: not self.differences(), DEADLINE_S, explain=self.differences)
+
+    # --- the steps of the manual ------------------------------------------------------------
+
+    def restart_voters(self, version):
+        """One by one, the leader last."""
+        leader = self.until_no_problem()
+        for voter in sorted(self.cluster.voter_ids, key=lambda each: each == leader):
+            self.stop(f"voter-{voter}")
+            self.until_more_writes()
+            self.start_voter(voter, version).wait_for_line(r"voter\.ready", DEADLINE_S)
+            self.until_no_problem()
+            assert self.admin.status(voter).keeps_members == (version is NEW)
+
+    def upgrade(self):
+        self.until_no_problem()
+        self.stop("moving-store")
+        self.start_store("moving-store", NEW)
+        self.stop_worker()
+        self.start_worker(NEW)
+        self.tools = NEW
+        self.restart_voters(NEW)
+        assert self.rows("upgrade", "raise") == [{"level": 9}]
+        self.check_all()
+
+    def go_back(self):
+        self.restart_voters(self.old)
+        self.tools = self.old
+        self.stop_worker()
+        self.start_worker(self.old)
+        self.stop("moving-store")
+        self.start_store("moving-store", self.old)
+        self.until_no_problem()
+        self.check_all()
+
+    def rotate_one_step(self):
+        """All folders are in place at once, so only wait until each process has read its own."""
+        names = ["application", *STORES, *(f"voter-{each}" for each in self.cluster.voter_ids)]
+        children = [self.cluster.children[name] for name in names]
+        seen = {child: child.line_count for child in children}
+        self.trex("keys", "rotate", "--ring", "stream")
+        for child, since in seen.items():
+            child.wait_for_line(r"\.credentials\.read", DEADLINE_S, since)
+
+    def stream_keys(self):
+        return [row["epoch"] for row in self.rows("keys", "show") if row["ring"] == "stream"]
+
+
+def start_on_0_5_0(site):
+    for voter in site.cluster.voter_ids:
+        site.start_voter(voter, site.old)
+    site.admin.put("colour", "red")
+    until(lambda: site.admin.status(1).level == 9, DEADLINE_S)
+    for name, version in zip(WRITERS, (site.old, NEW), strict=True):
+        site.start_program(name, WRITER, version, name)
+    site.start_application()
+    for name in STORES:
+        site.start_store(name, site.old)
+    site.start_worker(site.old)
+    site.until_more_writes()
+    site.check_all()
+
+
+def fail_a_check_and_recover(site):
+    sign = site.cluster.directory / "serves"
+    sign.touch()
+    site.hold("checked", "--check-command", f"test -e '{sign}'", *GRACE)
+    sign.unlink()
+    site.until_state("checked", "down")
+    site.check_all()
+    sign.touch()
+    site.until_state("checked", "up")
+
+
+def drain_and_stop_a_member(site):
+    site.hold("drained", *GRACE)
+    site.trex("members", "drain", "drained")
+    site.stop("drained")
+    assert site.state_of("drained") == "draining"
+
+
+def let_a_grace_time_end(site):
+    site.hold("brief", "--grace", "1s", "--linger", "0")
+    site.stop("brief")
+    site.until_state("brief", None)
+
+
+def admit_a_machine_of_another_authority(site):
+    """Returns the machine's credentials."""
+    issuer, bundle = Issuer(), site.cluster.directory / "company.pem"
+    bundle.write_bytes(issuer.root_pem)
+    site.trex(
+        "cert", "trust", "fleet", "--ca", bundle, "--match", f"*.{DOMAIN}", "--role", "writer"
+    )
+    credentials = Agent(site.cluster, issuer, "web-1").issue()
+    until(lambda: site.put_as(credentials).code == 0, DEADLINE_S)
+    return credentials
+
+
+def issue_and_revoke(site, name):
+    """Returns the revoked credentials."""
+    site.trex("cert", "issue", name, "--role", "writer")
+    credentials = site.cluster.credentials(name)
+    assert site.put_as(credentials).code == 0
+    site.trex("cert", "revoke", name)
+    until(lambda: "was revoked" in site.put_as(credentials).err, DEADLINE_S)
+    return credentials
+
+
+def assert_refused(site, credentials, why):
+    """A client that the voters do not admit keeps trying, so its deadline begins short."""
+    options = "--config", str(site.cluster.config_path), "--credentials", str(credentials)
+    ran = patient("config", "put", "colour", "red", *options, until=lambda ran: why in ran.err)
+    assert ran.code != 0
+    assert why in ran.err
+
+
+def take_a_member_back(site, member):
+    """The rollback of docs/ring.md, to a program without a check and a grace time."""
+    site.stop(member)
+    site.trex("members", "leave", member)
+    site.hold(member)
+
+
+def test_a_cluster_of_0_5_0_is_upgraded_goes_back_and_is_upgraded_again(tmp_path, monkeypatch):
+    monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
+    old = environment_of(check_out(SIXTH, tmp_path / "release"))
+    with LocalCluster(tmp_path / "cluster", voters=3) as cluster:
+        init_with(cluster, old)
+        credentials = cluster.credentials()
+        with connect_blocking(cluster.config_path, credentials, deadline_s=DEADLINE_S) as admin:
+            tell_the_story(Site(cluster, admin, old))
+
+
+def tell_the_story(site):
+    start_on_0_5_0(site)
+    joined = site.admin.member("application")
+    (first_key,) = site.stream_keys()
+
+    site.upgrade()
+    fail_a_check_and_recover(site)
+    drain_and_stop_a_member(site)
+    site.hold("crashing", "--ttl", "3", *GRACE)
+    machine = admit_a_machine_of_another_authority(site)
+    revoked = issue_and_revoke(site, "stolen")
+    site.rotate_one_step()
+    site.rotate_one_step()
+    site.check_all()
+
+    site.go_back()
+    assert site.state_of("checked") == "up"
+    take_a_member_back(site, "checked")
+    assert_refused(site, revoked, "was revoked")
+    # Voters of 0.5.0 know neither rules nor grace times.
+    assert_refused(site, machine, "it runs TRex 0.5.0 or older")
+    lease = holding_lease(site.admin.member("crashing"))
+    site.cluster.children["crashing"].kill()
+    until(lambda: site.admin.lease_info(lease) is None, DEADLINE_S)
+    assert site.state_of("crashing") == "up"
+
+    site.upgrade()
+    site.until_state("crashing", "down")
+    assert site.put_as(machine).code == 0
+    assert_refused(site, revoked, "was revoked")
+    let_a_grace_time_end(site)
+    site.rotate_one_step()
+    assert site.stream_keys() == [first_key + 1]
+    site.check_all()
+    assert site.admin.member("application") == joined, "the application has lost its lease"
+
+    site.stop("application")
+    site.start_application()
+    site.stop("old-store")
+    site.start_store("old-store", site.old)
+    site.until_more_writes()
+    for name in WRITERS:
+        site.stop(name)
+    site.stop_worker()
+    site.check_all()
+    assert {each.id: each.state for each in site.admin.members()} == {
+        "application": "up",
+        "checked": "up",
+        "crashing": "down",
+        "drained": "draining",
+    }
