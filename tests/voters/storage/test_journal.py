@@ -1000,6 +1000,7 @@ def test_a_quick_disk_is_synced_by_who_may_wait_and_one_that_gets_slow_is_not(
     assert not synced_here(), "nothing is known of this disk yet"
     for _ in range(QUICK_SYNCS):
         writer.fix()
+    wait_for_spare(journal)
     assert synced_here()
     monkeypatch.setattr(trex_paxos.voters.storage.journal, "QUICK_US", 0)
     assert synced_here(), "that it was slow is known after it"
@@ -1023,6 +1024,7 @@ def test_who_syncs_it_hears_of_a_disk_that_fails(directory, monkeypatch):
     writer = Writer(opened(directory, disk))
     for _ in range(QUICK_SYNCS + 1):
         writer.fix()
+    wait_for_spare(writer.journal)  # until then the sync thread writes
     disk.is_broken = True
     writer.journal.append(writer.records(1))
     synced = writer.journal.synced
