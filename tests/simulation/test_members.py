@@ -88,6 +88,19 @@ def test_outdated_marks_do_not_give_the_id_to_a_waiting_process(fleet):
     assert fleet.judge.holders == {"a": holder}
 
 
+def test_the_marks_of_a_crashed_process_do_not_give_the_id_to_a_waiting_one(fleet):
+    start(fleet).kill()
+    fleet.voters.elect(is_old=True)
+    fleet.clock.run(8.5)
+    operate(fleet, programs.write_outdated_marks)
+    fleet.until(lambda: not fleet.voters.state.leases, 2, "the end of the lease")
+    holder = start(fleet)
+    start(fleet)
+    holder.pause(4)
+    fleet.settle()
+    assert fleet.judge.holders == {"a": holder}
+
+
 def test_a_late_step_of_the_leader_spares_the_next_holder(fleet):
     start(fleet).kill()
     fleet.voters.step_delay_s = lambda: 2

@@ -11,7 +11,7 @@ TEST = "tests/simulation/test_members.py::test_"
 STORM = TEST + "the_rules_hold_under_every_kind_of_fault"
 LATE = TEST + "a_late_step_of_the_leader_spares_the_next_holder"
 DRAIN = TEST + "a_drain_counts_while_the_marks_are_erased"
-COPY = TEST + "outdated_marks_do_not_give_the_id_to_a_waiting_process"
+COPY = TEST + "the_marks_of_a_crashed_process_do_not_give_the_id_to_a_waiting_one"
 
 _EDITS = (
     ("1-lease-unseen", "a process waits for the lease in the marks", HOLDER, ("ttl_s = await self._ttl_s(other)\n        if not", "ttl_s = await self._ttl_s(found.lease)\n        if not"), ("compare=compare, then", "compare=compare[:2], then"), STORM),
