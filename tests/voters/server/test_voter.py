@@ -489,7 +489,7 @@ async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up
             assert (await client.put(session, sequence, "k", "y" * 2000)).status == 0
     fixed = leader.state.fixed
     await here.start(other)
-    with anyio.fail_after(40):  # within the time that a mutant's test gets
+    async with asyncio.timeout(40):  # within the time that a mutant's test gets
         await here.until(lambda: here.running[other].replica.applied >= fixed)
     assert held_by(here.running[other]) == held_by(leader)
 
