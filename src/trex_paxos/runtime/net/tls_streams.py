@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+
+# TLS encodes host names with this codec. If Python's first search for the codec fails, as it can in
+# a child that was forked during that search, Python never searches again.
+import encodings.idna  # noqa: F401
 import ssl
 from functools import partial
 from typing import TypeAlias
