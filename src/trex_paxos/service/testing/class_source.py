@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple
 
+from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.service import ServiceError
 
 _SCRIPT: Final = "__trex_main__"
@@ -55,14 +56,8 @@ def source_of(cls: type) -> ClassSource:
     name = next((name for name in names if _find(module, name) is cls), None)
     if name is None:
         raise ServiceError(f"{cannot}, because it is defined in a function, or twice. {_ADVICE}")
-    lines = [
-        line
-        for top in sys._current_frames().values()  # noqa: SLF001 - documented
-        for frame, line in traceback.walk_stack(top)
-        if frame.f_globals is vars(module) and frame.f_code.co_name == "<module>"
-    ]
     package, path = module.__package__ or "", list(map(str, sys.path))
-    return ClassSource(cls.__module__, package, file, name, max(lines, default=0), path, sys.argv)
+    return ClassSource(cls.__module__, package, file, name, _running_line(module), path, sys.argv)
 
 
 def load_class(source: ClassSource) -> type:
@@ -83,6 +78,23 @@ def load_class(source: ClassSource) -> type:
     if not isinstance(found, type):
         raise ServiceError(f"{cannot}. {_ADVICE}, outside of `if __name__ == '__main__'`")
     return found
+
+
+def _running_line(module: ModuleType) -> int:
+    """The line at which the top level of ``module`` is running, or 0.
+
+    All threads are searched, because a script may run the check in a thread and wait for it.
+    """
+    # Python 3.11 makes frame objects here, which can start the collector. A finalizer could then
+    # let the other thread leave the frame that is being read, and Python would crash or hang.
+    with collector_paused():
+        lines = [
+            line
+            for top in sys._current_frames().values()  # noqa: SLF001 - documented
+            for frame, line in traceback.walk_stack(top)
+            if frame.f_globals is vars(module) and frame.f_code.co_name == "<module>"
+        ]
+    return max(lines, default=0)
 
 
 def _find(module: ModuleType, name: str) -> object:

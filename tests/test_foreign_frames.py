@@ -1,0 +1,39 @@
+"""Who may touch the frames or the state of another thread.
+
+In Python 3.11, reading such a frame can start the garbage collector. A finalizer then lets the
+other thread go on, and the interpreter crashes or hangs. So do without. A look that must stay
+belongs inside ``collector_paused``, and needs a test of its own.
+"""
+
+import re
+
+import pytest
+
+from tests.test_house import ROOT, sources
+
+PRODUCT = ("trex_core", "voters", "listeners", "dashboard", "src", "examples", "deploy")
+ALLOWED = {
+    "_current_frames": {
+        "src/trex_paxos/service/testing/class_source.py",
+        "voters/client/partitions/pool_threads.py",
+    },
+    "_current_exceptions": set(),
+    "dump_traceback": set(),
+    r"faulthandler\.register": set(),
+    # Only when a signal ends the process anyway.
+    r"faulthandler\.enable": {"src/trex_paxos/runtime/process.py"},
+    r"\bget_objects\b|\bget_referrers\b": set(),
+    "_all_threads": set(),
+    "PyEval_Set|PyThreadState_Set": {"src/trex_paxos/service/calls/watching/cutoff.py"},
+}
+
+
+@pytest.fixture(scope="module")
+def texts():
+    return {path.relative_to(ROOT).as_posix(): path.read_text() for path in sources(*PRODUCT)}
+
+
+@pytest.mark.parametrize("pattern", ALLOWED)
+def test_only_the_listed_files_reach_into_other_threads(texts, pattern):
+    users = {name for name, text in texts.items() if re.search(pattern, text)}
+    assert users == ALLOWED[pattern]
