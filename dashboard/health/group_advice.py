@@ -12,7 +12,7 @@ DEATHS_OFTEN: Final = 3
 number."""
 DEATHS_ADVICE: Final = (
     "A worker that joins now is on probation: it gets its share only when it has lived for a "
-    "while. The dead worker's log says why it has died. If the log says nothing, the program may "
+    "while. Look for the cause in the dead worker's log. If there is none, the program may "
     "lack a handler for SIGTERM."
 )
 DEADLY_ADVICE: Final = (

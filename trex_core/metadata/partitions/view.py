@@ -36,7 +36,7 @@ WorkerState: TypeAlias = Literal["working", "probation", "leaving", "drained", "
 UNTOUCHED_LISTED: Final = 64
 """How many partitions that are neither owned nor assigned an overview of a group lists."""
 DEADLY_MAX: Final = 8
-"""If more partitions than this were at the same dead workers, that says nothing about one."""
+"""The most suspected partitions that are named. With more, the deaths point to no single one."""
 
 
 class Route(msgspec.Struct, frozen=True):
