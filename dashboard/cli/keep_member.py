@@ -102,7 +102,8 @@ async def keep_member(
     class Reasons(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             event, why = event_of(record), fields_of(record).get("why")
-            is_last = kept is not None and isinstance(kept.error, Unauthorized)
+            is_refused = kept is not None and isinstance(kept.error, Unauthorized)
+            is_last = is_refused and not outlasts_refusal  # the command's error will say why
             if event in ("client.member.lost", "client.member.check_passed"):
                 say(f"trex: {why}")
             elif event == "client.member.check_failed":
@@ -110,6 +111,7 @@ async def keep_member(
             elif event == "client.member.waiting" and not is_last:
                 say(f"Waiting to join: {why}")
 
+    outlasts_refusal = "check" in fields or "grace_s" in fields
     kept: Registration | None = None
     failure: Exception | None = None
 

@@ -216,7 +216,8 @@ def members_join(
 
     Exit code with --keep: 0: MEMBER has left after a signal; 1: the id is in use, another client
     removed the member, or the certificate is refused; 4 or 5: too few voters answered to join at
-    first, or to leave.
+    first, or to leave. While the command holds a member with a check or a grace time, it prints a
+    refusal of its certificate, and keeps trying.
     """
     if keep and lease:
         end(USAGE, "--keep grants its own leases. Omit --lease")
