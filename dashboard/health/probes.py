@@ -42,7 +42,7 @@ from trex_paxos.core.wire.messages import (
     StreamRun,
     StreamTip,
 )
-from trex_paxos.dashboard.health import trust_rules
+from trex_paxos.dashboard.health import shut_out_members, trust_rules
 from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.member_checks import MembersRead
@@ -370,10 +370,13 @@ async def _rule_findings(
     try:
         async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
             rules, _ = await trust_rules.read_rules(client)
+            names = await trust_rules.read_shut_out(client)
+            left_behind = await shut_out_members.read_left_behind(client, rules, names)
     except TrexError as error:
         words = f"the rules for other authorities were not checked: {error}"
         return (Finding(trust_rules.CHECK, "note", "cluster", words),) if is_failure(error) else ()
-    return tuple(trust_rules.findings(rules, answers, int(time.time())))
+    of_rules = trust_rules.findings(rules, answers, int(time.time()))
+    return (*of_rules, *shut_out_members.findings(left_behind))
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:

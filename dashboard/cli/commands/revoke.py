@@ -46,7 +46,8 @@ def cert_revoke(
     stolen, revoke first, then issue a new one.
 
     A stolen certificate of a listener, an admin or a writer with --follow comes with the stream
-    key: replace that, too (`trex keys rotate`).
+    key: replace that, too (`trex keys rotate`). A thief's members may get requests until you
+    remove them (`trex members leave`).
 
     Where the authority is, this also takes certificates off the list that expired over a week ago.
 

@@ -268,6 +268,8 @@ async def _remove(call: Call, client: Client, name: str) -> Rows:
     slot = (await client.delete(RULE_PREFIX + name)).slot
     await _say_who_lacks(client, slot)
     if removed := rules.rules.get(name):
+        if removed.role == "writer":
+            say("The holders' members may still get requests. Look for them with `trex members`.")
         for other, rule in rules.rules.items():
             if other != name and may_compete(rule, removed):
                 say(f"The rule {other!r} ({rule.match}) may still admit some of these holders.")
@@ -372,8 +374,8 @@ async def cert_shut_out(
 ) -> Rows:
     """Refuse every certificate of another authority that has this name, under all rules.
 
-    After a theft: end the machine's login at the issuer, shut its name out, and then replace the
-    stream key (`trex keys rotate --ring stream`).
+    After a theft: end the machine's login at the issuer, shut its name out, remove the members
+    that this command lists, and replace the stream key (`trex keys rotate --ring stream`).
     """
     from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
     from trex_paxos.dashboard.admin.trust import name_in
@@ -389,10 +391,32 @@ async def cert_shut_out(
     await _say_who_lacks(client, slot)
     say(
         "Still to do after a theft: end the machine's login at the issuer, or the thief may get "
-        "another name. If the machine could receive the stream, then replace the stream key: "
-        "`trex keys rotate --ring stream`."
+        "another name. Check the keys and members that the machine could write. If the machine "
+        "could receive the stream, then replace the stream key: `trex keys rotate --ring stream`."
     )
+    await _say_left_behind(client, name)
     return [_shut_out_row(name, slot)]
+
+
+async def _say_left_behind(client: Client, name: str) -> None:
+    """Name the members of ``name``. Removing them is left to the admin, because a member may hold
+    data, and --undo could not bring the member back."""
+    from trex_paxos.core.errors import quoted
+    from trex_paxos.dashboard.health.shut_out_members import read_left_behind
+    from trex_paxos.dashboard.health.trust_rules import read_rules
+    from trex_paxos.voters.driver.errors import TrexError
+
+    try:
+        rules, _ = await read_rules(client)
+        left_behind = await read_left_behind(client, rules, [name])
+    except TrexError as error:
+        say(f"The name is shut out, but its members were not read: {error}. Repeat this command.")
+        return
+    for member in left_behind[name]:
+        say(
+            "Warning: a member of this machine may still get requests. Remove the member: "
+            f"`trex members leave {quoted(member)}`"
+        )
 
 
 async def _shut_out(client: Client, name: str) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -59,6 +61,7 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert cert("shut-out", "web-1.web.example.com", "--undo").code == 0
     removed = cert("trust", "fleet", "--remove")
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
+    assert "members may still get requests" in removed.err
     assert cert("rules", "--json").rows == []
     assert cert("trust", "fleet", "--remove").code == 1
 
@@ -77,6 +80,18 @@ def test_a_rule_and_a_shut_out_hold_when_their_commands_return(trex_cluster, tmp
         with pytest.raises(TrexError):  # which one depends on when the client sees the close
             machine.put("web/a/key", "after")
     assert trex_cluster.client().get("web/a/key").value == "before"
+
+
+def test_the_members_of_a_shut_out_name_are_named_until_they_are_removed(trex_cluster, ca):
+    assert cert("trust", "fleet", "--ca", ca, *WEB, "--prefix", "shared/").code == 0
+    client, healthy = trex_cluster.client(), {"web/a1/app", "web/b/app", "shared/app"}
+    assert Ran("ring", "create", "web", "--prefix", "web/").code == 0
+    for member in (*healthy, "web/a/app", "web/a/it's; odd"):
+        client.join(member)
+    for advice in re.findall(r"`trex (members .*)`", cert("shut-out", "a.web.example.com").err):
+        assert Ran(*shlex.split(advice)).code == 0
+    assert {member.id for member in client.members()} == healthy
+    assert "members leave" not in cert("shut-out", "a.web.example.com").err
 
 
 def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeypatch):

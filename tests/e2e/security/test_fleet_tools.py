@@ -110,6 +110,25 @@ async def test_the_tools_work_with_another_authority_and_name_its_refusal(tmp_pa
         await dash_shows(cluster, web[1], tmp_path / "refused", ((), "voters give none"))
 
 
+async def test_a_shut_out_holder_says_why_and_the_doctor_names_its_member(tmp_path):
+    name, member = "one.web.example.com", "web/one/app"
+    with LocalCluster(tmp_path / "c", voters=1) as cluster:
+        await start(cluster, "voter-1", None)
+        trex(cluster, "cert", "trust", "fleet", "--ca", certificate(tmp_path, "company"), *WEB)
+        join = ("members", "join", member, "--keep", "--grace", "1h", "--json")
+        web = machine(cluster, tmp_path, name)
+        holder = cluster.start("holder", "trex_paxos.dashboard.cli", *join, *web)
+        holder.wait_for_line('"lease"', DEADLINE_S)
+
+        trex(cluster, "cert", "shut-out", name)
+        holder.wait_for_line("has shut out the name", DEADLINE_S)
+        advice = f"trex cert shut-out {name}"
+        assert advice in doctor(cluster)
+        assert f"`trex members leave {member}`" in trex(cluster, *advice.split()[1:]).stderr
+        trex(cluster, "members", "leave", member)
+        assert advice not in doctor(cluster)
+
+
 async def test_after_a_restore_the_rules_are_off_until_the_advised_command(tmp_path):
     ca, backup = certificate(tmp_path, "company"), tmp_path / "backup"
     with LocalCluster(tmp_path / "old", voters=1) as cluster:

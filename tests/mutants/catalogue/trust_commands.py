@@ -21,4 +21,20 @@ MUTANTS = (
         "    if False:",
         TESTS + "test_a_name_that_would_stop_nobody_is_not_shut_out",
     ),
+    one(
+        "shut-out-hides-the-members",
+        "a shut-out names the members by which a thief still gets requests",
+        "dashboard/cli/commands/trust.py",
+        "    await _say_left_behind(client, name)\n",
+        "",
+        TESTS + "test_the_members_of_a_shut_out_name_are_named_until_they_are_removed",
+    ),
+    one(
+        "shut-out-blames-shared-members",
+        "a shut-out does not advise removing the members of healthy machines",
+        "dashboard/health/shut_out_members.py",
+        "if NAME_PART in prefix:",
+        "if prefix:",
+        TESTS + "test_the_members_of_a_shut_out_name_are_named_until_they_are_removed",
+    ),
 )
