@@ -57,6 +57,12 @@ def levels(here):
     return {(each.replica.level, each.replica.service_level) for each in here.running.values()}
 
 
+async def let_lead(client, voter):
+    while (await client.driver.find_leader()).voter != voter:
+        with suppress(Rejected):  # after a pause of this process
+            await client.hand_over(voter)
+
+
 async def refusal(client):
     """Why the level is not raised. After a pause of this process, all voters seem silent."""
     for _ in range(20):
@@ -84,9 +90,7 @@ async def test_it_waits_for_all_voters_and_read_replicas(here):
     async with client_of(here) as client, opened as tally:
         assert await tally.add() == 1
         for leader in (3, 1):
-            while (await client.driver.find_leader()).voter != leader:
-                with suppress(Rejected):  # after a pause of this process
-                    await client.hand_over(leader)
+            await let_lead(client, leader)
             assert await refusal(client) == (
                 "Voter 3 runs an older version of the service's class, which would stop at level "
                 "2. Upgrade it first"
@@ -134,6 +138,7 @@ async def test_a_voter_that_does_not_answer_may_have_an_older_class(here, monkey
 async def test_both_levels_are_raised_or_neither(here):
     await here.start()
     async with client_of(here) as client:
+        await let_lead(client, 1)  # as the leader, the old voter refuses in other words
         assert (await refusal(client)).startswith("Voter 3 runs an older version")
         voters = here.running.values()
         for known in (1, 2):
