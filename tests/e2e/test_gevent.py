@@ -42,6 +42,29 @@ with (
         keys = listener.sql("SELECT count(*) FROM config", at_least=slot, deadline_s=60)
         print(keys.rows[0][0], replica.local.read())
 """
+SLOW_FORK = """
+from gevent import monkey
+monkey.patch_all(thread=False)
+import threading
+from trex_paxos.service.snapshots.processes import Child
+
+child = Child.forked(lambda channel: channel.send(channel.receive()))
+
+def talk():
+    assert next(child.receiving()) == b"", "the reader gives way while the fork is silent"
+    child.send(bytes(5_000_000))
+    print(len(child.receive()))
+
+thread = threading.Thread(target=talk)
+thread.start()
+thread.join()
+"""
+
+
+def test_another_thread_can_wait_for_the_fork_of_a_snapshot():
+    command = [sys.executable, "-c", SLOW_FORK]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+    assert done.stdout == "5000000\n", done.stderr
 
 
 def test_a_store_and_a_read_replica_work_under_gevent(tmp_path):

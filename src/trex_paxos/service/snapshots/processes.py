@@ -159,7 +159,10 @@ class Channel:
         self.socket: Final = end
         self.waited_s = 0.0
         """How long this end has waited for messages: about the other end's working time."""
-        end.setblocking(True)  # the program may have set a default timeout
+        # The kernel does the waiting, and not the socket object. The object may have the program's
+        # default timeout, and one of gevent can wait only in the thread that has made it.
+        end.setblocking(False)
+        os.set_blocking(end.fileno(), True)
 
     def send(self, message: object) -> None:
         """Send anything that can be pickled.
