@@ -185,4 +185,5 @@ async def test_after_an_error_the_next_call_waits_for_the_thread_that_was_left(c
 def test_looks_at_busy_threads_do_not_crash_the_interpreter():
     command = sys.executable, "-m", "tests.partitions.looks", "1000"
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (0, "1000 looks\n"), done.stderr[:2000]
+    why = f"a crash or a deadlock: {done.stderr[:2000]}"
+    assert (done.returncode, done.stdout) == (0, "1000 looks\n"), why

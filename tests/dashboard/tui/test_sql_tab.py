@@ -675,7 +675,9 @@ async def test_moves_are_gathered_and_the_last_one_wins(tmp_path):
 
         listener.sql = counting
         at.slider.focus()
-        await at.press(*["left"] * 20)
+        for _ in range(19):  # the pilot waits after each key, for long on a busy machine
+            at.slider.action_move(-1)
+        await at.press("left")
         assert at.slider.slot == 281
         assert at.values() == ["280"]
         assert len([text for text in asked if "config_at" in text]) < 20

@@ -253,7 +253,8 @@ def voters_go_away_and_a_machine_starts(fleet):
     cached = fleet.values_at(1)
     with paused(-fleet.voters.pid):
         fleet.start(3)
-        fleet.machines[3].wait_for_line("startup complete", SOON_S)
+        # uvicorn prints "startup complete" before it listens.
+        fleet.machines[3].wait_for_line("check_passed", SOON_S)
         assert fleet.ask(3, "early")["profile"]
         until(lambda: fleet.listener.status.age_s > LEASE_S + 2)
         fleet.wait_routed(1, 2)
