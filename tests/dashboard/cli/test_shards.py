@@ -50,6 +50,7 @@ class Said(NamedTuple):
 
     @property
     def rows(self):
+        assert self.out, self.err
         return json.loads(self.out)
 
 
