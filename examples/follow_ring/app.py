@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote
@@ -117,5 +118,6 @@ if __name__ == "__main__":  # the parent holds one member for all workers
 
         signal.signal(signal.SIGTERM, stop)
         signal.signal(signal.SIGINT, stop)
-        server.wait()
+        while server.poll() is None:
+            time.sleep(1)  # an endless wait can miss a signal that reaches another thread
     sys.exit(server.returncode)

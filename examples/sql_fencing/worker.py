@@ -3,7 +3,7 @@
 import os
 import signal
 import sys
-import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -48,4 +48,5 @@ if __name__ == "__main__":
         connect_blocking() as client,
         client.partitions.worker("ticks", work, count=4, restart=True),
     ):
-        threading.Event().wait()
+        while True:
+            time.sleep(1)  # an endless wait can miss a signal that reaches another thread

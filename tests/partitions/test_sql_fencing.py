@@ -130,5 +130,9 @@ def test_the_next_owner_gets_past_one_that_is_frozen_in_its_transaction(url, dat
         second = start("second")
         until(lambda: len(dict(new_ticks())) == 4)
         first.resume()
-        assert first.terminate(SOON_S) == second.terminate(SOON_S) == 0
+        assert first.terminate(SOON_S) == 0
+        # After a pause, any thread may get a signal. Linux prefers the thread that kill names.
+        _main, other, *_ = Path(f"/proc/{second.pid}/task").iterdir()
+        os.kill(int(other.name), signal.SIGTERM)
+        assert second.wait(SOON_S) == 0
     assert all(token > old_tokens[name] for name, token in new_ticks())
