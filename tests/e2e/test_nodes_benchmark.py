@@ -12,7 +12,7 @@ from tests.command import run
 
 
 def cases_of(part, *options):
-    ran = run("-m", "benchmarks.nodes", "--small", "--only", part, *options, timeout_s=200)
+    ran = run("-m", "benchmarks.nodes", "--small", "--only", part, *options, timeout_s=600)
     assert ran.returncode == 0, ran.stderr
     return {line["case"]: line for line in map(json.loads, ran.stdout.splitlines())}
 

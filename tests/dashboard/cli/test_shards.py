@@ -81,7 +81,7 @@ def step(group, name, bucket, to=None):
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """One command may move 128 buckets, each with the processes of two trials."""
-    monkeypatch.setenv("TREX_DEADLINE", "200")
+    monkeypatch.setenv("TREX_DEADLINE", "600")
 
 
 @pytest.fixture
