@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -11,14 +12,17 @@ from trex_paxos.core.metadata.calls import StateHead, joined_state
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.encoding import piece_of
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.paxos.state import Run
 from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS, Session, sessions_of
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, Value, encode_value
+from trex_paxos.dashboard.admin.backup import read_seeds
 from trex_paxos.listeners.replica import STORE_FILE
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.runtime.cluster_file import read_cluster
+from trex_paxos.voters.recovery.restore import first_life
 
 GENESIS = Genesis((1, 2, 3, 4, 5), (11, 12, 13, 14, 15))
 CLUSTER = bytes(range(16))
@@ -165,6 +169,15 @@ def test_accepted_commands_are_applied_and_voters_here_are_formatted(write, tmp_
         (snapshot,) = (new / f"voter-{voter}" / "snapshots").iterdir()
         assert Ran("snapshot", "verify", str(snapshot), "--json").rows[0]["keys"] == 2
         assert list((new / f"voter-{voter}" / "journal").iterdir())
+
+
+def test_the_metadata_of_a_service_is_checked_without_its_class(write):
+    """Not through `trex init`, whose later steps read the metadata too and would hide a gap."""
+    sound = read_seeds([Path(write("sound", machine=SERVICE_STATE))])
+    assert first_life(sound).machine.snapshot() == [SERVICE_STATE]
+    damaged = read_seeds([Path(write("damaged", machine=service_state(STATE)))])
+    with pytest.raises(StateError):
+        first_life(damaged)
 
 
 def test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written(write, tmp_path):

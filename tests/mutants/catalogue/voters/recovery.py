@@ -71,7 +71,7 @@ MUTANTS = (
         RESTORE,
         "        if self.name != OWN_MACHINE:\n",
         "        if not self.name:\n",
-        "dashboard/cli/test_recovery.py::test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written",
+        "dashboard/cli/test_recovery.py::test_the_metadata_of_a_service_is_checked_without_its_class",
     ),
     one(
         "damaged-state-counts-as-a-users",
