@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,10 +20,12 @@ from tests.releases import (
     RELEASES,
     ROOT,
     SECOND,
+    SEVENTH,
     SIXTH,
     THIRD,
     check_out,
 )
+from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.full
@@ -73,10 +76,12 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
-def test_the_two_terminals_of_its_readme(releases, tmp_path):
-    readme = releases[SIXTH] / "README.md"
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
+def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
+    readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
-    assert [follow_the_ring(tmp_path, readme)] == blocks("text", readme)
+    with closing(PortBlock()) as free:
+        assert [follow_the_ring(tmp_path, readme, free.ports[0])] == blocks("text", readme)
 
 
 def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
