@@ -26,7 +26,7 @@ EXAMPLES = {
     "tuple[str, ...]": ("a", "b"),
     "tuple[bytes, bytes]": (b"a", b"b"),
     "tuple[SignedTip, ...]": (),
-    "Ticket | None": None,
+    "Any": None,
     "Plan": Plan(*["x"] * len(Plan.__struct_fields__)),
 }
 """An argument for each annotation in the errors' constructors."""

@@ -16,6 +16,7 @@ from trex_paxos.core.machine import OWN_MACHINE, TooOld
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.seed import (
     Merged,
     Seed,
@@ -37,7 +38,6 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.files import input_name
 from trex_paxos.voters import machines
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.recovery.seed_file import read_seed_file
 
 TRIES: Final = 3

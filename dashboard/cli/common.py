@@ -185,9 +185,9 @@ def exit_if_expected(error: Exception) -> None:
     """Exit with a one-line message and an exit code. Returns only if ``error`` is unexpected, and
     so a bug."""
     from trex_paxos.add_ons import AddOnMissingError
+    from trex_paxos.core import request_errors as errors
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.runtime.files import drop_output
-    from trex_paxos.voters.driver import errors
 
     match error:
         case errors.OutcomeUnknown():

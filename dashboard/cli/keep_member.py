@@ -95,9 +95,9 @@ async def keep_member(
 
     import anyio
 
+    from trex_paxos.core.request_errors import Fenced, TrexError, Unauthorized
     from trex_paxos.runtime.logs import event_of, fields_of
     from trex_paxos.voters.client.leases import LOG
-    from trex_paxos.voters.driver.errors import Fenced, TrexError, Unauthorized
 
     class Reasons(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from rich.text import Text
 
     from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
-    from trex_paxos.voters.driver.errors import Unavailable
 
 Row: TypeAlias = Mapping[str, object]
 PIPE_COLUMNS: Final = 1000

@@ -158,8 +158,8 @@ class DevCluster(LocalCluster):
     def _raise_levels(self) -> None:
         """Wait until a leader works at the highest feature levels of TRex and of the service.
         Raises :class:`DevFailedError` if a process ends, or after START_S."""
+        from trex_paxos.core.request_errors import TrexError
         from trex_paxos.voters.client.blocking_driver import open_driver_blocking
-        from trex_paxos.voters.driver.errors import TrexError
 
         for voter in self.voter_ids:
             self._wait_for(self.voter(voter), "voter.ready")

@@ -10,6 +10,7 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.credentials import Keys
+from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.census import Counted, Doubt
 from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KeyRing
 from trex_paxos.core.wire.messages import Status
@@ -17,7 +18,6 @@ from trex_paxos.dashboard.health.listener_report import doubts
 from trex_paxos.dashboard.health.listener_survey import Survey
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 ASK_S: Final = 2.0
 """Time limit of each request. The authority's machine often reaches no voter."""

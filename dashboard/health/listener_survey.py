@@ -7,12 +7,12 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.census import Census, Doubt, VoterList
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.stream.roster import mean_interval_ms
 from trex_paxos.core.wire.messages import FaultyListeners, Status
 from trex_paxos.voters.driver.driver import Driver, listener_pages
-from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 SLOW_VOTER_S: Final = 1.0
 """How long a slow voter's status is waited for, once a majority has answered."""

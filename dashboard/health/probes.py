@@ -32,6 +32,7 @@ from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
 from trex_paxos.core.levels import PARTITIONS_LEVEL
 from trex_paxos.core.metadata.partitions.view import GroupInfo
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
     Eras,
@@ -75,7 +76,6 @@ from trex_paxos.voters.client import connect
 from trex_paxos.voters.client.partitions.groups import read_groups
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.driver import Driver, grant_held_by
-from trex_paxos.voters.driver.errors import TrexError
 from trex_paxos.voters.storage.machine_file import read_machine
 
 NAME: Final = "doctor"

@@ -19,13 +19,13 @@ from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_M
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.errors import quoted
 from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.wire.messages import RevokeRequest, Status
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.connection import answer_of, ask_voter
-from trex_paxos.voters.driver.errors import TrexError, Unavailable
 from trex_paxos.voters.machines import machine_of
 
 ASK_S: Final = 1.0

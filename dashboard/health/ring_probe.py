@@ -18,6 +18,7 @@ from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, failure_key
 from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import RingSpecs, key_of, ring_name_of
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.dashboard.health.revoked import has_own_machine
 from trex_paxos.dashboard.health.ring_report import RingReport
@@ -26,7 +27,6 @@ from trex_paxos.dashboard.health.rules import Health
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.plans.view import look_at_ring, read_ring, specs_of
 from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 
 FRESH_S: Final = 2.0
 """``trex status --watch`` reads the rings at most at this interval."""

@@ -15,6 +15,7 @@ from trex_paxos.core.machine import METADATA
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.certificates import first_to_end, is_reported_due
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
+from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.dashboard.fmt import age, plain, size
 from trex_paxos.dashboard.health import (
@@ -29,7 +30,6 @@ from trex_paxos.dashboard.health import (
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.rules import Cause, Health
 from trex_paxos.runtime.credentials import Credentials, TlsFault, tls_fault
-from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 

@@ -37,6 +37,7 @@ from trex_paxos.core.metadata.commands import (
     TxnDone,
     encode_command,
 )
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import (
@@ -50,7 +51,6 @@ from trex_paxos.dashboard.importers.common import (
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.base import done
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket
 
 LINE_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX

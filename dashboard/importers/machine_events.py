@@ -45,6 +45,7 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
     encode_command,
 )
+from trex_paxos.core.request_errors import Compacted, OutcomeUnknown, Rejected, TrexError
 from trex_paxos.dashboard.importers.common import (
     FORMATS,
     KEYS,
@@ -58,7 +59,6 @@ from trex_paxos.dashboard.importers.common import (
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import Driver, open_driver
-from trex_paxos.voters.driver.errors import Compacted, OutcomeUnknown, Rejected, TrexError
 from trex_paxos.voters.driver.pipeline import Ticket
 
 __all__ = [

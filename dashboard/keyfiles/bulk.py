@@ -47,6 +47,7 @@ from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
@@ -64,7 +65,6 @@ from trex_paxos.voters.client import (
 )
 from trex_paxos.voters.client.base import done
 from trex_paxos.voters.driver.driver import known_grant
-from trex_paxos.voters.driver.errors import Unauthorized
 
 LINE_CHARS_MAX: Final = 1000
 """Maximum length of a line in a diff. A longer line is cut to where the difference begins."""

@@ -12,8 +12,8 @@ from contextlib import suppress
 
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.partitions.layout import Keys, group_of
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.voters.client import Client
-from trex_paxos.voters.driver.errors import Unauthorized
 
 
 def is_live(key: str, groups: Collection[str]) -> bool:

@@ -22,6 +22,7 @@ from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs, specs_in
 from trex_paxos.core.monitoring.vitals import NO_METADATA
+from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.dashboard.render.renderer import Renderer
 from trex_paxos.dashboard.render.template import Facts
@@ -30,7 +31,6 @@ from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.client.watch.exchange import NO_LISTENER, NotNowError, PortExchange
 from trex_paxos.voters.client.watch.follower import PortFollower, WatchQuestion, in_plain_words
 from trex_paxos.voters.client.watch.watches import PrefixWatch
-from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.listener import Listener

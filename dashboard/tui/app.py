@@ -24,6 +24,7 @@ from textual.widgets import ContentSwitcher, Static
 from textual.worker import Worker, WorkerCancelled, WorkerFailed, WorkerState
 
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.view import Did, Event, RingsJudged, View, reduce
@@ -54,7 +55,6 @@ from trex_paxos.dashboard.tui.widgets.header import (
     verdict_picture,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
-from trex_paxos.voters.driver.errors import TrexError
 
 OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 

@@ -32,6 +32,7 @@ from trex_paxos.core.metadata.commands import (
     text_bytes,
 )
 from trex_paxos.core.metadata.members.marks import marks_of
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.listeners.http.parameters import json_of
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.writes.parameters import (
@@ -50,7 +51,6 @@ from trex_paxos.listeners.writes.parameters import (
 from trex_paxos.runtime.http.errors import Failure, RefusedError
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.marked import keeping_marks
-from trex_paxos.voters.driver.errors import Rejected
 from trex_paxos.voters.txnfile import FileError, read_txn, rows_of
 
 _STATUS: Final = {

@@ -23,6 +23,14 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.kv.commands import KvRevoke
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.monitoring.vitals import NO_METADATA
+from trex_paxos.core.request_errors import (
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.listeners.http.parameters import Level
 from trex_paxos.listeners.http.watch import Watch
@@ -34,14 +42,6 @@ from trex_paxos.listeners.writes.receipts import KEPT_S
 from trex_paxos.listeners.writes.rights import command_for, shared_prefixes
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
-from trex_paxos.voters.driver.errors import (
-    OutcomeUnknown,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unauthorized,
-    Unavailable,
-)
 
 APPLIED_S: Final = 1.0
 """How long the answer to a write waits for the listener to apply the write, in seconds."""

@@ -20,6 +20,7 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, uri_of
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERT_MANAGER_FILES
+from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, AcceptedRequest, StatusRequest
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.key_fetcher import KeyFetcher
@@ -28,7 +29,6 @@ from trex_paxos.listeners.source.upstream import Upstream
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.driver.connection import ask_voter
-from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 
 WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"
 SPIFFE_1 = "spiffe://example.com/web/web-1"

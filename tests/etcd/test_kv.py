@@ -13,6 +13,7 @@ from tests.etcd.here import PATIENT_S, Here, endpoint_of, open_here
 from tests.etcd.lagging import late_outcome, paused, refusal
 from tests.testing.test_cluster import Tally
 from tests.testing.test_services import Dice
+from trex_paxos.core import request_errors as errors
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
@@ -22,7 +23,6 @@ from trex_paxos.listeners.etcd.store import history, ranges, slices
 from trex_paxos.listeners.etcd.store.keyspace import error_of
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.testing.cluster import open_cluster
-from trex_paxos.voters.driver import errors
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 TIMED_OUT = (14, "request timed out")

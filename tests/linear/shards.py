@@ -22,11 +22,11 @@ from tests.linear.machines import ROOT, Machines
 from trex_paxos import connect_service
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.metadata.calls import BUCKETS
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.dashboard.local import Child
 from trex_paxos.service.proxies import resolve_call
 from trex_paxos.service.shards.groups import ShardGroup, find_groups, open_groups
 from trex_paxos.service.shards.mover import Mover
-from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unavailable
 
 SERVICE = "tests.linear.accounts:Accounts"
 WAIT_S = 120.0

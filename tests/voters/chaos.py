@@ -31,9 +31,9 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import KeptPlans, writers
 from trex_paxos.core.metadata.queries import ring_of, version_of
 from trex_paxos.core.metadata.rings.ring import TOKEN_MAX, derived_tokens, key_token
+from trex_paxos.core.request_errors import OutcomeUnknown, Rejected
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.voters.client import Client
-from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected
 
 WEIGHT_MAX = 2
 TOKENS_PER_WEIGHT = 2

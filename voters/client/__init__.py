@@ -6,13 +6,7 @@ other modules build on these requests. ``blocking`` has the same client for thre
 
 from typing import TYPE_CHECKING
 
-from trex_paxos.lazy import lazily
-from trex_paxos.voters.client.api import Client, connect
-from trex_paxos.voters.client.base import Rows
-from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.driver.connection_state import ConnectionState
-from trex_paxos.voters.driver.driver import Driver, open_driver
-from trex_paxos.voters.driver.errors import (
+from trex_paxos.core.request_errors import (
     Compacted,
     Failed,
     Fenced,
@@ -25,6 +19,12 @@ from trex_paxos.voters.driver.errors import (
     Unauthorized,
     Unavailable,
 )
+from trex_paxos.lazy import lazily
+from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.base import Rows
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.driver.connection_state import ConnectionState
+from trex_paxos.voters.driver.driver import Driver, open_driver
 from trex_paxos.voters.driver.pipeline import Ticket
 
 if TYPE_CHECKING:

@@ -61,14 +61,7 @@ from trex_paxos.core.metadata.commands import (
     encode_question,
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
-from trex_paxos.core.wire.messages import Outcome
-from trex_paxos.runtime.logs import log_event
-from trex_paxos.voters import do, when
-from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
-from trex_paxos.voters.client.marked import keeping_marks, why_state_ends
-from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
-from trex_paxos.voters.driver.driver import Driver, known_grant
-from trex_paxos.voters.driver.errors import (
+from trex_paxos.core.request_errors import (
     Fenced,
     OutcomeUnknown,
     Rejected,
@@ -76,6 +69,13 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unauthorized,
 )
+from trex_paxos.core.wire.messages import Outcome
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.voters import do, when
+from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.marked import keeping_marks, why_state_ends
+from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
+from trex_paxos.voters.driver.driver import Driver, known_grant
 
 T = TypeVar("T")
 

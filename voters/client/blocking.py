@@ -15,6 +15,10 @@ from typing import (
     TypeVar,
 )
 
+from trex_paxos.core.request_errors import (
+    Fenced,
+    TrexError,
+)
 from trex_paxos.runtime.aio.loop_thread import (
     LoopEndedError,
     LoopThread,
@@ -34,10 +38,6 @@ from trex_paxos.voters.client.registration import (
 from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
-from trex_paxos.voters.driver.errors import (
-    Fenced,
-    TrexError,
-)
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.partitions.blocking import BlockingPartitions

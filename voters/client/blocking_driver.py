@@ -6,11 +6,11 @@ import os
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, open_driver
-from trex_paxos.voters.driver.errors import Unavailable
 
 
 class BlockingDriver(Threaded[Driver]):

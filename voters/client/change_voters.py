@@ -17,9 +17,9 @@ from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.machine import SERVICE_PREFIX
+from trex_paxos.core.request_errors import Rejected, TrexError, Unavailable
 from trex_paxos.core.wire.messages import Eras, Seat, Status
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unavailable
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 CHANGE_S: Final = 30.0

@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from trex_paxos.core.metadata.nodes.faults import shortened
 from trex_paxos.core.metadata.plans import failure_key
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.driver.errors import TrexError
 
 
 def error_text(error: BaseException) -> str:

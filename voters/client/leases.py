@@ -20,12 +20,12 @@ from typing import Final
 
 import anyio
 
+from trex_paxos.core.request_errors import Fenced, TrexError
 from trex_paxos.runtime.interpreter_lock import short_turns
 from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import Fenced, TrexError
 
 LOG: Final = logging.getLogger("trex.client.leases")
 LOG.addFilter(spell_out)

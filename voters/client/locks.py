@@ -22,12 +22,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.metadata.commands import Claimed, ClaimEnd, ClaimPut, Reason
-from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
-from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import (
+from trex_paxos.core.request_errors import (
     Fenced,
     NotGranted,
     OutcomeUnknown,
@@ -35,6 +30,11 @@ from trex_paxos.voters.driver.errors import (
     TrexError,
     Unauthorized,
 )
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.driver.connection_state import clock_s
+from trex_paxos.voters.driver.driver import grant_held_by
 
 TTL_MS: Final = 10_000
 """Default time from the death of a holder until the lock is free again, in milliseconds."""

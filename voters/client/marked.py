@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import ATTRIBUTES_MAX, Member, MemberUpdate, Reason
 from trex_paxos.core.metadata.members.marks import NAMES, marks_of, own_attributes, with_marks
-from trex_paxos.voters.driver.errors import Rejected
+from trex_paxos.core.request_errors import Rejected
 
 LINGER_S: Final = 3.0
 """For how many seconds a program serves on after its member was unlisted, by default."""

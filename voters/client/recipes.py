@@ -10,10 +10,10 @@ from typing import Self
 import anyio
 
 from trex_paxos.core.access import may_read, why_unreadable
+from trex_paxos.core.request_errors import NotGranted, Rejected, Unauthorized
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.driver import known_grant
-from trex_paxos.voters.driver.errors import NotGranted, Rejected, Unauthorized
 
 
 class Barrier:

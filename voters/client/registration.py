@@ -22,6 +22,14 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
 from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.request_errors import (
+    Fenced,
+    NotGranted,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unauthorized,
+)
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
@@ -31,14 +39,6 @@ from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
 from trex_paxos.voters.client.threaded import Threaded
 from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.errors import (
-    Fenced,
-    NotGranted,
-    OutcomeUnknown,
-    Rejected,
-    TrexError,
-    Unauthorized,
-)
 
 PAUSE_S_MIN: Final = 0.02
 """Seconds before the second attempt to join. Each further pause is twice as long."""

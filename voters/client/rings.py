@@ -26,11 +26,11 @@ from trex_paxos.core.metadata.rings.specs import (
     key_of,
     name_fault,
 )
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.base import BaseClient, Rows, unknown_ring
 from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized
 from trex_paxos.voters.machines import machine_of
 
 

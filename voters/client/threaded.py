@@ -18,15 +18,15 @@ from typing import (
     TypeVar,
 )
 
+from trex_paxos.core.request_errors import (
+    TrexError,
+    Unavailable,
+)
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import (
     Closable,
     LoopEndedError,
     LoopThread,
-)
-from trex_paxos.voters.driver.errors import (
-    TrexError,
-    Unavailable,
 )
 
 P = ParamSpec("P")

@@ -20,11 +20,11 @@ import msgspec
 from trex_paxos.core.metadata.awaited import Awaited, awaited, is_awaited
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import named
+from trex_paxos.core.request_errors import Behind, NoQuorum, Rejected, TrexError, Unavailable
 from trex_paxos.core.stream.roster import FORGET_INTERVALS, FORGET_MS_MIN, REPORTS_PER_S_MAX
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX, VOTERS_MAX
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.driver.connection import ROUND_TRIPS
-from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, TrexError, Unavailable
 
 ASK_S: Final = 2.0
 """How long the first request waits. Then the members that are behind are read again, and the next

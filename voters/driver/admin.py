@@ -17,6 +17,14 @@ import msgspec
 
 from trex_paxos.core.cluster import ConfigError, VoterEntry
 from trex_paxos.core.levels import NODES_LEVEL
+from trex_paxos.core.request_errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
 from trex_paxos.core.wire.messages import (
     Answer,
     AppliedWait,
@@ -41,14 +49,6 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.connection import _ask_at, answer_of, unreachable
 from trex_paxos.voters.driver.contact import Contact, revoked, too_late
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing, loop_time
-from trex_paxos.voters.driver.errors import (
-    NoQuorum,
-    OutcomeUnknown,
-    Rejected,
-    TrexError,
-    Unauthorized,
-    Unavailable,
-)
 from trex_paxos.voters.driver.leader_connection import PendingRequest
 from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
 from trex_paxos.voters.driver.topology import Topology

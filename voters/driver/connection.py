@@ -19,6 +19,15 @@ import anyio
 from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
+from trex_paxos.core.request_errors import (
+    Failed,
+    NoQuorum,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
 from trex_paxos.core.wire.frames import (
     Channel,
     FrameBuffer,
@@ -42,15 +51,6 @@ from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.voters.driver.errors import (
-    Failed,
-    NoQuorum,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unauthorized,
-    Unavailable,
-)
 from trex_paxos.voters.driver.own_certificate import look_at
 
 NEVER_S: Final = 86_400.0

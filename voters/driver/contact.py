@@ -7,6 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from trex_paxos.core.request_errors import (
+    NoQuorum,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+    late_at_leader,
+)
 from trex_paxos.core.wire.messages import (
     AppliedWait,
     ClientRequest,
@@ -20,13 +27,6 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
-from trex_paxos.voters.driver.errors import (
-    NoQuorum,
-    TrexError,
-    Unauthorized,
-    Unavailable,
-    late_at_leader,
-)
 
 _READS: Final = (
     AppliedWait,

@@ -33,6 +33,16 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.access.vouching import vouched
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
 from trex_paxos.core.levels import AWAIT_LEVEL, LEASE_QUERY_LEVEL
+from trex_paxos.core.request_errors import (
+    Compacted,
+    Failed,
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unavailable,
+)
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
@@ -68,16 +78,6 @@ from trex_paxos.voters.driver.connection_state import ConnectionState, StateReco
 from trex_paxos.voters.driver.contact import Contact, too_late
 from trex_paxos.voters.driver.deadlines import Deadlines, OneShot, Pacing, loop_time
 from trex_paxos.voters.driver.dispatcher import Dispatcher
-from trex_paxos.voters.driver.errors import (
-    Compacted,
-    Failed,
-    NoQuorum,
-    OutcomeUnknown,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unavailable,
-)
 from trex_paxos.voters.driver.leader_connection import LOG, PendingRequest
 from trex_paxos.voters.driver.local_reads import LocalReads
 from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline, Ticket
@@ -449,7 +449,7 @@ class Driver:
         OutcomeUnknown again if the outcome is still unknown at the deadline or can never be known.
         """
         self._contact.check_process(begun=True)
-        ticket = error.token
+        ticket: Ticket | None = error.token
         if ticket is None:
             advice = "only the process that sent it can resolve it. Read the state to find out"
             raise OutcomeUnknown(error.summary, None, advice)

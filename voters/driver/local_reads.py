@@ -15,6 +15,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import (
     Answer,
     ClientReply,
@@ -28,7 +29,6 @@ from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _LinkLost, _refused, _TurnedAway, answer_of
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Dialer, Greet
-from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.driver.pipeline import FINAL
 from trex_paxos.voters.driver.topology import Mismatch
 

@@ -223,11 +223,11 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
     from trex_paxos.dashboard.admin.authority import read_authority
     from trex_paxos.dashboard.health.revoked import read_revoked
     from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import TrexError, Unauthorized, Unavailable
 
     async def ask() -> frozenset[str]:
         driver = Driver(cluster, folder)

@@ -30,13 +30,13 @@ from trex_paxos.dashboard.cli.common import (
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.machine import Machine
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.admin.successor import OldCluster, Witness
     from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import Unavailable
 
     _Seen: TypeAlias = tuple[dict[int, Status | Unavailable], Health, RingVerdicts]
     """What one update of ``trex status`` shows."""
@@ -283,12 +283,12 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
     answers."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import FOLDER
+    from trex_paxos.core.request_errors import TrexError, Unavailable
     from trex_paxos.dashboard.admin.successor import Witness
     from trex_paxos.dashboard.health.revoked import read_revoked
     from trex_paxos.runtime.cluster_file import ADMIN
     from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
     folder, revoked = old.base / FOLDER / ADMIN, None
     try:
@@ -427,6 +427,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     """Show the status of one cluster. ``watch`` is the interval and the number of updates."""
     import anyio
 
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.dashboard.health.revoked import revoked_voters
@@ -434,7 +435,6 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import Unavailable
 
     cluster, base = call.read_cluster()
     folder = reading_credentials(base, call.credentials)
@@ -567,11 +567,11 @@ def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
     import anyio
 
     from trex_paxos.core.cluster import ConfigError
+    from trex_paxos.core.request_errors import Unauthorized
     from trex_paxos.dashboard.health import doctor as checks
     from trex_paxos.dashboard.health.probes import gather
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import Unauthorized
 
     try:
         cluster, base = call.read_cluster()

@@ -91,7 +91,7 @@ def attributes(pairs: list[str] | None, option: str = "--attribute") -> dict[str
 
 async def no_members(client: Client, name: str | None) -> str:
     """The message for an empty ring, with the rings that the user may have meant."""
-    from trex_paxos.voters.driver.errors import TrexError
+    from trex_paxos.core.request_errors import TrexError
 
     text = f"The ring {name} has no members" if name else "The default ring has no members"
     with suppress(TrexError):  # the other rings are only a hint
@@ -127,8 +127,8 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
     replication factor.
     """
     from trex_paxos.core.metadata.rings.specs import ring_name_of
+    from trex_paxos.core.request_errors import TrexError
     from trex_paxos.voters.client.plans.view import specs_of
-    from trex_paxos.voters.driver.errors import TrexError
 
     if state not in OWNING_STATES:
         return
@@ -293,8 +293,8 @@ async def members_update(
 
 
 async def _warn_if_state_ends(client: Client, member: str) -> None:
+    from trex_paxos.core.request_errors import TrexError
     from trex_paxos.voters.client.marked import why_state_ends
-    from trex_paxos.voters.driver.errors import TrexError
 
     with suppress(TrexError):  # the write has succeeded, even if this read fails
         if (found := await client.member(member)) and (why := why_state_ends(found)):

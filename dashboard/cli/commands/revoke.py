@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from trex_paxos.core.cluster import ClusterConfig
+    from trex_paxos.core.request_errors import TrexError, Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
-    from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 RETRY_S: Final = 0.1
 """Seconds between two attempts of `trex cert revoke` to reach a voter."""
@@ -171,7 +171,7 @@ async def _write_list(client: Client, serials: frozenset[str], expired: frozense
 
     from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text
     from trex_paxos.core.access.pruning import LIST_BYTES_MAX
-    from trex_paxos.voters.driver.errors import Rejected, TrexError
+    from trex_paxos.core.request_errors import Rejected, TrexError
 
     for attempt in range(WRITES_MAX):
         held = await client.get(REVOKED_KEY)
@@ -208,9 +208,9 @@ def _revoke_in_files(
     """Revoke at the voters of a ``Machine`` of the user's, which keep the list in files."""
     import anyio
 
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.dashboard.health.revoked import ask_lists, joined
     from trex_paxos.runtime.credentials import Credentials
-    from trex_paxos.voters.driver.errors import Unavailable
 
     folder = call.credentials_folder(call.read_cluster()[1])
     credentials = Credentials(folder, cluster.cluster_id_bytes)
@@ -230,8 +230,8 @@ async def _find_voters(driver: Driver, deadline_s: float) -> dict[int, Status | 
     answered by the deadline."""
     import anyio
 
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
-    from trex_paxos.voters.driver.errors import Unavailable
 
     ends_s = anyio.current_time() + deadline_s
     while True:
@@ -257,8 +257,8 @@ async def _revoke_at_each(
     """
     import anyio
 
+    from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
     from trex_paxos.dashboard.health.revoked import ask_lists, joined
-    from trex_paxos.voters.driver.errors import TrexError, Unauthorized, Unavailable
 
     missing: dict[int, TrexError] = {
         voter: TrexError("it runs an older version of TRex, which keeps no such list")
@@ -292,7 +292,7 @@ async def _revoke_at_each(
 
 
 def _end_unconfirmed(missing: Mapping[int, TrexError], voters: int) -> NoReturn:
-    from trex_paxos.voters.driver.errors import Rejected, Unavailable
+    from trex_paxos.core.request_errors import Rejected, Unavailable
 
     for voter, error in sorted(missing.items()):
         why = error.detail if isinstance(error, Rejected) else error

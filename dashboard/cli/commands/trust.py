@@ -13,9 +13,9 @@ from trex_paxos.dashboard.cli.common import REFUSED, USAGE, Call, Rows, end, on_
 
 if TYPE_CHECKING:
     from trex_paxos.core.access.outside import OutsideRules, Rule
+    from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.driver.errors import Unavailable
 
 WRITES_MAX: Final = 100
 """How often a command tries to write a rule. An attempt fails only if another has succeeded."""
@@ -158,9 +158,9 @@ async def _write_rule(
 ) -> OutsideRules:
     """Write the rule, and return all rules after that."""
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
+    from trex_paxos.core.request_errors import Rejected, TrexError
     from trex_paxos.dashboard.admin.trust import RULES_MAX
     from trex_paxos.dashboard.health.trust_rules import read_rules
-    from trex_paxos.voters.driver.errors import Rejected, TrexError
 
     for _ in range(WRITES_MAX):
         rules, slots = await read_rules(client)
@@ -402,9 +402,9 @@ async def _say_left_behind(client: Client, name: str) -> None:
     """Name the members of ``name``. Removing them is left to the admin, because a member may hold
     data, and --undo could not bring the member back."""
     from trex_paxos.core.errors import quoted
+    from trex_paxos.core.request_errors import TrexError
     from trex_paxos.dashboard.health.shut_out_members import read_left_behind
     from trex_paxos.dashboard.health.trust_rules import read_rules
-    from trex_paxos.voters.driver.errors import TrexError
 
     try:
         rules, _ = await read_rules(client)

@@ -13,6 +13,7 @@ from typing import Final
 from trex_paxos.core.access import why_denied
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import what_changes
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.seed_format import SHA256_BYTES, EtcdSeed
 from trex_paxos.core.snapshot import SnapshotError
 from trex_paxos.core.wire.messages import SnapshotNow
@@ -23,7 +24,6 @@ from trex_paxos.listeners.etcd.wire.messages import SnapshotResponse
 from trex_paxos.listeners.writes import snapshots
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.driver.driver import Driver, credentials_of, grant_held_by
-from trex_paxos.voters.driver.errors import TrexError
 
 BACKUP_STEP_S: Final = 60.0
 """The longest wait for the leader to write a snapshot, and for each piece of the snapshot, in

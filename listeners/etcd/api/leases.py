@@ -15,6 +15,7 @@ from trex_paxos.core.metadata.kv.commands import TTL_S_MAX, TTL_S_MIN, KvGrant, 
 from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.kv.transitions import lease_named
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.rpc import (
     Code,
@@ -30,7 +31,6 @@ from trex_paxos.listeners.etcd.store.keyspace import READ_ONLY, Keyspace, error_
 from trex_paxos.listeners.etcd.store.readable import is_readable
 from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.voters.driver.driver import Driver, lease_left_ms
-from trex_paxos.voters.driver.errors import TrexError
 
 KEEP_ALIVES_MAX: Final = 1024
 """Maximum number of requests of one stream that wait for the next renewal. Further requests are not

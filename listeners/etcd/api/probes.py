@@ -11,12 +11,12 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.request_errors import TrexError, Unauthorized
 from trex_paxos.listeners.etcd.api.background import BackgroundTasks
 from trex_paxos.listeners.etcd.rpc import Code, Handlers, Proto, RpcCaller, RpcError
 from trex_paxos.listeners.etcd.store.keyspace import Keyspace
 from trex_paxos.listeners.etcd.wire.messages import HEALTH_CHECK, HealthCheckResponse
 from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
 HEALTH_S: Final = 1.0
 """How long a probe waits for a read when no leader is heard, in seconds."""

@@ -20,6 +20,14 @@ from trex_paxos.core.metadata.kv.commands import KvDelete, KvDone, KvRevoke, KvT
 from trex_paxos.core.metadata.kv.ids import id_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.monitoring.vitals import NO_METADATA, STALL_MS
+from trex_paxos.core.request_errors import (
+    Failed,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unauthorized,
+    was_late_at_leader,
+)
 from trex_paxos.core.wire.messages import Kind, Submit
 from trex_paxos.listeners.etcd.rpc import (
     Code,
@@ -38,14 +46,6 @@ from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStopp
 from trex_paxos.listeners.writes.rights import shared_prefixes
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
-from trex_paxos.voters.driver.errors import (
-    Failed,
-    Rejected,
-    TooLarge,
-    TrexError,
-    Unauthorized,
-    was_late_at_leader,
-)
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""

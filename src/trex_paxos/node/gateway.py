@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from trex_paxos.core.metadata.commands import Member, Reason
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of
 from trex_paxos.node.peers import Peer, awaited
 from trex_paxos.node.position import RingPosition
 from trex_paxos.node.requests import CALL_S, read_request, with_tasks, write_request
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
-from trex_paxos.voters.driver.errors import Rejected
 
 T = TypeVar("T")
 

@@ -14,6 +14,7 @@ from trex_paxos.core.metadata.nodes.status import state_of_node, why_taken
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.node.actions import Action, LoadLabel, Refuse, SaveLabel, Send
 from trex_paxos.core.node.holding import Holding
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.node.position import NodePosition
 from trex_paxos.runtime.logs import log_event, spell_out
@@ -22,7 +23,6 @@ from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.base import keeper_of
 from trex_paxos.voters.client.failure_note import FailureNote
 from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized
 
 LOG: Final = logging.getLogger("trex.node")
 LOG.addFilter(spell_out)

@@ -17,6 +17,7 @@ from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.process import BegunRead, NodeProcess
+from trex_paxos.core.request_errors import Behind, Fenced, Rejected
 from trex_paxos.listeners.listener import DeadlineError, Listener, open_listener, replica_of
 from trex_paxos.node.gateway import START_S, Gateway
 from trex_paxos.node.lease import NodeLease
@@ -27,7 +28,6 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.locks import RELEASE_S, TTL_MS
-from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected
 
 
 class Node(Gateway):

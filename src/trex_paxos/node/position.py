@@ -19,9 +19,9 @@ from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
 from trex_paxos.core.node.read_pace import ReadPace
 from trex_paxos.core.node.writing import Lags
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.voters.client.leases import HeldLease
-from trex_paxos.voters.driver.errors import TrexError
 
 BARRIER_S: Final = 5.0
 """Deadline of one question to the voters, in seconds."""

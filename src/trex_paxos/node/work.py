@@ -23,6 +23,7 @@ from trex_paxos.core.node import actions
 from trex_paxos.core.node.actions import Action, Outcome
 from trex_paxos.core.node.machine import NodeMachine
 from trex_paxos.core.node.part import Part
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.listeners.listener import DeadlineError, replica_of, report_soon
 from trex_paxos.node.copies import CopyCall
 from trex_paxos.node.lease import NodeLease, log
@@ -35,7 +36,6 @@ from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.plans import node_plans
 from trex_paxos.voters.client.plans.view import look_at_ring
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 STREAM_S: Final = 1.0
 """The interval at which a node checks that its listener follows the log."""

@@ -22,6 +22,13 @@ from trex_paxos.core.metadata.calls import (
     decode_call_result,
 )
 from trex_paxos.core.metadata.commands import CommandError
+from trex_paxos.core.request_errors import (
+    Failed,
+    OutcomeUnknown,
+    Rejected,
+    ResultLost,
+    Unavailable,
+)
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ClusterSource
@@ -31,13 +38,6 @@ from trex_paxos.service.definition.service import Service, service_of
 from trex_paxos.service.shards.groups import Folders, find_groups, open_groups
 from trex_paxos.service.shards.router import Router
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
-from trex_paxos.voters.driver.errors import (
-    Failed,
-    OutcomeUnknown,
-    Rejected,
-    ResultLost,
-    Unavailable,
-)
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client.threaded import Threaded

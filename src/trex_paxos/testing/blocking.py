@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
 import trex_paxos
 from trex_paxos.core.machine import Machine
+from trex_paxos.core.request_errors import Rejected, Unavailable
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import (
     Closable,
@@ -30,7 +31,6 @@ from trex_paxos.voters.client.blocking import BlockingClient, connect_blocking
 from trex_paxos.voters.client.blocking_driver import BlockingDriver, open_driver_blocking
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import HeldClaim
-from trex_paxos.voters.driver.errors import Rejected, Unavailable
 
 if TYPE_CHECKING:
     from trex_paxos.listeners import BlockingReplica

@@ -36,6 +36,7 @@ from trex_paxos.core.metadata.commands import LeaseExpire, Reason
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.state import Follower, Leader, Polling, Propose, Tick
+from trex_paxos.core.request_errors import NoQuorum, Rejected
 from trex_paxos.core.wire.messages import Kind, Value, encode_value
 from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS, cluster_file, format_voters
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -48,7 +49,6 @@ from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.driver import Driver, open_driver
-from trex_paxos.voters.driver.errors import NoQuorum, Rejected
 from trex_paxos.voters.server.startup import open_voter
 from trex_paxos.voters.server.status import wall_ms
 from trex_paxos.voters.server.voter import Voter

@@ -15,13 +15,13 @@ from tests.releases import SECOND, check_out, environment_of
 from tests.voters.here import no_archive
 from trex_paxos.core.metadata.calls import ServiceCall, encode_request, split_state
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.seed import split_seed
 from trex_paxos.core.snapshot import DIGEST_BYTES
 from trex_paxos.service import command, current
 from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters.__main__ import app as trex_voter
 from trex_paxos.voters.config import StartError
-from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.storage.machine_file import MACHINE_FILE
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from tests.dashboard.with_machine import running
 from tests.voters.here import SOON_S, no_archive
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
 from trex_paxos.dashboard.cli.commands import revoke
 from trex_paxos.dashboard.health.revoked import ask_lists
@@ -23,7 +24,6 @@ from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.connection import ask_voter
-from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.recovery.restore import format_files
 from trex_paxos.voters.server.admin import revocations
 from trex_paxos.voters.server.archive_process import ArchiveChild

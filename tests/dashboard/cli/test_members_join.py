@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.command import Ran
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters import Client
-from trex_paxos.voters.driver.errors import TrexError
 
 
 def warns(member, *options):

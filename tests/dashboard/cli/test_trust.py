@@ -20,9 +20,9 @@ from trex_paxos.core.access.outside import parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
+from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.dashboard.admin import trust
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import TrexError, Unavailable
 
 WEB = ("--match", "*.web.example.com", "--role", "writer", "--follow", "--prefix", "web/{name}/")
 

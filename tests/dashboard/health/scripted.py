@@ -10,12 +10,12 @@ from rich.console import Console
 
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import PeerView, Status
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.dashboard.cli import tables
 from trex_paxos.dashboard.health import status_report
 from trex_paxos.dashboard.health.rules import Health
-from trex_paxos.voters.driver.errors import Unavailable
 
 DAY_S = 86_400
 NOW_S = 1_800_000_000

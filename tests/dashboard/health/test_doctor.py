@@ -33,6 +33,7 @@ from tests.dashboard.health.evidence import (
 )
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.monitoring.vitals import EtcdState
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     Ballot,
@@ -54,7 +55,6 @@ from trex_paxos.dashboard.health.doctor import (
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.runtime.net import resolver
-from trex_paxos.voters.driver.errors import Unavailable
 
 ORDER = [
     "cluster file", "voters", "archives", "multicast stream", "multicast repair",

@@ -8,12 +8,12 @@ import pytest
 from tests.credentials import folder
 from tests.dashboard.health.scripted import DAY_S, NOW_S, Cluster
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import Ballot, Era, Eras, Seat, Status
 from trex_paxos.dashboard.cli.commands import voters
 from trex_paxos.dashboard.health import status_report
 from trex_paxos.dashboard.health.status_report import silence_of
 from trex_paxos.voters import connect
-from trex_paxos.voters.driver.errors import Unavailable
 
 FULL = {"free_bytes": 1 << 20}
 POLLS = {"role": "polling", "ballot": Ballot(), "quorum_age_ms": 5_000}

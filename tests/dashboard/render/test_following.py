@@ -15,6 +15,7 @@ from tests.voters.client.watch.ports import Ports
 from tests.waiting import until, until_async
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.dashboard.render import renderer, sources
 from trex_paxos.dashboard.render.target import TargetFile
 from trex_paxos.dashboard.render.template import FileTemplate, RenderError
@@ -22,7 +23,6 @@ from trex_paxos.listeners.listener import replica_of
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.client.watch.addresses import addresses_of
-from trex_paxos.voters.driver.errors import Unavailable
 
 SERVERS = "{{ serving('web') | join(' ', 'address') }}"
 

@@ -14,6 +14,7 @@ from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, opens
 from tests.dashboard.tui.staging import settled, staged
 from tests.listeners.nodes import NodeFeed
+from trex_paxos.core.request_errors import NoQuorum
 from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.finding import SIGNS
 from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
@@ -25,7 +26,6 @@ from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, plain, subject
 from trex_paxos.dashboard.tui.widgets.header import Tabs, Top
 from trex_paxos.dashboard.tui.widgets.lines import STYLES, look
 from trex_paxos.dashboard.tui.widgets.pane import Subject
-from trex_paxos.voters.driver.errors import NoQuorum
 
 # --- opening and leaving --------------------------------------------------------------------------
 

@@ -28,8 +28,8 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
+from trex_paxos.core.request_errors import OutcomeUnknown
 from trex_paxos.voters.driver.driver import open_driver
-from trex_paxos.voters.driver.errors import OutcomeUnknown
 
 FAILOVER_S_MAX = 2.0
 """On a machine that has a processor for whoever needs one: see ``queued_s``."""

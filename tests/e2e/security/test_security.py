@@ -27,6 +27,7 @@ from tests.e2e.harness import Ledger, config_of, put, write_for_ever
 from trex_paxos.core.access import Grant
 from trex_paxos.core.credentials import KEYS_FILE, parse_keys
 from trex_paxos.core.metadata.commands import ConfigPut, MemberJoin, encode_command
+from trex_paxos.core.request_errors import Rejected, TooLarge, TrexError, Unauthorized, Unavailable
 from trex_paxos.core.wire.crypto import PeerOpener, Sealer, Signer, StreamOpener
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, frame
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Kind, SealTold, Submit
@@ -35,7 +36,6 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.credentials import Credentials as ListenerCredentials
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.driver import open_driver
-from trex_paxos.voters.driver.errors import Rejected, TooLarge, TrexError, Unauthorized, Unavailable
 
 pytestmark = pytest.mark.anyio
 SOON_S = 90

@@ -23,12 +23,12 @@ from tests.e2e.security.test_limited_commands import CATCH_UP
 from tests.etcd.here import method_named
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.commands import ClaimPut
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.frames import Channel, Framer, Identity
 from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters import do, when
-from trex_paxos.voters.driver.errors import Unauthorized
 
 PATIENT_S = 60
 ALL = {"key": b"\0", "range_end": b"\0"}

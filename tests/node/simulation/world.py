@@ -26,8 +26,8 @@ from trex_paxos.core.node.actions import AskApplied, Send
 from trex_paxos.core.node.labels import label_in
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.voters.client.plans import node_plans
-from trex_paxos.voters.driver.errors import Rejected
 
 NAMES = "abcdef"
 REPORT_AFTER_MS = 800

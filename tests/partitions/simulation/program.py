@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from tests.partitions.simulation.judge import CHECKPOINTS, GROUP
 from tests.partitions.simulation.process import Process
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.voters import do
 from trex_paxos.voters.client.base import keeper_of
-from trex_paxos.voters.driver.errors import TrexError
 
 TTL_S = 3
 STOP_S = 2

@@ -9,8 +9,8 @@ from tests.voters.client.clients import client_of, here, pretend_level  # noqa: 
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.view import holder_key, holder_text
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.voters.client.plans.holds import holding_out, letting_in, why_not_out
-from trex_paxos.voters.driver.errors import Rejected
 
 
 def hold(log, name, why=""):

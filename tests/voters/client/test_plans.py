@@ -22,6 +22,7 @@ from tests.voters.client.clients import (
 )
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.commands import LEVEL
+from trex_paxos.core.request_errors import Behind, NoQuorum, Rejected, Unavailable
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.frames import FrameError, decode_request
 from trex_paxos.core.wire.messages import AppliedWait
@@ -30,7 +31,6 @@ from trex_paxos.voters import do, when
 from trex_paxos.voters.client import wait_applied
 from trex_paxos.voters.client.plans import api as plans_module
 from trex_paxos.voters.client.plans import hand_run, view
-from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected, Unavailable
 from trex_paxos.voters.net import clients
 from trex_paxos.voters.server import listener_waits
 

@@ -18,11 +18,11 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata import queries
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.plans import PLAN_PREFIX
+from trex_paxos.core.request_errors import Behind, Rejected, Unauthorized
 from trex_paxos.core.wire.messages import Query
 from trex_paxos.voters import connect, do
 from trex_paxos.voters.client.plans.hand_run import finished, prepared
 from trex_paxos.voters.client.plans.view import look
-from trex_paxos.voters.driver.errors import Behind, Rejected, Unauthorized
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
 
 pytestmark = pytest.mark.anyio

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 import trex_paxos.voters.driver.local_reads
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
+from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Answer, Query, RefusalReason
 from trex_paxos.voters.client import connect, connect_blocking
 from trex_paxos.voters.driver import driver
-from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 
 SOON_S = 30
 

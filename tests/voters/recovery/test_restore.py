@@ -21,11 +21,11 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.kv.commands import KvDelete, KvPut
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed, split_seed
 from trex_paxos.dashboard.admin.backup import take_stored
 from trex_paxos.listeners import open_listener
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import Unavailable
 from trex_paxos.voters.recovery.restore import encode_life, format_files, read_life
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.startup import directories

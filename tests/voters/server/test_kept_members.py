@@ -17,11 +17,11 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
 from trex_paxos.core.metadata.members.marks import marks_of
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.messages import Kind, RefusalReason, Submit
 from trex_paxos.voters import connect
-from trex_paxos.voters.driver.errors import Unauthorized
 from trex_paxos.voters.recovery.restore import encode_life
 from trex_paxos.voters.server import member_watch
 from trex_paxos.voters.server.members.lease_guard import LeaseGuard

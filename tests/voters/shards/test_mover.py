@@ -11,11 +11,11 @@ from tests.linear.accounts import Accounts, name_in
 from tests.voters.shards.sets import StoppedError, group_set, stop_after
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.calls import ShardsInit
+from trex_paxos.core.request_errors import NoQuorum, Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.service.calls.origin import Origin
 from trex_paxos.service.shards import machine as sharded
 from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.service.shards.mover import Mover
-from trex_paxos.voters.driver.errors import NoQuorum, Rejected, TrexError, Unauthorized, Unavailable
 
 ANN = name_in(0)
 """An account of the first group."""

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
 from trex_paxos.core.metadata.members.marks import Marks
 from trex_paxos.core.metadata.nodes.status import why_taken
+from trex_paxos.core.request_errors import Fenced, Rejected, TrexError, Unauthorized
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.logs import log_event
@@ -42,7 +43,6 @@ from trex_paxos.voters.client.registration import (
     pause,
 )
 from trex_paxos.voters.driver.connection_state import clock_s
-from trex_paxos.voters.driver.errors import Fenced, Rejected, TrexError, Unauthorized
 
 # ruff: noqa: SLF001 - a registration's private parts are for its holder
 

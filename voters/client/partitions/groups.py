@@ -26,6 +26,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.partitions import layout, steps
 from trex_paxos.core.metadata.partitions.layout import Drain, Keys, Presence, record_of
 from trex_paxos.core.metadata.partitions.view import GroupInfo, WorkerInfo, info_of
+from trex_paxos.core.request_errors import Behind, NotGranted, Rejected, Unauthorized
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient, revoke_within
 from trex_paxos.voters.client.leases import LeaseKeeper
@@ -42,7 +43,6 @@ from trex_paxos.voters.client.partitions.worker import (
 )
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import grant_held_by, known_grant
-from trex_paxos.voters.driver.errors import Behind, NotGranted, Rejected, Unauthorized
 
 STOP_S: Final = 30.0
 """Default seconds after which a function that has not stopped is reported."""

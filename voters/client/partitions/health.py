@@ -27,11 +27,11 @@ from trex_paxos.core.metadata.partitions.layout import (
     record_of,
     records_below,
 )
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import Signal
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 LOOK_S: Final = 1.0
 """Seconds between two checks of the partitions' functions, while the worker has failures or limits

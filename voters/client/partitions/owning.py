@@ -15,13 +15,13 @@ from anyio.abc import TaskGroup
 from trex_paxos.core.metadata.commands import Txn, TxnDone
 from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import Assigned, Keys, Owner, record_of
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 WAITS_MAX: Final = 4096
 """A worker waits for this many partitions at a time, since a leader limits such waits."""

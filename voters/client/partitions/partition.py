@@ -14,10 +14,10 @@ import anyio
 from trex_paxos.core.metadata.commands import ConfigCompare
 from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import Keys
+from trex_paxos.core.request_errors import Fenced
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.partitions.waiting import despite_cancellation
-from trex_paxos.voters.driver.errors import Fenced
 
 E = TypeVar("E", asyncio.Event, threading.Event)
 P = ParamSpec("P")

@@ -27,12 +27,12 @@ from trex_paxos.core.metadata.partitions.layout import (
     text_of,
 )
 from trex_paxos.core.metadata.partitions.planning import Seen, planned, tidying
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient, revoke_within
 from trex_paxos.voters.client.partitions.health import read_health, record_deaths
 from trex_paxos.voters.client.partitions.waiting import LOG, KeyWatches, Signal, changed, pause
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 YIELD_S: Final = 1.0
 """Seconds for which a worker on probation (one that joined after a death in the group) leaves the

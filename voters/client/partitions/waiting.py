@@ -12,9 +12,9 @@ from typing import Final, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.runtime.logs import spell_out
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.driver.errors import TrexError
 
 LOG: Final = logging.getLogger("trex.client.partitions")
 LOG.addFilter(spell_out)

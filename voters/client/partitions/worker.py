@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.partitions.layout import (
     record_of,
     text_of,
 )
+from trex_paxos.core.request_errors import Behind, Fenced, Rejected, TrexError
 from trex_paxos.runtime.aio.own_task import error_of_block, in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
@@ -35,7 +36,6 @@ from trex_paxos.voters.client.partitions.runs import Runs
 from trex_paxos.voters.client.partitions.waiting import LOG, Signal, changed, pause
 from trex_paxos.voters.client.registration import EXPIRY_S
 from trex_paxos.voters.driver.connection_state import clock_s, now_ms
-from trex_paxos.voters.driver.errors import Behind, Fenced, Rejected, TrexError
 
 LEAVE_S: Final = 5.0
 """Seconds that a worker's last requests may take. After that, the lease is left to expire."""

@@ -24,6 +24,7 @@ from trex_paxos.core.metadata.nodes.steps import LEAVES_MAX, cancellation
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
+from trex_paxos.core.request_errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans import holds, may_stop, node_plans
@@ -42,7 +43,6 @@ from trex_paxos.voters.client.plans.view import RingView, look, look_at_ring, re
 from trex_paxos.voters.client.rings import Rings
 from trex_paxos.voters.client.threaded import Threaded, blocking
 from trex_paxos.voters.client.wait_applied import wait_applied
-from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 LOOK_S: Final = 2.0
 """While a plan waits for members, the client checks for other changes at this interval."""

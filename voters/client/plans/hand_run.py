@@ -44,10 +44,10 @@ from trex_paxos.core.metadata.rings.specs import (
     SETTINGS,
     key_of,
 )
+from trex_paxos.core.request_errors import Rejected
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.plans.view import RingView, refused, without_slots
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Rejected
 
 NEAR_MAX: Final = TXN_COMPARES_MAX - 8
 """Maximum number of members whose existence is checked when a plan is finished."""

@@ -19,12 +19,12 @@ from trex_paxos.core.metadata.commands import ConfigDelete, ConfigPut, MemberCom
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.request_errors import Behind, NoQuorum, Rejected
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.node_plans import LOOK_S, has_held, node_in
 from trex_paxos.voters.client.plans.view import look, refused
 from trex_paxos.voters.driver.connection_state import now_ms
 from trex_paxos.voters.driver.driver import known_grant
-from trex_paxos.voters.driver.errors import Behind, NoQuorum, Rejected
 
 NO_REASON: Final = "no reason was given"
 TRIES_MAX: Final = 20

@@ -15,12 +15,12 @@ import anyio
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import health, notes
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.core.wire.messages import APPLIED_NAMES_MAX
 from trex_paxos.voters import do
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.view import look
 from trex_paxos.voters.client.wait_applied import PAUSE_S, ask_applied
-from trex_paxos.voters.driver.errors import Rejected, TrexError
 
 RUNNING_S: Final = 5.0
 """How long a node may take to show that it is running."""

@@ -25,11 +25,11 @@ from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.node.actions import AskApplied, Failed, Outcome, Send, Sent
 from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.core.node.runner import Runner
+from trex_paxos.core.request_errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.plans.view import RingView, look, refused
 from trex_paxos.voters.client.wait_applied import ask_applied
 from trex_paxos.voters.driver.connection_state import now_ms
-from trex_paxos.voters.driver.errors import Behind, NoQuorum, OutcomeUnknown, Rejected
 
 LOOK_S: Final = 0.5
 """While a client waits for nodes, the client reads the nodes' ring at this interval."""

@@ -44,11 +44,11 @@ from trex_paxos.core.metadata.rings.specs import (
     ring_name_of,
     spans_of,
 )
+from trex_paxos.core.request_errors import Rejected, Unauthorized
 from trex_paxos.voters import when
 from trex_paxos.voters.client.base import BaseClient, Rows, unknown_ring
 from trex_paxos.voters.client.rings import Rings
 from trex_paxos.voters.driver.driver import grant_held_by, known_grant
-from trex_paxos.voters.driver.errors import Rejected, Unauthorized
 
 
 class RingView(msgspec.Struct, frozen=True):

@@ -28,6 +28,7 @@ from trex_paxos.core.access import SCHEME, Grant, holder_of
 from trex_paxos.core.addresses import is_loopback
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, why_not_good
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.runtime.credentials import (
     Credentials,
     TlsFault,
@@ -38,7 +39,6 @@ from trex_paxos.runtime.credentials import (
 )
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
-from trex_paxos.voters.driver.errors import Unauthorized
 
 VARIABLE: Final = "TREX_VIA"
 _UNIX: Final = "unix:"

@@ -9,8 +9,8 @@ import h11
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.voters.client.watch.addresses import PortAddress, Streams
-from trex_paxos.voters.driver.errors import Unauthorized
 
 READ_BYTES: Final = 256 << 10
 TEXT_BYTES_MAX: Final = 2 << 30

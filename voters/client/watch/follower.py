@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, NoReturn
 from trex_paxos.core.access import cut, why_unreadable
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
+from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
@@ -30,7 +31,6 @@ from trex_paxos.voters.client.watch.exchange import (
 )
 from trex_paxos.voters.client.watch.http_port import http_news
 from trex_paxos.voters.client.watch.position import News, WatchPosition, WholeState
-from trex_paxos.voters.driver.errors import Unauthorized, Unavailable
 
 LOG: Final = logging.getLogger("trex.client")
 AHEAD_LOG: Final = logging.getLogger("trex.client.watch")

@@ -15,6 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 import anyio
 
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.runtime.aio.loop_thread import (
     Closable,
     LoopEndedError,
@@ -25,7 +26,6 @@ from trex_paxos.runtime.deliveries import Delivery
 from trex_paxos.voters.client.watch.addresses import Via, addresses_of
 from trex_paxos.voters.client.watch.follower import OUTAGE_S, PortFollower, WatchQuestion
 from trex_paxos.voters.driver.driver import Driver, credentials_of, until_closed
-from trex_paxos.voters.driver.errors import Unavailable
 
 AHEAD_MAX: Final = 64
 """Maximum number of deliveries that wait for the reader."""

@@ -193,7 +193,7 @@ def partitions_drain(
     process id) is forgotten, when no worker has run under it for a day. Exit code 4: WORKER still
     owned partitions at the deadline, and stays drained.
     """
-    from trex_paxos.voters.driver.errors import Behind
+    from trex_paxos.core.request_errors import Behind
 
     async def drain(client: Client) -> None:
         try:

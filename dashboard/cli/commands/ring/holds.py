@@ -39,7 +39,7 @@ def ring_hold_out(
     undo = f"`trex ring let-in {shlex.quote(node)}` ends the hold"
 
     async def work(client: Client) -> Rows:
-        from trex_paxos.voters.driver.errors import Behind
+        from trex_paxos.core.request_errors import Behind
 
         await check_ring(client, node, name)
         try:

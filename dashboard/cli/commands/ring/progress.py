@@ -66,7 +66,7 @@ async def run_plans(
     """
     import anyio
 
-    from trex_paxos.voters.driver.errors import Behind, Rejected
+    from trex_paxos.core.request_errors import Behind, Rejected
 
     ends_s = anyio.current_time() + (math.inf if deadline_s is None else deadline_s)
     rows: Rows = []

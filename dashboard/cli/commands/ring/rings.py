@@ -173,7 +173,7 @@ async def _why_not_stop(client: Client, members: list[str], wait_s: float) -> st
 
     import anyio
 
-    from trex_paxos.voters.driver.errors import OutcomeUnknown, Unavailable
+    from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
 
     ends_s, said, pause_s = anyio.current_time() + wait_s, "", ASK_AGAIN_S
     while True:

@@ -61,6 +61,8 @@ _SCALARS: Final = {
 _CONTAINERS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in (tuple, list, set, frozenset, dict)
 }
+_LOGGED_MODULES: Final = {"trex_paxos.core.request_errors": "trex_paxos.voters.driver.errors"}
+"""The names that results give to modules with TRex's own errors: those of older voters."""
 
 
 def is_listed(error: BaseException, service: Service) -> bool:
@@ -134,6 +136,7 @@ def _lineage(kind: type, service: Service) -> Iterator[_Place]:
 
 def _place(kind: type, base: type) -> _Place:
     module = "" if kind.__module__ == base.__module__ else kind.__module__
+    module = _LOGGED_MODULES.get(module, module)
     return base.__name__, module, "" if kind is base else kind.__qualname__
 
 

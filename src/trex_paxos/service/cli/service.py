@@ -102,12 +102,12 @@ def _taken(call: Call, what: str = "a dump") -> list[Seed]:
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
+    from trex_paxos.core.request_errors import TrexError, Unauthorized
     from trex_paxos.core.seed import decode_seed
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.service.shards.groups import open_groups
     from trex_paxos.voters.driver.driver import grant_held_by
-    from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
     files, seeds = read_groups(call), []
 

@@ -15,6 +15,7 @@ from typing import Final, Self
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.metadata.calls import BUCKETS
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.dashboard.cli.common import Rows, say
 from trex_paxos.dashboard.fmt import plural, size, visible
 from trex_paxos.service.shards.groups import (
@@ -25,7 +26,6 @@ from trex_paxos.service.shards.groups import (
     why_unserved,
 )
 from trex_paxos.service.shards.mover import BucketProgress, Mover
-from trex_paxos.voters.driver.errors import TrexError
 
 RANGES_SHOWN: Final = 6
 """A table shows this many ranges of a group's buckets. The JSON output has all ranges."""

@@ -220,11 +220,11 @@ def _run(
     import asyncio
 
     from trex_paxos.core.machine import SERVICE_PREFIX
+    from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
     from trex_paxos.dashboard.fmt import plural
     from trex_paxos.service.cli.shard_views import ProgressLine, ShardSurvey
     from trex_paxos.service.shards.groups import open_groups
     from trex_paxos.service.shards.mover import Mover
-    from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, Unavailable
 
     progress = ProgressLine()
 

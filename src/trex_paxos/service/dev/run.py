@@ -10,13 +10,13 @@ from typing import Final, TextIO
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import SERVICE_PREFIX
+from trex_paxos.core.request_errors import TrexError
 from trex_paxos.dashboard.dev.run import START_S, DevCluster, DevFailedError, DevService
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import load_service, service_of
 from trex_paxos.service.shards.groups import find_groups, open_groups
 from trex_paxos.service.shards.mover import Mover
-from trex_paxos.voters.driver.errors import TrexError
 
 STATE_EVENT: Final = "service.state.unrestorable"
 """The event with which a voter reports that a command has left a state that cannot be restored."""

@@ -18,6 +18,7 @@ from starlette.responses import Response
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import Declined, Lost, Moved, Raised, Returned
+from trex_paxos.core.request_errors import TrexError, Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Answer
 from trex_paxos.listeners.http.app import SERVICE_PATH
 from trex_paxos.listeners.http.parameters import asked
@@ -34,7 +35,6 @@ from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError
 from trex_paxos.service.values.for_callers.results import json_of_result
 from trex_paxos.voters.driver.driver import Driver
-from trex_paxos.voters.driver.errors import TrexError, Unauthorized
 
 DESCRIBE_S: Final = 3.0
 """How long the OpenAPI document waits for a voter to describe the methods, in seconds."""

@@ -22,12 +22,12 @@ from trex_paxos.core.metadata.calls import (
     encode_request,
 )
 from trex_paxos.core.metadata.commands import CommandError
+from trex_paxos.core.request_errors import OutcomeUnknown, Rejected, TrexError
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.service.shards.buckets import GroupReport, GroupTable
 from trex_paxos.voters.driver.driver import IN_FLIGHT_MAX, Driver
-from trex_paxos.voters.driver.errors import OutcomeUnknown, Rejected, TrexError
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None
 """The folder of credentials for one cluster, or a list of folders for several clusters."""

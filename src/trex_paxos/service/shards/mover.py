@@ -26,6 +26,7 @@ from trex_paxos.core.metadata.calls import (
     encode_request,
     moved_to,
 )
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.service.calls.origin import versions_in_words
 from trex_paxos.service.shards.buckets import StepResult, founded, last_step
@@ -39,7 +40,6 @@ from trex_paxos.service.shards.groups import (
     why_unserved,
 )
 from trex_paxos.voters.driver.driver import grant_held_by
-from trex_paxos.voters.driver.errors import Rejected, TrexError, Unauthorized, Unavailable
 
 MOVES_MAX: Final = 3
 """A mover that has moved one bucket this often, and finds the bucket back again, concludes that

@@ -23,6 +23,7 @@ from trex_paxos.core.metadata.calls import (
     encode_request,
     moved_to,
 )
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
 from trex_paxos.core.wire.messages import Answer, Outcome
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.service.shards.groups import (
@@ -34,7 +35,6 @@ from trex_paxos.service.shards.groups import (
 )
 from trex_paxos.voters.driver.deadlines import loop_time
 from trex_paxos.voters.driver.driver import check_usable, contact_of, reaches_no_voter
-from trex_paxos.voters.driver.errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
 from trex_paxos.voters.driver.pipeline import Ticket
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
 

@@ -1,17 +1,14 @@
 """The errors that a request to the cluster can end with.
 
-Programs import them from :mod:`trex_paxos.voters`.
+Programs import them from :mod:`trex_paxos.voters` or :mod:`trex_paxos.engine`.
 """
 
 from __future__ import annotations
 
 # ruff: noqa: N818 - these names are public API
-from typing import TYPE_CHECKING, ClassVar
+from typing import Any, ClassVar
 
 from trex_paxos.core.errors import BaseTrexError
-
-if TYPE_CHECKING:
-    from trex_paxos.voters.driver.pipeline import Ticket
 
 
 class TrexError(BaseTrexError):
@@ -89,6 +86,7 @@ class Failed(Rejected):
     """
 
     ran = True
+    _is_logged = True
 
     def __init__(
         self, reason: str, detail: str = "", slot: int = 0, message: str = "", undone: bool = True
@@ -106,7 +104,16 @@ class Failed(Rejected):
             return raised
         if not self.undone:
             return f"{raised}. What it changed before that is kept"
+        if not self._is_logged:
+            return f"{raised}. Its state is as before"
         return f"{raised}. Its state is as before. The traceback is in the log of each voter"
+
+
+def with_cause(error: Failed, cause: BaseException | None) -> Failed:
+    """``error`` for a machine in this process. No log has the traceback, but ``cause`` has."""
+    error.__cause__ = cause
+    error._is_logged = False  # noqa: SLF001 - not part of the public class
+    return error
 
 
 class ResultLost(TrexError):
@@ -166,7 +173,7 @@ class OutcomeUnknown(TrexError):
     without the advice for programmers. A pickled copy has no ``token``, and cannot be resolved.
     """
 
-    def __init__(self, summary: str, token: Ticket | None, advice: str = "") -> None:
+    def __init__(self, summary: str, token: Any, advice: str = "") -> None:  # noqa: ANN401 - a driver's Ticket
         super().__init__(f"{summary}; {advice}" if advice else summary)
         self.summary = summary
         self.token = token
