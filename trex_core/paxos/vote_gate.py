@@ -1,0 +1,121 @@
+"""The rule "step, check, store, and only then vote" (R5), for every shell of the algorithm.
+
+A vote promises that the voter will remember the vote. If the vote left first and the voter then
+crashed, the voter could contradict the vote after the restart, and two values could be committed
+for one slot. The voter, the engine and the simulator all run the algorithm through this class.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step
+from trex_paxos.core.paxos.invariants import check_step
+from trex_paxos.core.paxos.state import Config, Effects, Event, FixedRecord, Record, Send, State
+from trex_paxos.core.wire.messages import VOTES, Accepted
+
+_NEVER_TICK: Final = 1 << 63
+FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
+"""Maximum time that records of ``fixed`` (committed) slots are held back, so that they share the
+sync of the next vote. A sync of their own would delay that vote. This is safe: a majority already
+has the values on disk as accepted, and a voter that crashes meanwhile learns again that they are
+committed. The limit exists because archives read these records from the journal, and must find them
+when a voter that missed the slots asks. Other records wait one tick.
+"""
+
+
+class HaltedError(BaseTrexError):
+    """The algorithm requires this voter to stop permanently (``State.halted``)."""
+
+
+class VoteGate:
+    """The state of one voter's algorithm, with the records and votes that wait for the disk."""
+
+    def __init__(self, config: Config, state: State) -> None:
+        self.config = config
+        self.state = state
+        self.records: list[Record] = []
+        """The records whose write has not begun."""
+        self.votes: list[Send] = []
+        """The votes whose write has not begun."""
+        self._held: deque[tuple[int, list[Send]]] = deque()
+        """The votes whose write has begun, by the number of that write."""
+        self._due_tick = _NEVER_TICK
+        """When to write the records if no vote needs them earlier."""
+
+    def step(self, event: Event) -> Effects:
+        """Run ``event`` through the algorithm, and return the effects that may be carried out at
+        once. Records and votes stay here, for :meth:`write` and :meth:`release`.
+
+        Raises ``InvariantViolation`` if the step breaks a rule of the protocol, and
+        :class:`HaltedError` if this voter must stop. Such a step has no effect.
+        """
+        before = self.state
+        after, effects = step(self.config, before, event)
+        check_step(self.config, before, event, after, effects)
+        if after.halted:
+            raise HaltedError(after.halted)
+        self.state = after
+        for record in effects.records:
+            self.records.append(record)
+            held_ticks = FIXED_HELD_TICKS if type(record) is FixedRecord else 1
+            self._due_tick = min(self._due_tick, after.tick + held_ticks)
+        at_once = []
+        for send in effects.sends:
+            if type(send.message) in VOTES:
+                self._hold(send)
+            else:
+                at_once.append(send)
+        return Effects((), tuple(at_once), effects.fixed, effects.catchups)
+
+    def _hold(self, send: Send) -> None:
+        """Hold a vote. Votes for adjacent ranges of slots are merged."""
+        message = send.message
+        if self.votes and isinstance(message, Accepted):
+            last = self.votes[-1]
+            held = last.message
+            if (
+                last.to == send.to
+                and isinstance(held, Accepted)
+                and held.ballot == message.ballot
+                and held.last + 1 == message.first
+            ):
+                merged = Accepted(held.ballot, held.first, message.last)
+                self.votes[-1] = Send(send.to, merged)
+                return
+        self.votes.append(send)
+
+    def hurry(self) -> None:
+        """Make the next :meth:`write` store the records, even if no vote waits."""
+        self._due_tick = 0
+
+    def write(self, store: Callable[[list[Record]], int]) -> None:
+        """Pass the records to ``store``, if a vote waits or the records are due.
+
+        ``store`` begins to write them, and returns the number of the write that makes all records
+        so far durable. For an empty list, that is an earlier write, which may be finished already.
+        So call :meth:`release` afterwards.
+        """
+        if not self.votes and self.state.tick < self._due_tick:
+            return
+        records, self.records = self.records, []
+        number = store(records)
+        self._due_tick = _NEVER_TICK
+        if self.votes:
+            self._held.append((number, self.votes))
+            self.votes = []
+
+    def release(self, stored: int) -> list[Send]:
+        """The votes that may be sent, now that all writes up to number ``stored`` are durable."""
+        votes: list[Send] = []
+        while self._held and self._held[0][0] <= stored:
+            votes += self._held.popleft()[1]
+        return votes
+
+    @property
+    def oldest_write(self) -> int:
+        """The number of the oldest write for which votes wait; 0 if none do."""
+        return self._held[0][0] if self._held else 0
