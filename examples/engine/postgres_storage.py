@@ -1,0 +1,42 @@
+"""The records of one voter in PostgreSQL. Run this file to check the class."""
+
+import os
+from collections.abc import Sequence
+
+import psycopg
+
+from trex_paxos.testing import check_storage
+
+
+class PostgresStorage:
+    def __init__(self, url: str) -> None:
+        # Never reconnect: the lock ends with the connection, and so must the engine.
+        self.db = psycopg.connect(url, autocommit=True)
+        (is_ours,) = self.db.execute("SELECT pg_try_advisory_lock(hashtext('paxos'))").fetchone()
+        if not is_ours:
+            self.db.close()
+            raise RuntimeError("Another engine uses this database. Stop that engine first")
+        self.db.execute("SET synchronous_commit = on")
+        self.db.execute("CREATE TABLE IF NOT EXISTS paxos (id bigserial PRIMARY KEY, record bytea)")
+
+    def load(self) -> list[bytes]:
+        return [record for (record,) in self.db.execute("SELECT record FROM paxos ORDER BY id")]
+
+    def append(self, records: Sequence[bytes]) -> None:
+        with self.db.transaction():
+            for record in records:
+                self.db.execute("INSERT INTO paxos (record) VALUES (%s)", [record])
+
+    def replace(self, records: Sequence[bytes]) -> None:
+        with self.db.transaction():
+            self.db.execute("DELETE FROM paxos")
+            self.append(records)
+
+    def close(self) -> None:
+        if not self.db.closed:
+            self.db.execute("SELECT pg_advisory_unlock_all()")  # closing alone frees it later
+        self.db.close()
+
+
+if __name__ == "__main__":
+    print(check_storage(lambda: PostgresStorage(os.environ["DATABASE_URL"])))
