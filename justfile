@@ -113,6 +113,10 @@ bench *args:
 bench-peers *args:
     .venv/bin/python -m benchmarks.peers {{args}}
 
+# five engines, PySyncObj and five voters in turns: commits a second, and one caller's latency
+bench-engine *args:
+    .venv/bin/python -m benchmarks.engine {{args}}
+
 # 300 nodes of a store: deaths, returns and joins; then 50 of them beside Serf, if that is installed
 bench-nodes *args:
     .venv/bin/python -m benchmarks.nodes {{args}}

@@ -1,0 +1,144 @@
+"""One process with ``open_engine``, ``SqliteStorage`` and its share of the callers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from multiprocessing.connection import Connection
+
+import msgspec
+import uvloop
+from trex_paxos.engine import EngineVoter, SqliteStorage, format_storage, open_engine
+
+from benchmarks.engine.network import TcpNetwork
+from benchmarks.engine.work import (
+    CALLERS,
+    DEADLINE_S,
+    HOST,
+    KEY_BYTES,
+    VOTERS,
+    Commit,
+    Layout,
+    command_of,
+)
+
+LARGE_VALUE = b"x" * (64 << 10)
+
+
+class Values:
+    """The machine: a dictionary, with the plain snapshot that a user would write first."""
+
+    def __init__(self) -> None:
+        self._values: dict[bytes, bytes] = {}
+
+    def apply(self, _slot: int, command: bytes) -> bytes:
+        """Set a key."""
+        self._values[command[:KEY_BYTES]] = command[KEY_BYTES:]
+        return b""
+
+    def query(self, _query: bytes) -> bytes:
+        """The size of all values, in digits."""
+        return b"%d" % sum(map(len, self._values.values()))
+
+    def snapshot(self) -> list[bytes]:
+        """All keys and values."""
+        return [msgspec.msgpack.encode(self._values)]
+
+    def restore(self, data: bytes) -> None:
+        """Replace all keys and values."""
+        self._values = msgspec.msgpack.decode(data)
+
+
+class Controls:
+    """What the benchmark may call. A command that fails ends the benchmark."""
+
+    def __init__(self, voter: EngineVoter) -> None:
+        self._voter = voter
+        self._calling = False
+        self._callers: list[asyncio.Task[list[Commit]]] = []
+
+    async def leader(self) -> int | None:
+        """The leader that this voter knows."""
+        return self._voter.leader
+
+    async def elections(self) -> int:
+        """How often this voter has seen the ballot change."""
+        return self._voter.status().elections
+
+    async def state_bytes(self) -> int:
+        """The size of the state. The query is linearizable, so it waits for any catch-up."""
+        return int(await self._voter.query(b"size", deadline_s=DEADLINE_S))
+
+    async def start_callers(self, callers: range) -> None:
+        """Start callers that each submit one command after another."""
+        self._calling = True
+        self._callers = [asyncio.create_task(self._call(caller)) for caller in callers]
+
+    async def _call(self, caller: int) -> list[Commit]:
+        commits: list[Commit] = []
+        while self._calling or not commits:
+            began_s = time.monotonic()
+            await self._voter.submit(command_of(caller, len(commits)), deadline_s=DEADLINE_S)
+            commits.append((began_s, time.monotonic()))
+        return commits
+
+    async def stop_callers(self) -> list[Commit]:
+        """Stop the callers, and return their commits."""
+        self._calling = False
+        results = await asyncio.gather(*self._callers)
+        self._callers = []
+        return [commit for some in results for commit in some]
+
+    async def overwrite(self, commands: int) -> None:
+        """Submit so many commands on a few keys. No times are kept, since they would use memory."""
+        await self._submit_all(command_of(0, count) for count in range(commands))
+
+    async def grow(self, mib: int) -> None:
+        """Add so much to the state, under keys that no caller uses."""
+        keys = range((mib << 20) // len(LARGE_VALUE))
+        await self._submit_all(b"L" + key.to_bytes(KEY_BYTES - 1) + LARGE_VALUE for key in keys)
+
+    async def _submit_all(self, commands: Iterator[bytes]) -> None:
+        async def call() -> None:
+            for command in commands:
+                await self._voter.submit(command, deadline_s=DEADLINE_S)
+
+        await asyncio.gather(*(call() for _ in range(CALLERS // len(VOTERS))))
+
+
+async def _serve(number: int, layout: Layout, storage: SqliteStorage, pipe: Connection) -> None:
+    network = TcpNetwork(layout.ports)
+    server = await asyncio.start_server(  # noqa: TID251 - it closes only as the process ends
+        network.accept, HOST, layout.ports[number]
+    )
+    with closing(server):
+        async with open_engine(Values(), storage, network) as voter:
+            controls = Controls(voter)
+            called = asyncio.Queue[tuple[str, tuple[object, ...]] | None]()
+
+            def read_call() -> None:
+                try:
+                    called.put_nowait(pipe.recv())
+                except (EOFError, ConnectionError):  # the benchmark was killed
+                    called.put_nowait(None)
+
+            asyncio.get_running_loop().add_reader(pipe.fileno(), read_call)
+            os.set_blocking(pipe.fileno(), True)  # uvloop has changed it, and answers can be large
+            pipe.send(None)
+            while call := await called.get():
+                method, arguments = call
+                pipe.send(await getattr(controls, method)(*arguments))
+
+
+def run(number: int, layout: Layout, pipe: Connection) -> None:
+    """Be voter ``number`` until the benchmark ends."""
+    folder = layout.folder(number)
+    is_new = not folder.exists()
+    folder.mkdir(exist_ok=True)
+    with SqliteStorage(folder / "engine.sqlite") as storage:
+        if is_new:
+            format_storage(storage, layout.cluster_id, voter=number, voters=VOTERS)
+        uvloop.run(_serve(number, layout, storage, pipe))
