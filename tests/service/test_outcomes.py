@@ -12,7 +12,7 @@ from trex_paxos.core.levels import SERVICES_LEVEL
 from trex_paxos.service import command
 from trex_paxos.service.calls.outcomes import error_of, raised_of
 from trex_paxos.service.definition.service import service_of
-from trex_paxos.voters import ConfigError, Fenced
+from trex_paxos.voters import ConfigError, Fenced, Rejected
 
 
 class BankError(Exception):
@@ -123,6 +123,12 @@ class ListsTheRoot(Bank):
 def test_an_error_of_trex_is_logged_with_the_bytes_of_version_0_2_0(kind, digest):
     raised = raised_of(kind("x"), service_of(ListsAll), level=SERVICES_LEVEL)
     assert hashlib.sha256(raised.arguments).hexdigest().startswith(digest)
+
+
+def test_an_error_that_moved_into_the_core_is_logged_with_the_bytes_of_version_0_6_0():
+    raised = raised_of(Rejected("x"), service_of(ListsAll), level=SERVICES_LEVEL)
+    assert hashlib.sha256(raised.arguments).hexdigest().startswith("778a1ff0c95402fb")
+    assert type(error_of(raised, service_of(ListsAll))) is Rejected
 
 
 def test_a_service_may_list_the_root_of_the_errors():
