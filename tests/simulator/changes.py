@@ -524,7 +524,7 @@ def removed_voter_stops_nobody(core: ModuleType, check_steps: bool = True) -> No
     table.step(1, Receive(2, damaged.incarnation, damaged.boot, report))
     table.settle((1, 3), ticks=SETTLE_TICKS)
     expect(_voters(table) == (1,), f"voter 1 votes alone: {table.describe()}")
-    expect(table.leads(1), f"and leads: {table.seats[1].state.halted}")
+    expect(table.leads(1), f"and leads: {table.seats[1].halted}")
 
 
 def address_is_known_at_once(core: ModuleType, check_steps: bool = True) -> None:

@@ -74,8 +74,8 @@ class Options(msgspec.Struct, frozen=True):
     mtu_one_way: bool = False
     sync_min_us: int = 200
     sync_span_us: int = 2_000
-    fixed_held_us: int = 0
-    """How long records of what is fixed wait for a vote whose sync takes them along."""
+    holds_records: bool = False
+    """Whether records wait for the sync of a vote as long as the gate allows, or are hurried."""
     spares: bool = False
     """Whether leaders hold and merge Accepts for followers that a commit does not need."""
     boundary_crash: float = 0.0
@@ -181,7 +181,7 @@ def draw(seed: int, events: int = 2_000) -> Options:
         calm_us=rng.choice((0, 60_000, 150_000, 150_000)),
         loss_after=rng.choice((0.0, 0.0, 0.05, 0.15)),
         heal_all=rng.random() < 0.6,
-        fixed_held_us=rng.choice((0, 0, 20_000, 60_000)),
+        holds_records=rng.choice((False, False, True, True)),
         told_ended=rng.choice((0.0, 0.5, 1.0)),
     )
     if not options.small_limits:  # an era would begin too late to be seen
@@ -219,7 +219,7 @@ SWITCHES = (
     "corruption",
     "stream_loss",
     "connection_failure",
-    "fixed_held_us",
+    "holds_records",
     "told_ended",
     "boundary_crash",
     "torn",

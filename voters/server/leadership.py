@@ -5,9 +5,7 @@ leading. The object holds the pending commands, linearizable reads and lease ren
 clock and the members' controller. The object does not run the algorithm, but returns proposals and
 heartbeat rounds as events, and the voter's loop applies them.
 
-A linearizable read or a lease renewal is answered when three conditions hold: an accept quorum has
-acknowledged a heartbeat round that began after the request arrived, all slots that this leader
-recovered are committed, and all slots that were committed when the request arrived are applied.
+A linearizable read or a lease renewal is answered when the conditions of ``paxos.reads`` hold.
 
 Renewals have a queue of their own, and their own time in each turn. So reads do not delay them.
 
@@ -32,6 +30,7 @@ from trex_paxos.core.metadata.calls import is_service
 from trex_paxos.core.metadata.commands import ATTRIBUTE_BYTES_MAX, LeaseExpire, encode_command
 from trex_paxos.core.metadata.members.controller import MemberController
 from trex_paxos.core.paxos.algorithm import window_left
+from trex_paxos.core.paxos.reads import last_recovered, read_index
 from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, State, voters_now
 from trex_paxos.core.quorum import Tally
 from trex_paxos.core.replica import name_of
@@ -75,8 +74,6 @@ RECONNECT_S_MAX: Final = 60.0
 """For at most this many seconds, a new leader ends no lease while a crowd waits to connect.
 Reconnecting 4,096 lease holders takes about 22 s of one core.
 """
-ROUNDS_IN_FLIGHT_MAX: Final = 2
-"""Maximum number of unacknowledged heartbeat rounds for reads. Later reads share the next round."""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
 STEP_BYTES_MAX: Final = 2 * ATTRIBUTE_BYTES_MAX
@@ -142,7 +139,7 @@ class Leadership:
         commit. ``keys`` is needed if a caller may ask for the stream keys.
         """
         self.ballot: Final = role.ballot
-        self.barrier: Final = max(role.barrier, role.next_slot - 1)
+        self.barrier: Final = last_recovered(role)
         """The last slot that this leader recovered. This slot must be committed before any read is
         answered.
         """
@@ -340,20 +337,17 @@ class Leadership:
             self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
             return
         queue = self.renewals if isinstance(request, Renew | LeaseQuery) else self.reads
-        if not queue.add(QueuedRead(caller, request, role.beat, max(state.fixed, self.barrier))):
+        if not queue.add(QueuedRead(caller, request, read_index(state, role, self.barrier))):
             self._refuse(caller, request.id, RefusalReason.BUSY, TOO_MANY_READS)
 
     def next_round(self, role: Leader) -> Beat | None:
-        """The event for a new heartbeat round, if a read arrived after the latest round began, or
-        if the lease clock needs a round: the ticks of a busy leader are late, and so are the
-        rounds. Otherwise None. Reads get no new round while ROUNDS_IN_FLIGHT_MAX rounds are
-        unacknowledged.
+        """The event for a new heartbeat round, if a read needs one, or if the lease clock does: the
+        ticks of a busy leader are late, and so are the rounds. Otherwise None.
         """
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
             return Beat()
-        is_needed = self.reads.needs_round(role.beat) or self.renewals.needs_round(role.beat)
-        if is_needed and role.beat - role.beat_acked < ROUNDS_IN_FLIGHT_MAX:
+        if self.reads.needs_round(role) or self.renewals.needs_round(role):
             return Beat()
         return None
 

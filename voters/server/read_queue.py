@@ -14,6 +14,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from trex_paxos.core.paxos.reads import ReadIndex
+from trex_paxos.core.paxos.state import Leader
 from trex_paxos.core.wire.messages import (
     Await,
     AwaitEnd,
@@ -46,12 +48,11 @@ Read: TypeAlias = Query | SessionQuery | Renew | LeaseQuery | Await | AwaitEnd |
 
 
 class QueuedRead(msgspec.Struct):
-    """A request that waits for a heartbeat round after ``after_beat``, and for slot ``applied``."""
+    """A request that waits until ``index`` is reached."""
 
     caller: Caller
     request: Read
-    after_beat: int
-    applied: int
+    index: ReadIndex
     ready_s: float = 0.0
 
 
@@ -92,16 +93,16 @@ class ReadQueue:
         serial = caller.holder.serial
         return self._ready_counts[serial] < FEW_READS or caller not in self._ready[serial]
 
-    def needs_round(self, beat: int) -> bool:
-        """True if a request has arrived since the heartbeat round ``beat`` began."""
-        return bool(self.unconfirmed) and self.unconfirmed[-1].after_beat == beat
+    def needs_round(self, role: Leader) -> bool:
+        """True if the leader should begin a heartbeat round for the newest request."""
+        return bool(self.unconfirmed) and self.unconfirmed[-1].index.needs_round(role)
 
     def confirm(self, beat_acked: int, applied: int, now_s: float) -> None:
         """Mark as ready the requests that need no more than the heartbeat round ``beat_acked`` and
         slot ``applied``.
         """
         waiting = self.unconfirmed
-        while waiting and waiting[0].after_beat < beat_acked and waiting[0].applied <= applied:
+        while waiting and waiting[0].index.is_reached(beat_acked, applied):
             read = waiting.popleft()
             read.ready_s = now_s
             serial = read.caller.holder.serial

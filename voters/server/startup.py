@@ -29,6 +29,7 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.paxos.state import Config, Record, State, first_state, replay
+from trex_paxos.core.paxos.vote_gate import HaltedError
 from trex_paxos.core.replica import Leveled, name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -49,7 +50,7 @@ from trex_paxos.voters.server.admin.replay_check import (
 )
 from trex_paxos.voters.server.archive_process import ArchiveChild, check_port
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.voter import HaltedError, Voter
+from trex_paxos.voters.server.voter import Voter
 from trex_paxos.voters.storage.journal import Journal, format_journal
 from trex_paxos.voters.storage.machine_file import (
     machine_of_log,

@@ -3,8 +3,8 @@
 
 A *turn* is one synchronous pass of the loop. A turn runs whenever there is input: datagrams, a
 finished sync, client requests or a tick. The turn reads a bounded amount of input and *folds* that
-input: each event goes through ``step``, and ``invariants.check_step`` checks the result before any
-effect is carried out. Then, in this order:
+input: each event goes through the core's :class:`VoteGate`, which checks the step and holds back
+the votes. Then, in this order:
 
 1. Messages that do not depend on the disk are sent at once (but see ``accept_batching``).
 2. Records are passed to the journal, whose thread syncs them while the loop continues. A follower
@@ -15,9 +15,8 @@ effect is carried out. Then, in this order:
    request. What would take too long is left to later turns (see ``sliced``).
 
 This module has the order of these steps. The state of each job is in a separate part: ``loop``
-(when to take a turn, votes that wait for the disk, applying), ``leadership`` (state that exists
-only while this voter leads), ``requests`` (requests other than commands), ``admin``, ``publisher``
-(the stream) and ``checks``.
+(when to take a turn, applying), ``leadership`` (state that exists only while this voter leads),
+``requests`` (requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
 
 This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
 journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
@@ -39,7 +38,6 @@ from trex_paxos.add_ons import load_add_on
 from trex_paxos.core.access import nothing_named
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig, address_mark
-from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -47,8 +45,8 @@ from trex_paxos.core.metadata.state import MetadataState, StateError
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
-from trex_paxos.core.paxos.algorithm import step, window_left
-from trex_paxos.core.paxos.invariants import InvariantViolation, check_step
+from trex_paxos.core.paxos.algorithm import window_left
+from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
     Candidate,
     Config,
@@ -59,18 +57,19 @@ from trex_paxos.core.paxos.state import (
     Leader,
     Propose,
     Receive,
+    Record,
     Send,
     State,
     Tick,
     voters_now,
 )
+from trex_paxos.core.paxos.vote_gate import HaltedError, VoteGate
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
     REFUSALS,
-    VOTES,
     Accept,
     Accepted,
     ChainReport,
@@ -114,7 +113,6 @@ from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.role_log import RoleLog
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler
-from trex_paxos.voters.server.loop.vote_gate import VoteGate
 from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
@@ -143,10 +141,6 @@ NO_QUORUM_TIMEOUTS: Final = 2
 quorum" instead of "not the leader"."""
 
 
-class HaltedError(BaseTrexError):
-    """The algorithm requires this voter to stop permanently (``State.halted``)."""
-
-
 class Voter(OwnClients):
     """A running voter, created by :func:`open_voter`. All work runs on one event loop."""
 
@@ -169,6 +163,7 @@ class Voter(OwnClients):
         self.config = config
         self.identity: Final = journal.identity
         self.state: State = state
+        """The state of ``_gate``. It is no property, because a turn reads it very often."""
         self.replica: Final = replica
         self._signer = Signer(
             credentials.keys.signing, cluster.cluster_id_bytes, config.voter, address_mark(cluster)
@@ -195,7 +190,7 @@ class Voter(OwnClients):
         )
         self._events: deque[Event] = deque()
         """The input of the algorithm that is not folded yet."""
-        self._gate = VoteGate(journal, self._send_vote)
+        self._gate = VoteGate(config, state)
         self._applying = Applying(
             cluster,
             config,
@@ -387,7 +382,8 @@ class Voter(OwnClients):
         await self._applying.aclose()
         try:
             if self.failure is None:
-                self._gate.write_last(self.state)
+                self._journal.append(self._gate.records)  # their votes are never sent
+                self._journal.submit(self.state)
             await call_in_pool(self._journal.close)
         except JournalFailedError as error:
             if self.failure is None:
@@ -535,7 +531,7 @@ class Voter(OwnClients):
         only_votes, turns.is_for_votes = turns.is_for_votes, True
         if turns.is_sync_done:
             turns.is_sync_done = False
-            self._gate.release(self._journal.completed())
+            self._send_votes(self._journal.completed())
         heard_s, stalls = self._report.heard_s, self._report.stalls
         is_full = self._applying.applier.is_full
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
@@ -558,7 +554,7 @@ class Voter(OwnClients):
             self._events.append(Tick(self._batcher.is_busy(now_s)))
             self._batcher.flush()
             self._publisher.expire(now_s)
-            for to, accept in stalls.tick(self.state, self._gate.oldest_batch):
+            for to, accept in stalls.tick(self.state, self._gate.oldest_write):
                 self._transport.send(to, accept)
         return only_votes
 
@@ -660,27 +656,20 @@ class Voter(OwnClients):
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
             if self.config.level != (level := self._admin.levels.first()):
-                self.config = msgspec.structs.replace(self.config, level=level)
-        after, effects = step(self.config, before, event)
-        check_step(self.config, before, event, after, effects)
-        if after.halted:
-            raise HaltedError(after.halted)
-        self.state = after
+                self.config = self._gate.config = msgspec.structs.replace(self.config, level=level)
+        effects = self._gate.step(event)
+        after = self.state = self._gate.state
         role, was = after.role, before.role
         leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot
         if (role is not was and not leads_on) or after.leader != before.leader:
             self._roles.add(before, after)
-        if effects.records:
-            self._gate.records.extend(effects.records)
         if effects.fixed:
             self._applying.fixed.extend(effects.fixed)
             if type(was) is Leader and type(event) is Receive and type(event.message) is Accepted:
                 self._batcher.decided(was, event.sender)
         for send in effects.sends:
             message = send.message
-            if type(message) in VOTES:
-                self._gate.hold(send)
-            elif send.to == self._me:
+            if send.to == self._me:
                 self._events.append(self._to_myself(send))
             else:
                 if type(message) is Heartbeat:
@@ -710,15 +699,23 @@ class Voter(OwnClients):
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)
 
     def _write(self) -> None:
+        has_votes = bool(self._gate.votes)
+        self._gate.write(self._store)
+        if has_votes:  # their records may be synced already
+            self._send_votes(self._journal.synced)
+
+    def _store(self, records: list[Record]) -> int:
+        self._journal.append(records)
         # A follower may block on the disk, because a follower cannot vote without a sync. A leader
         # must not block: a leader can commit with the disks of the other voters.
-        self._gate.write(self.state, may_wait=self._leadership is None)
+        return self._journal.submit(self.state, may_wait=self._leadership is None)
 
-    def _send_vote(self, send: Send) -> None:
-        if send.to == self._me:
-            self._events.append(self._to_myself(send))
-        else:
-            self._transport.send(send.to, send.message)
+    def _send_votes(self, synced: int) -> None:
+        for send in self._gate.release(synced):
+            if send.to == self._me:
+                self._events.append(self._to_myself(send))
+            else:
+                self._transport.send(send.to, send.message)
 
     # --- committed slots --------------------------------------------------------------------
 

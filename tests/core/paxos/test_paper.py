@@ -332,7 +332,7 @@ def test_an_acceptor_records_its_response_before_it_sends_it():
     table.propose(1, "x")
     table.deliver(of(Accept))
     assert not [x for x in table.letters if isinstance(x.message, Accepted)]
-    assert [r for r in table.seats[2].unsynced if isinstance(r, AcceptRecord)]
+    assert [r for r in table.seats[2].gate.records if isinstance(r, AcceptRecord)]
     table.sync(2)
     (letter,) = [x for x in table.letters if isinstance(x.message, Accepted)]
     assert letter.source == 2

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from trex_paxos.core.paxos.reads import ReadIndex
 from trex_paxos.core.wire.messages import AwaitEnd, Query
 from trex_paxos.voters.server import read_queue
 from trex_paxos.voters.server.read_queue import READY_S_MAX, QueuedRead, ReadQueue
@@ -16,7 +17,7 @@ class Caller:
 
 def add(queue, caller, count=1, size=1):
     """Add ready queries, and return how many got in."""
-    reads = (QueuedRead(caller, Query(n, bytes(size), True), 0, 0) for n in range(count))
+    reads = (QueuedRead(caller, Query(n, bytes(size), True), ReadIndex(0, 0)) for n in range(count))
     added = sum(queue.add(read) for read in reads)
     queue.confirm(1, 0, 0.0)
     return added
@@ -27,7 +28,7 @@ def add(queue, caller, count=1, size=1):
 )
 def test_a_read_needs_a_later_round_and_its_slot(beat_acked, applied, is_ready):
     queue = ReadQueue()
-    queue.add(QueuedRead(Caller("a"), Query(1, b"", True), 3, 7))
+    queue.add(QueuedRead(Caller("a"), Query(1, b"", True), ReadIndex(3, 7)))
     queue.confirm(beat_acked, applied, 0.0)
     assert queue.has_ready == is_ready
 
@@ -58,7 +59,7 @@ def test_a_full_queue_has_a_bounded_reserve_for_those_with_few_reads(monkeypatch
 def test_queries_that_have_waited_long_are_shed_but_each_connection_gets_an_answer():
     queue, flood, other = ReadQueue(), Caller("flood"), Caller("other")
     add(queue, flood, 5)
-    queue.add(QueuedRead(flood, AwaitEnd(9), 0, 0))
+    queue.add(QueuedRead(flood, AwaitEnd(9), ReadIndex(0, 0)))
     add(queue, other)
     assert queue.take(READY_S_MAX)[1] == []
     taken = [queue.take(READY_S_MAX + 0.1) for _ in range(3)]

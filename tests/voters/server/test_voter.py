@@ -39,14 +39,13 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     encode_question,
 )
+from trex_paxos.core.paxos import vote_gate
 from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
     Candidate,
-    FixedRecord,
     Follower,
     Leader,
     Learn,
-    LearnedRecord,
     Receive,
     Run,
     Send,
@@ -104,7 +103,6 @@ from trex_paxos.voters.server import (
     startup,
 )
 from trex_paxos.voters.server import voter as server
-from trex_paxos.voters.server.loop import vote_gate
 from trex_paxos.voters.server.status import TRANSITIONS_PER_TIP, difference, percentiles_us
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal
@@ -338,7 +336,7 @@ async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(her
                 read.done()
                 or (
                     (reads := new._leadership.reads.unconfirmed)
-                    and new.state.role.beat_acked > reads[0].after_beat
+                    and new.state.role.beat_acked > reads[0].index.after_beat
                 )
             ),
             SOON_S,
@@ -432,49 +430,8 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
         (batch, [Send(other, vote)]) for batch, vote in zip((3, 4, 9), votes, strict=True)
     )
     for synced, gone in ((2, 0), (3, 1), (8, 2), (9, 3)):
-        voter._gate.release(synced)
+        voter._send_votes(synced)
         assert sent == votes[:gone]
-
-
-async def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever(here, monkeypatch):
-    """Nothing else is: a voter that catches up writes what it learned at its next tick."""
-    await here.start()
-    voter = await here.leader()
-    began, chain = voter.state.tick, voter.state.chain
-    appended, handed = [], []
-
-    def submit(_, **_how):
-        handed.append(tuple(appended))
-        appended.clear()
-        return len(handed)
-
-    monkeypatch.setattr(voter._journal, "append", appended.extend)
-    monkeypatch.setattr(voter._journal, "submit", submit)
-    for name, nothing in (("_held", deque()), ("votes", []), ("_due_tick", vote_gate._NEVER_TICK)):
-        monkeypatch.setattr(voter._gate, name, nothing)
-    fixed, later = FixedRecord(9, chain), FixedRecord(10, chain)
-    learned = LearnedRecord(11, (b"value",), chain)
-
-    def write(ticks, *records):
-        voter.state = msgspec.structs.replace(voter.state, tick=began + ticks)
-        voter._gate.records = list(records)
-        voter._write()
-        written = tuple(handed)
-        handed.clear()
-        return written
-
-    held = vote_gate.FIXED_HELD_TICKS
-    assert held > 1
-    assert write(0, fixed) == write(held - 1, later) == ()
-    assert write(held) == ((fixed, later),)  # since the first of them
-    assert write(2 * held) == ()
-    assert write(3 * held, fixed) == ()
-    assert write(3 * held, learned) == ()
-    assert write(3 * held + 1) == ((fixed, learned),)
-    assert write(4 * held, fixed) == ()
-    voter._gate.votes.append(Send(voter.config.voter, Accepted(Ballot(0, 9, 1), 12, 12)))
-    assert write(4 * held) == ((fixed,),)
-    assert write(9 * held) == ()
 
 
 async def test_a_write_goes_on_without_a_minority_and_the_missing_one_catches_up(whole):
@@ -1522,7 +1479,7 @@ async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, mo
             raise InvariantViolation("I99: planted")
 
     leader._batcher.flush()  # of steps that were sound
-    monkeypatch.setattr(server, "check_step", broken)
+    monkeypatch.setattr(vote_gate, "check_step", broken)
     monkeypatch.setattr(leader._transport, "send", lambda _, message: sent.append(message))
     tick = leader.state.tick
     with pytest.raises(VoterFailedError, match="I99: planted"):

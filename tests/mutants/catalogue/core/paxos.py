@@ -5,7 +5,9 @@ from tests.mutants.tree import Mutant, one
 
 ALGORITHM = "trex_core/paxos/algorithm.py"
 INVARIANTS = "trex_core/paxos/invariants.py"
+READS = "trex_core/paxos/reads.py"
 STATE = "trex_core/paxos/state.py"
+VOTE_GATE = "trex_core/paxos/vote_gate.py"
 
 MUTANTS = (
     one(
@@ -472,5 +474,133 @@ MUTANTS = (
         "            first = max(run.first, new.last + 1)\n",
         "            first = run.first\n",
         "core/paxos/test_state.py::test_runs_are_a_dictionary_of_slots",
+    ),
+    one(
+        "votes-before-the-sync",
+        "a vote leaves when its records are on the disk",
+        VOTE_GATE,
+        "if type(send.message) in VOTES:",
+        "if False:",
+        "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
+    ),
+    one(
+        "held-votes-leave-at-any-sync",
+        "a vote waits for its own batch",
+        VOTE_GATE,
+        "        while self._held and self._held[0][0] <= stored:\n",
+        "        while self._held:\n",
+        "voters/server/test_voter.py::test_a_vote_waits_for_its_own_batch",
+    ),
+    one(
+        "what-is-fixed-is-never-written",
+        "records of what is fixed are held back for some ticks only",
+        VOTE_GATE,
+        "        if not self.votes and self.state.tick < self._due_tick:\n",
+        "        if not self.votes:\n",
+        "core/paxos/test_vote_gate.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+    ),
+    one(
+        "what-is-learned-is-held-back",
+        "what no vote takes along is written at the next tick",
+        VOTE_GATE,
+        "if type(record) is FixedRecord else 1",
+        "if type(record) is FixedRecord else FIXED_HELD_TICKS",
+        "core/paxos/test_vote_gate.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+    ),
+    one(
+        "what-is-fixed-syncs-for-itself",
+        "the sync of a vote takes along what was fixed before it",
+        VOTE_GATE,
+        "FIXED_HELD_TICKS if type(record) is FixedRecord",
+        "1 if type(record) is FixedRecord",
+        "core/paxos/test_vote_gate.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+    ),
+    one(
+        "each-record-puts-off-those-before",
+        "what is fixed waits since the first of it",
+        VOTE_GATE,
+        "            self._due_tick = min(self._due_tick, after.tick + held_ticks)\n",
+        "            self._due_tick = after.tick + held_ticks\n",
+        "core/paxos/test_vote_gate.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
+    ),
+    one(
+        "own-disk-holds-up-the-commit",
+        "Accepts and what is fixed need no local disk",
+        VOTE_GATE,
+        "if type(send.message) in VOTES:",
+        "if True:",
+        "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
+    ),
+    one(
+        "invariants-are-not-checked",
+        "each step is checked before its effects leave",
+        VOTE_GATE,
+        "        check_step(self.config, before, event, after, effects)\n",
+        "",
+        "voters/server/test_voter.py::test_a_broken_invariant_ends_the_voter_before_anything_leaves",
+    ),
+    one(
+        "halted-step-has-effects",
+        "a step that halts has no effect",
+        VOTE_GATE,
+        "if after.halted:",
+        "if False:",
+        "core/paxos/test_vote_gate.py::test_a_step_that_halts_has_no_effect",
+    ),
+    one(
+        "votes-of-two-ballots-are-merged",
+        "merged votes have one ballot",
+        VOTE_GATE,
+        "held.ballot == message.ballot",
+        "True",
+        "core/paxos/test_vote_gate.py::test_merged_votes_say_the_same",
+    ),
+    one(
+        "votes-for-two-voters-are-merged",
+        "merged votes go to one voter",
+        VOTE_GATE,
+        "last.to == send.to",
+        "True",
+        "core/paxos/test_vote_gate.py::test_merged_votes_say_the_same",
+    ),
+    one(
+        "votes-are-merged-over-a-gap",
+        "merged votes are adjacent",
+        VOTE_GATE,
+        "held.last + 1 == message.first",
+        "held.last < message.first",
+        "core/paxos/test_vote_gate.py::test_merged_votes_say_the_same",
+    ),
+    one(
+        "read-trusts-an-earlier-round",
+        "L1: the round began after the read arrived",
+        READS,
+        "after_beat < beat_acked",
+        "after_beat <= beat_acked",
+        "core/paxos/test_reads.py::test_a_read_is_served_exactly_when_all_three_conditions_hold",
+    ),
+    one(
+        "read-forgets-the-barrier",
+        "L2: also slots beyond the window were recovered",
+        READS,
+        "max(role.barrier, role.next_slot - 1)",
+        "role.next_slot - 1",
+        "core/paxos/test_reads.py::test_a_read_is_served_exactly_when_all_three_conditions_hold",
+    ),
+    one(
+        "read-forgets-what-is-committed",
+        "L3: all that was committed is applied",
+        READS,
+        "max(state.fixed, recovered)",
+        "recovered",
+        "core/paxos/test_reads.py::test_a_read_is_served_exactly_when_all_three_conditions_hold",
+    ),
+    one(
+        "read-forgets-what-was-recovered",
+        "L2: a leader of an era that is over serves no read",
+        READS,
+        "max(state.fixed, recovered)",
+        "state.fixed",
+        "simulation/test_schedules.py::test_schedule[old_leader_answers_nothing]",
     ),
 )

@@ -17,7 +17,6 @@ REQUESTS = "voters/server/requests.py"
 RING_READS = "voters/server/sliced/ring_reads.py"
 STARTUP = "voters/server/startup.py"
 APPLYING = "voters/server/loop/applying.py"
-VOTE_GATE = "voters/server/loop/vote_gate.py"
 VOTER = "voters/server/voter.py"
 
 MUTANTS = (
@@ -131,15 +130,15 @@ MUTANTS = (
         "read-of-a-deposed-leader",
         "a read is answered once a round begun after its arrival is acknowledged",
         READ_QUEUE,
-        "waiting[0].after_beat < beat_acked and ",
-        "",
+        "is_reached(beat_acked, applied)",
+        "is_reached(1 << 62, applied)",
         "voters/server/test_voter.py::test_a_leader_that_lost_its_quorum_answers_no_read_and_no_write",
     ),
     one(
         "read-before-what-was-recovered",
         "a new leader answers no read before what it recovered is applied",
         LEADERSHIP,
-        "        self.barrier: Final = max(role.barrier, role.next_slot - 1)\n",
+        "        self.barrier: Final = last_recovered(role)\n",
         "        self.barrier: Final = 0\n",
         "voters/server/test_voter.py::test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied",
     ),
@@ -449,68 +448,12 @@ MUTANTS = (
         "voters/server/test_voter.py::test_a_follower_answers_with_all_that_it_knows_to_be_fixed",
     ),
     one(
-        "votes-before-the-sync",
-        "a vote leaves when its records are on the disk",
+        "begun-sync-counts-as-done",
+        "the gate is told only of syncs that have ended",
         VOTER,
-        "            if type(message) in VOTES:\n                self._gate.hold(send)\n            elif",
-        "            if",
+        "self._send_votes(self._journal.synced)",
+        "self._send_votes(self._gate.oldest_write)",
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
-    ),
-    one(
-        "held-votes-leave-at-any-sync",
-        "a vote waits for its own batch",
-        VOTE_GATE,
-        "        while self._held and self._held[0][0] <= synced:\n",
-        "        while self._held:\n",
-        "voters/server/test_voter.py::test_a_vote_waits_for_its_own_batch",
-    ),
-    one(
-        "what-is-fixed-is-never-written",
-        "records of what is fixed are held back for some ticks only",
-        VOTE_GATE,
-        "        if not self.votes and state.tick < self._due_tick:\n",
-        "        if not self.votes:\n",
-        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
-    ),
-    one(
-        "what-is-learned-is-held-back",
-        "what no vote takes along is written at the next tick",
-        VOTE_GATE,
-        "if patient else 1",
-        "if patient else FIXED_HELD_TICKS",
-        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
-    ),
-    one(
-        "what-is-fixed-syncs-for-itself",
-        "the sync of a vote takes along what was fixed before it",
-        VOTE_GATE,
-        "FIXED_HELD_TICKS if patient",
-        "1 if patient",
-        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
-    ),
-    one(
-        "each-record-puts-off-those-before",
-        "what is fixed waits since the first of it",
-        VOTE_GATE,
-        "                self._due_tick = min(self._due_tick, due)\n",
-        "                self._due_tick = due\n",
-        "voters/server/test_voter.py::test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever",
-    ),
-    one(
-        "own-disk-holds-up-the-commit",
-        "Accepts and what is fixed need no local disk",
-        VOTER,
-        "            if type(message) in VOTES:\n                self._gate.hold(send)\n            elif",
-        "            if message is not None:\n                self._gate.hold(send)\n            elif",
-        "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
-    ),
-    one(
-        "invariants-are-not-checked",
-        "each step is checked before its effects leave",
-        VOTER,
-        "        check_step(self.config, before, event, after, effects)\n",
-        "",
-        "voters/server/test_voter.py::test_a_broken_invariant_ends_the_voter_before_anything_leaves",
     ),
     one(
         "full-disks-are-written",
