@@ -6,14 +6,14 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import _UNDECODABLE, CommandError, Row, decode_rows
 from trex_paxos.core.paxos.state import Record
-from trex_paxos.core.wire.frames import _decoded
+from trex_paxos.core.wire.frames import decoded
 
 _records: msgspec.msgpack.Decoder[tuple[Record, ...]] = msgspec.msgpack.Decoder(tuple[Record, ...])
 
 
 def decode_records(body: bytes) -> tuple[Record, ...]:
     """Decode the records of one journal batch. Raises :class:`FrameError` ("body")."""
-    return _decoded(_records, body)
+    return decoded(_records, body)
 
 
 def decode_row(data: bytes) -> Row:

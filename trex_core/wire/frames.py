@@ -8,7 +8,8 @@ Frame, big endian (HEADER_BYTES = 80 bytes, then the body)::
     offset size field
     0      2    magic "Tx"
     2      1    format version (1)
-    3      1    channel: 1 voters, 2 stream, 3 client, 4 catch-up, 5 journal
+    3      1    channel: 1 voters, 2 stream, 3 client, 4 catch-up, 5 journal,
+                6 between engines, 7 an engine's storage
     4      16   cluster id
     20     2    sender (voter id, 0 = not a voter)
     22     2    key epoch (of sealed datagrams; 0: the frame is not sealed)
@@ -72,6 +73,7 @@ TAG_BYTES: Final = 16
 NONCE_BYTES: Final = 12
 """Length of the nonce, which is the datagram's number. No nonce is reused with one sub-key."""
 _TAG_AT: Final = HEADER_BYTES - TAG_BYTES
+_CLUSTER: Final = slice(4, 20)
 _SENDER: Final = slice(20, 22)
 
 Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
@@ -89,6 +91,11 @@ def is_from_voter(data: bytes) -> bool:
     return any(data[_SENDER])
 
 
+def cluster_of(data: bytes) -> bytes:
+    """The cluster id that the header of a frame names. Nothing is verified."""
+    return data[_CLUSTER]
+
+
 class Channel:
     """Numbers of the frame's channel field."""
 
@@ -97,6 +104,8 @@ class Channel:
     CLIENT: Final = 3
     CATCHUP: Final = 4
     JOURNAL: Final = 5
+    ENGINE: Final = 6
+    ENGINE_STORAGE: Final = 7
 
 
 class FrameError(ValueError, BaseTrexError):
@@ -329,7 +338,8 @@ def unsealed(data: bytes, head: Frame, decrypt: Cipher) -> Frame:
     )  # fmt: skip
 
 
-def _decoded(decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
+def decoded(decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
+    """Decode ``body``. Raises only :class:`FrameError`."""
     try:
         return decoder.decode(body)
     except (ValueError, RecursionError, OverflowError) as error:
@@ -338,34 +348,34 @@ def _decoded(decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
 
 def decode_peer(body: bytes) -> PeerMessage:
     """Decode a voter-to-voter message. Raises :class:`FrameError` if ``body`` is not one."""
-    return _decoded(_peer, body)
+    return decoded(_peer, body)
 
 
 def decode_link(body: bytes) -> PeerMessage | SealTold:
     """Decode a message from a TLS link between voters. Raises :class:`FrameError` if ``body`` is
     not one.
     """
-    return _decoded(_link, body)
+    return decoded(_link, body)
 
 
 def decode_stream(body: bytes) -> StreamBody:
     """Decode a stream message. Raises :class:`FrameError` if ``body`` is not one."""
-    return _decoded(_stream, body)
+    return decoded(_stream, body)
 
 
 def decode_request(body: bytes) -> ClientRequest:
     """Decode a client's request. Raises :class:`FrameError` if ``body`` is not one."""
-    return _decoded(_request, body)
+    return decoded(_request, body)
 
 
 def decode_reply(body: bytes) -> ClientReply:
     """Decode a reply to a client. Raises :class:`FrameError` if ``body`` is not one."""
-    return _decoded(_reply, body)
+    return decoded(_reply, body)
 
 
 def decode_catchup(body: bytes) -> CatchupMessage:
     """Decode a catch-up message. Raises :class:`FrameError` if ``body`` is not one."""
-    return _decoded(_catchup, body)
+    return decoded(_catchup, body)
 
 
 class Reassembler:

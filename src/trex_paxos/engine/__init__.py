@@ -1,0 +1,69 @@
+"""Paxos as a library, with your own storage and network. docs/guides/engine.md is the guide.
+
+:class:`Engine` is one voter without I/O, which your program drives. :func:`open_engine` drives one
+in an event loop, with an :class:`EngineStorage` and an :class:`EngineNetwork`.
+"""
+
+from typing import TYPE_CHECKING
+
+from trex_paxos.core.engine.engine import Engine
+from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.core.engine.records import RECORD_BYTES_MAX
+from trex_paxos.core.engine.values import (
+    EngineAnswer,
+    EngineFailedError,
+    EngineStatus,
+    EngineStorageError,
+    EngineWork,
+    EngineWrite,
+)
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.request_errors import (
+    Compacted,
+    Failed,
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TooLarge,
+    TrexError,
+    Unavailable,
+)
+from trex_paxos.engine.storage import EngineStorage, first_records, format_storage
+from trex_paxos.lazy import lazily
+
+if TYPE_CHECKING:
+    from trex_paxos.engine.network import EngineNetwork, MemoryNetwork
+    from trex_paxos.engine.sqlite import SqliteStorage
+    from trex_paxos.engine.voter import EngineVoter, open_engine
+
+__all__ = [
+    "MESSAGE_BYTES_MAX",
+    "RECORD_BYTES_MAX",
+    "Compacted",
+    "Engine",
+    "EngineAnswer",
+    "EngineFailedError",
+    "EngineNetwork",
+    "EngineStatus",
+    "EngineStorage",
+    "EngineStorageError",
+    "EngineVoter",
+    "EngineWork",
+    "EngineWrite",
+    "Failed",
+    "Machine",
+    "MemoryNetwork",
+    "NoQuorum",
+    "OutcomeUnknown",
+    "Rejected",
+    "SqliteStorage",
+    "TooLarge",
+    "TrexError",
+    "Unavailable",
+    "first_records",
+    "format_storage",
+    "open_engine",
+]
+
+if not TYPE_CHECKING:  # else a type checker would accept any name as part of this package
+    __getattr__ = lazily(__name__, __all__, ("engine.network", "engine.voter", "engine.sqlite"))

@@ -1,0 +1,127 @@
+"""The interface of the network between engines, a network in memory, and the tasks that use one."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final, Protocol
+
+import anyio
+
+from trex_paxos.runtime.logs import log_event, spell_out
+
+LOG: Final = logging.getLogger("trex.engine")
+LOG.addFilter(spell_out)
+
+QUEUED_MAX: Final = 256
+"""Maximum number of messages that wait for one voter. Beyond it, the oldest are dropped."""
+QUEUED_BYTES_MAX: Final = 16 << 20
+SEND_S_MAX: Final = 10.0
+"""A send that takes longer is cancelled, so that a dead connection does not last for ever."""
+AFTER_ERROR_S: Final = 0.05
+"""The pause after a receive has raised."""
+RECEIVES_PER_PASS: Final = 64
+
+
+class EngineNetwork(Protocol):
+    """One voter's way to the others. It must authenticate and encrypt, since the engine does
+    neither. It may lose, repeat, delay and reorder messages. Its exceptions are logged."""
+
+    async def send(self, voter: int, data: bytes) -> None:
+        """Send one message to ``voter``. For each voter, one call runs at a time. A call is
+        cancelled after 10 s."""
+
+    async def receive(self) -> bytes:
+        """Wait for the next message from any voter, and return it whole."""
+
+
+class Mailbox:
+    """A bounded queue of messages. It keeps a repeated message only once."""
+
+    def __init__(self) -> None:
+        self._messages: dict[bytes, None] = {}
+        self._bytes = 0
+        self._filled = asyncio.Event()
+
+    def put(self, data: bytes) -> None:
+        """Add a message, and drop the oldest ones if there are too many."""
+        if data in self._messages:
+            return
+        self._messages[data] = None
+        self._bytes += len(data)
+        while len(self._messages) > QUEUED_MAX or self._bytes > QUEUED_BYTES_MAX:
+            self._pop()
+        self._filled.set()
+
+    async def get(self) -> bytes:
+        """Wait for a message, and remove the oldest."""
+        while not self._messages:
+            self._filled.clear()
+            await self._filled.wait()
+        return self._pop()
+
+    def _pop(self) -> bytes:
+        data = next(iter(self._messages))
+        del self._messages[data]
+        self._bytes -= len(data)
+        return data
+
+
+class MemoryNetwork:
+    """A network between the engines of one event loop, for a first try and for tests."""
+
+    def __init__(self) -> None:
+        self._mailboxes: defaultdict[int, Mailbox] = defaultdict(Mailbox)
+
+    def endpoint(self, voter: int) -> EngineNetwork:
+        """The network to pass to :func:`open_engine` for ``voter``."""
+        return _Endpoint(self._mailboxes, voter)
+
+
+class _Endpoint:
+    def __init__(self, mailboxes: defaultdict[int, Mailbox], voter: int) -> None:
+        self._mailboxes = mailboxes
+        self._voter = voter
+
+    async def send(self, voter: int, data: bytes) -> None:
+        self._mailboxes[voter].put(data)
+
+    async def receive(self) -> bytes:
+        return await self._mailboxes[self._voter].get()
+
+
+async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None:
+    """Send the messages of ``mailbox`` to ``voter``, until cancelled. A failed one is lost."""
+    is_failing = False
+    while True:
+        data = await mailbox.get()
+        try:
+            async with asyncio.timeout(SEND_S_MAX):
+                await network.send(voter, data)
+            is_failing = False
+        except Exception as error:  # noqa: BLE001 - whatever the user's network raises
+            if not is_failing:
+                fields = {"to": voter, "why": repr(error)}
+                log_event(LOG, logging.WARNING, "engine.send.failed", fields)
+            is_failing = True
+            await anyio.lowlevel.checkpoint()
+
+
+async def receive_all(network: EngineNetwork, deliver: Callable[[bytes], None]) -> None:
+    """Pass each message of ``network`` to ``deliver``, until cancelled."""
+    is_failing = False
+    while True:
+        for _ in range(RECEIVES_PER_PASS):
+            try:
+                data = await network.receive()
+            except Exception as error:  # noqa: BLE001 - whatever the user's network raises
+                if not is_failing:
+                    log_event(LOG, logging.WARNING, "engine.receive.failed", {"why": repr(error)})
+                is_failing = True
+                await anyio.sleep(AFTER_ERROR_S)
+            else:
+                is_failing = False
+                deliver(data)
+        await anyio.lowlevel.checkpoint()  # a network that always has a message never waits

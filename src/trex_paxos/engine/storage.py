@@ -1,0 +1,89 @@
+"""The interface of an engine's storage, and the first records of a voter."""
+
+from __future__ import annotations
+
+import inspect
+import secrets
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol, TypeVar
+from uuid import UUID
+
+from trex_paxos.core.engine.records import formatted
+from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.core.wire.frames import Identity
+
+_T = TypeVar("_T")
+
+
+class EngineStorage(Protocol):
+    """A durable list of byte strings, which serves one engine at a time.
+
+    The methods may block: :func:`open_engine` calls them in a thread of its own, one at a time. A
+    method that raises ends the voter. ``trex_paxos.testing.check_storage`` tries a storage.
+    """
+
+    def load(self) -> Iterable[bytes]:
+        """Return all records, unchanged and in order."""
+
+    def append(self, records: Sequence[bytes]) -> None:
+        """Add ``records`` at the end, and return when they are durable. A crash before that may
+        lose the last of them, or all, but never a part of a record."""
+
+    def replace(self, records: Sequence[bytes]) -> None:
+        """Replace all records, and return when that is durable. A crash before that leaves either
+        all the old records or all the new ones."""
+
+
+def first_records(
+    cluster_id: UUID, *, voter: int, voters: Iterable[int], joining: bool = False
+) -> list[bytes]:
+    """The records of the new voter ``voter``. Store them once, at the installation.
+
+    ``cluster_id`` is made once for each cluster, by ``uuid.uuid4()``. All founders name the same
+    ``voters``. A later voter, or the replacement of a lost disk, needs ``joining=True``. It copies
+    the log from ``voters``, and votes only once ``change_voters`` has added it.
+    """
+    given: object = cluster_id
+    if not isinstance(given, UUID):
+        raise TypeError(f"cluster_id must be a uuid.UUID, not {type(given).__name__}")
+    incarnation = secrets.randbits(63) | 1
+    me = Identity(cluster_id.bytes, voter, incarnation)
+    return formatted(me, voters, is_joining=bool(joining))
+
+
+def format_storage(
+    storage: EngineStorage,
+    cluster_id: UUID,
+    *,
+    voter: int,
+    voters: Iterable[int],
+    joining: bool = False,
+) -> None:
+    """Store the :func:`first_records` of a new voter. Raises :class:`EngineStorageError` if
+    ``storage`` is not empty."""
+    records = first_records(cluster_id, voter=voter, voters=voters, joining=joining)
+    if list(finished(storage.load())):
+        raise EngineStorageError(
+            "The storage is not empty, so it was not formatted: a voter must never forget its "
+            "votes. Start the engine with this storage, or format another one"
+        )
+    write_to(storage, records, replaces=True)
+
+
+def write_to(storage: EngineStorage, records: list[bytes], *, replaces: bool) -> None:
+    """Make ``records`` durable."""
+    write: Callable[[list[bytes]], object] = storage.replace if replaces else storage.append
+    finished(write(records))
+
+
+def finished(result: _T) -> _T:
+    """The ``result`` of a storage's method. Raises ``TypeError`` for a coroutine or a future,
+    whose records would be taken for durable too early."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result) or hasattr(result, "add_done_callback"):
+        raise TypeError(
+            f"A method of the storage has returned a {type(result).__name__}. It must be a plain "
+            "function that blocks until its work is done"
+        )
+    return result

@@ -1,0 +1,281 @@
+"""An engine in an event loop: its ticks, its storage's thread, and the callers that wait."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, NamedTuple
+
+import anyio
+from anyio.abc import TaskGroup
+
+from trex_paxos.core.engine.engine import Engine
+from trex_paxos.core.engine.values import (
+    EngineFailedError,
+    EngineStatus,
+    EngineStorageError,
+    EngineWrite,
+)
+from trex_paxos.core.machine import Machine
+from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
+from trex_paxos.engine.network import LOG, EngineNetwork, Mailbox, receive_all, send_all
+from trex_paxos.engine.storage import EngineStorage, finished, write_to
+from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
+from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.aio.thread_pool import Workers, tell
+from trex_paxos.runtime.logs import log_event
+
+LAST_WRITE_S: Final = 30.0
+"""How long a closing voter waits for the storage's current call."""
+REPORT_TICKS: Final = 50
+
+_in_use: Final[dict[int, object]] = {}
+"""The ids of the storages that serve an engine. A storage's own lock cannot see that one object is
+passed twice."""
+
+
+class _Waiter(NamedTuple):
+    answer: asyncio.Future[bytes]
+    until_s: float
+
+
+class _Runner:
+    """Carries out the work of ``engine``."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        storage: EngineStorage,
+        thread: Workers,
+        network: EngineNetwork,
+        tasks: TaskGroup,
+    ) -> None:
+        self.failure: EngineFailedError | None = None
+        self._engine = engine
+        self._storage = storage
+        self._thread = thread
+        self._network = network
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._mailboxes: dict[int, Mailbox] = {}
+        self._waiters: dict[int, _Waiter] = {}
+        self._is_scheduled = False
+        self._is_running = True
+        self._reported = engine.status()
+
+    @property
+    def engine(self) -> Engine:
+        if not self._is_running:
+            raise Unavailable("The voter has stopped. Open it again") from self.failure
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError("Use the voter in the event loop that has opened it")
+        return self._engine
+
+    async def ask(self, make: Callable[[Engine], int], deadline_s: float) -> bytes:
+        if not deadline_s >= 0:
+            raise ValueError(f"deadline_s must be 0 or more, not {deadline_s!r}")
+        request = make(self.engine)
+        answer = self._loop.create_future()
+        self._waiters[request] = _Waiter(answer, self._loop.time() + deadline_s)
+        self._schedule()
+        try:
+            result: bytes = await answer
+        except asyncio.CancelledError:
+            self._input(self._engine.give_up, request)
+            raise
+        return result
+
+    def receive(self, data: bytes) -> None:
+        self._input(self._engine.receive, data)
+
+    async def keep_time(self, tick_s: float) -> None:
+        while True:
+            for _ in range(REPORT_TICKS):
+                self._input(self._tick)
+                await asyncio.sleep(tick_s)
+            self._guarded(self._report)
+
+    def stop(self) -> None:
+        self._is_running = False
+        self._tasks.cancel_scope.cancel()
+        for waiter in self._waiters.values():
+            if not waiter.answer.done():
+                error = OutcomeUnknown("The voter has stopped. The request may have run", None)
+                waiter.answer.set_exception(error)
+        self._waiters.clear()
+
+    def _tick(self) -> None:
+        self._engine.tick()
+        now_s = self._loop.time()
+        for request, waiter in self._waiters.items():  # cheaper than a timer for each request
+            if waiter.until_s <= now_s:
+                self._engine.give_up(request)
+
+    def _report(self) -> None:
+        """Log the faults that need a person, since nobody may ask for the status."""
+        before, now = self._reported, self._engine.status()
+        self._reported = now
+        if now.differs_from and now.differs_from != before.differs_from:
+            fields: dict[str, object] = {"voter": now.voter, "differs_from": now.differs_from}
+            log_event(LOG, logging.ERROR, "engine.divergence.found", fields)
+        if now.snapshot_error and not before.snapshot_error:
+            fields = {"voter": now.voter, "why": now.snapshot_error}
+            log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
+
+    def _input(self, call: Callable[..., None], *args: object) -> None:
+        self._guarded(call, *args)
+        self._schedule()
+
+    def _guarded(self, call: Callable[..., None], *args: object) -> None:
+        if self._is_running:
+            try:
+                call(*args)
+            except Exception as error:  # noqa: BLE001 - raised at the end of the block
+                self._fail("The voter has stopped after", error)
+
+    def _fail(self, what: str, error: BaseException) -> None:
+        if isinstance(error, EngineFailedError):
+            self.failure = error
+        else:
+            self.failure = EngineFailedError(f"{what} {error!r}")
+            self.failure.__cause__ = error
+        self.stop()
+
+    def _schedule(self) -> None:
+        """Do the work after all that is ready in the event loop, so that it forms one batch."""
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._guarded, self._work)
+
+    def _work(self) -> None:
+        self._is_scheduled = False
+        work = self._engine.take_work()
+        for voter, data in work.messages:
+            self._mailbox(voter).put(data)
+        for answer in work.answers:
+            waiting = self._waiters.pop(answer.request).answer
+            if waiting.cancelled():
+                continue
+            if answer.error is None:
+                waiting.set_result(answer.result)
+            else:
+                waiting.set_exception(answer.error)
+        for write in work.writes:
+            self._thread.submit(partial(self._write, write))
+
+    def _mailbox(self, voter: int) -> Mailbox:
+        if voter not in self._mailboxes:
+            allow_anyio_in_callback()
+            self._mailboxes[voter] = Mailbox()
+            self._tasks.start_soon(send_all, self._network, voter, self._mailboxes[voter])
+        return self._mailboxes[voter]
+
+    def _write(self, write: EngineWrite) -> None:
+        """Runs in the storage's thread. A failed write is never repeated: after a failed sync,
+        a second one may succeed without the data."""
+        try:
+            write_to(self._storage, write.records, replaces=write.replaces)
+        except BaseException as error:  # noqa: BLE001 - raised at the end of the block
+            what = "The voter has stopped, because its storage raised"
+            tell(self._loop, partial(self._fail, what, error))
+        else:
+            tell(self._loop, partial(self._input, self._engine.stored, write.number))
+
+
+class EngineVoter:
+    """A running engine, from :func:`open_engine`. Use it in the event loop that has opened it.
+
+    At its deadline, a request raises :class:`NoQuorum` if it did not run and never will, and else
+    :class:`OutcomeUnknown`. A cancelled request may still run.
+    """
+
+    def __init__(self, runner: _Runner) -> None:
+        self._runner = runner
+
+    async def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
+        """Have every machine apply ``command``, at most once, and return the result. Raises
+        :class:`Failed` if ``apply`` has raised."""
+        return await self._runner.ask(lambda engine: engine.submit(command), deadline_s)
+
+    async def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
+        """Return the result of a linearizable query. See :meth:`Engine.query`."""
+        return await self._runner.ask(lambda engine: engine.query(query), deadline_s)
+
+    async def change_voters(
+        self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
+    ) -> None:
+        """Add, replace or remove voters. See :meth:`Engine.change_voters`."""
+        await self._runner.ask(partial(Engine.change_voters, add=add, remove=remove), deadline_s)
+
+    async def hand_over(self, to: int | None = None, deadline_s: float = 5.0) -> None:
+        """Make the voter ``to`` the leader, or by default any voter but this one."""
+        await self._runner.ask(lambda engine: engine.hand_over(to), deadline_s)
+
+    @property
+    def leader(self) -> int | None:
+        """As :attr:`Engine.leader`: a hint, never a lock."""
+        return self._runner.engine.leader
+
+    def status(self) -> EngineStatus:
+        """As :meth:`Engine.status`."""
+        return self._runner.engine.status()
+
+
+@in_own_task
+async def open_engine(
+    machine: Machine, storage: EngineStorage, network: EngineNetwork, *, tick_s: float = 0.02
+) -> AsyncIterator[EngineVoter]:
+    """Run an engine for the new ``machine`` in this event loop, during an ``async with`` block.
+
+    Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged or in use. If the
+    storage or the engine fails later, the block is cancelled and raises
+    :class:`EngineFailedError`. The caller closes the storage and the network.
+
+    A silent leader is replaced after 25 to 50 ticks. Raise ``tick_s`` at all voters if a round
+    trip, a sync or a call of the machine can take 10 ticks.
+    """
+    if not tick_s > 0:
+        raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
+    if not (hasattr(network, "send") and hasattr(network, "receive")):
+        raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
+    async with _thread_for(storage) as thread:
+        engine = Engine(machine, await thread.run(_load, storage, abandon_on_cancel=True))
+        async with anyio.create_task_group() as tasks:
+            runner = _Runner(engine, storage, thread, network, tasks)
+            tasks.start_soon(runner.keep_time, tick_s)
+            tasks.start_soon(receive_all, network, runner.receive)
+            try:
+                yield EngineVoter(runner)
+            finally:
+                runner.stop()
+    if runner.failure is not None:
+        raise runner.failure
+
+
+def _load(storage: EngineStorage) -> list[bytes]:
+    return list(finished(storage.load()))
+
+
+@asynccontextmanager
+async def _thread_for(storage: EngineStorage) -> AsyncIterator[Workers]:
+    """The thread for the calls of ``storage``. The storage is in use until its last call ends."""
+    thread = Workers("trex-engine-storage")
+    if _in_use.setdefault(id(storage), thread) is not thread:
+        thread.close()
+        raise EngineStorageError("The storage is in use by another engine. Close that one first")
+    try:
+        yield thread
+    finally:
+        try:
+            with anyio.fail_after(LAST_WRITE_S, shield=True):
+                await thread.run(_in_use.pop, id(storage), abandon_on_cancel=True)
+        except TimeoutError:
+            raise EngineFailedError(
+                f"A call of the storage has not returned {LAST_WRITE_S:g} s after the voter "
+                "stopped. End this process before the storage is used again"
+            ) from None
+        finally:
+            thread.close()

@@ -1,0 +1,156 @@
+"""The commands that were submitted at this engine (P5).
+
+Each start of an engine has one session (``core.sessions``). The engine forwards its commands to the
+leader until it sees them in the log. No reply carries a result: the local machine computes it.
+
+A command gets its sequence number when it is first sent. Until then it surely has not run.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.engine.messages import RETRY_TICKS, Forward, Life, OpenSession, Outbox
+from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.request_errors import Compacted, Failed, OutcomeUnknown, with_cause
+from trex_paxos.core.sessions import Delivered, Sessions, earlier_outcome
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    RUN_BYTES_MAX,
+    SESSION_RESULTS_MAX,
+    Ballot,
+    OutcomeStatus,
+)
+
+OWNER: Final = struct.Struct(">HQQ")
+"""The name of a session's owner: voter, incarnation and boot (P3)."""
+SENT_MAX: Final = SESSION_RESULTS_MAX
+"""Maximum number of commands that are sent and not applied yet."""
+SENT_BYTES_MAX: Final = 4 << 20
+RETRY_TICKS_MAX: Final = 8 * RETRY_TICKS
+
+
+class _Sent(msgspec.Struct, gc=False):
+    """A command with a sequence number. ``command`` is None once the caller has given up."""
+
+    request: int
+    command: bytes | None
+    size: int
+
+
+class Commands:
+    """Numbers, forwards, repeats and answers the commands of the start ``me``."""
+
+    def __init__(self, me: Life, requests: Requests, outbox: Outbox) -> None:
+        self.session = 0
+        """The id of this start's session; 0 while none is open."""
+        self._owner = OWNER.pack(*me)
+        self._requests = requests
+        self._outbox = outbox
+        self._unsent: OrderedDict[int, bytes] = OrderedDict()
+        self._sent: dict[int, _Sent] = {}
+        """By sequence number. The numbers are consecutive, and end before ``_next``."""
+        self._sent_bytes = 0
+        self._next = 1
+        self._ballot = NO_BALLOT
+        """The leader that was sent all of ``_sent``."""
+        self._waited_ticks = 0
+        self._retry_ticks = RETRY_TICKS
+
+    def add(self, request: int, command: bytes) -> None:
+        """Take a new command."""
+        self._unsent[request] = command
+
+    def give_up(self, request: int) -> bool:
+        """Stop sending the command of ``request``. Returns True if it was sent, and so may run."""
+        if self._unsent.pop(request, None) is not None:
+            return False
+        for sent in self._sent.values():
+            if sent.request == request:
+                sent.command = None  # its number is skipped, since later commands wait for it
+                return True
+        return False
+
+    def tick(self) -> None:
+        """Make :meth:`send` repeat everything, if there was no progress for a while."""
+        if self.session and not self._sent:
+            return
+        self._waited_ticks += 1
+        if self._waited_ticks >= self._retry_ticks:
+            self._retry_ticks = min(2 * self._retry_ticks, RETRY_TICKS_MAX)
+            self._ballot = NO_BALLOT
+
+    def send(self, leader: Ballot) -> None:
+        """Send the ``leader`` what it may lack."""
+        first = self._next
+        if leader != self._ballot:
+            self._ballot, self._waited_ticks = leader, 0
+            first -= len(self._sent)
+            if not self.session:
+                self._outbox.send(leader.voter, OpenSession(leader))
+        while self._unsent and self._may_send_more():
+            request, command = self._unsent.popitem(last=False)
+            self._sent[self._next] = _Sent(request, command, len(command))
+            self._sent_bytes += len(command)
+            self._next += 1
+        unanswered = self._next - len(self._sent)
+        while first < self._next:
+            batch = _fitting(self._sent[sequence] for sequence in range(first, self._next))
+            self._outbox.send(leader.voter, Forward(leader, self.session, unanswered, first, batch))
+            first += len(batch)
+
+    def _may_send_more(self) -> bool:
+        has_room = len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX
+        return has_room and self.session != 0
+
+    def applied(self, sequence: int, outcome: Delivered, cause: Exception | None = None) -> None:
+        """Take the ``outcome`` of a command of this session. ``cause`` is what ``apply`` raised."""
+        if outcome.status == OutcomeStatus.GAP or sequence not in self._sent:
+            return  # it has overtaken an earlier command and is sent again, or it is a repeat
+        sent = self._sent.pop(sequence)
+        self._sent_bytes -= sent.size
+        self._waited_ticks, self._retry_ticks = 0, RETRY_TICKS
+        if outcome.status == OutcomeStatus.APPLIED:
+            self._requests.answer(sent.request, outcome.body)
+        elif outcome.status == OutcomeStatus.FAILED:
+            self._requests.answer(sent.request, error=_failure(outcome, cause))
+        else:
+            why = "The command ran. This voter caught up by a snapshot, which lacks the result"
+            self._requests.answer(sent.request, error=Compacted(why))
+
+    def use_sessions(self, sessions: Sessions) -> None:
+        """Look at ``sessions`` after one was opened or closed, or a snapshot was installed."""
+        session = sessions.open.get(self.session)
+        if session is not None:
+            for sequence in range(self._next - len(self._sent), session.next):
+                self.applied(sequence, earlier_outcome(session, 0, sequence))
+            return
+        for sent in self._sent.values():
+            why = "This voter was removed from the cluster. The command may have run before that"
+            self._requests.answer(sent.request, error=OutcomeUnknown(why, None))
+        self._sent, self._sent_bytes, self._next = {}, 0, 1
+        own = [name for name, each in sessions.open.items() if each.owner == self._owner]
+        self.session = min(own, default=0)  # the leader closes those of repeated requests
+
+
+def _fitting(sent: Iterable[_Sent]) -> tuple[bytes | None, ...]:
+    """As many of the commands as fit one message, and at least one."""
+    commands: list[bytes | None] = []
+    size = 0
+    for each in sent:
+        size += each.size
+        if commands and size > RUN_BYTES_MAX:
+            break
+        commands.append(each.command)
+    return tuple(commands)
+
+
+def _failure(outcome: Delivered, cause: Exception | None) -> Failed:
+    # Only a machine that does not undo has a second line (``GuardedMachine.apply``).
+    name, line_break, message = outcome.body.decode(errors="replace").partition("\n")
+    return with_cause(Failed("failed", name, outcome.slot, message, not line_break), cause)

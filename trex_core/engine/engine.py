@@ -1,0 +1,165 @@
+"""The public class of the engine. It checks the arguments, and makes errors final (P7)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar, TypeVarTuple
+
+import msgspec
+
+from trex_paxos.core.engine.node import Node
+from trex_paxos.core.engine.records import REPLACE_IT, read_records, voter_ids
+from trex_paxos.core.engine.values import EngineFailedError, EngineStatus, EngineWork
+from trex_paxos.core.machine import Machine, message_of
+from trex_paxos.core.paxos.vote_gate import HaltedError
+
+_T = TypeVar("_T")
+_Args = TypeVarTuple("_Args")
+
+
+class Engine:
+    """One voter that replicates ``machine``, without I/O, threads or a clock.
+
+    At each start, pass a new machine and all stored ``records``. Raises
+    :class:`EngineStorageError` if there are none, or if they are damaged. Call :meth:`take_work`
+    after one or many other calls, and use the engine and its machine from one thread.
+
+    After a fatal error, every call raises :class:`EngineFailedError`.
+    """
+
+    def __init__(self, machine: Machine, records: Iterable[bytes]) -> None:
+        stored = read_records([_as_bytes("A record", record) for record in records])
+        self._node = Node(machine, stored)
+        self._failure: EngineFailedError | None = None
+        self._halted = ""
+        """Why the algorithm has halted. The calls raise only once the last write is stored, because
+        an error would end the caller's loop before that."""
+        self._has_last_write = False
+        self._is_in_call = False
+
+    def tick(self) -> None:
+        """Let time pass. Call this every 20 ms, and skip the ticks that you have missed."""
+        self._call(self._advance, self._node.tick)
+
+    def receive(self, data: bytes) -> None:
+        """Take one message from another voter. Damaged or foreign bytes are dropped and counted."""
+        self._call(self._advance, self._node.receive, _as_bytes("A message", data))
+
+    def submit(self, command: bytes) -> int:
+        """Have every machine apply ``command``, at most once. Returns the number of the request.
+
+        The engine forwards and repeats the command until it answers, or until :meth:`give_up`.
+        When the result comes, the local machine has applied the command."""
+        return self._call(self._node.submit, _as_bytes("A command", command))
+
+    def query(self, query: bytes) -> int:
+        """Run ``query`` on the local machine, once that has all commands that were answered at any
+        voter before this call. Returns the number of the request."""
+        return self._call(self._node.query, _as_bytes("A query", query))
+
+    def change_voters(self, *, add: Iterable[int] = (), remove: Iterable[int] = ()) -> int:
+        """Add and remove voters, by id. Returns the number of the request.
+
+        To replace a lost disk, start a storage that was made with ``joining=True`` under the same
+        id, and add that id. The change waits until each added voter, and a majority of the new
+        voters, runs and has the log. Keep removed voters running until the answer."""
+        added, removed = voter_ids(add), voter_ids(remove)
+        if not (added or removed):
+            raise ValueError("Name at least one voter to add or to remove")
+        return self._call(self._node.change_voters, added, removed)
+
+    def hand_over(self, to: int | None = None) -> int:
+        """Make the voter ``to`` the leader, or by default any voter but this one. Returns the
+        number of the request."""
+        successor = 0 if to is None else voter_ids([to])[0]
+        return self._call(self._node.hand_over, successor)
+
+    def give_up(self, request: int) -> None:
+        """End ``request``, unless it has its answer. The answer's error is :class:`NoQuorum` if
+        the request did not run and never will, and else :class:`OutcomeUnknown`."""
+        self._call(self._node.give_up, request)
+
+    def take_work(self) -> EngineWork:
+        """Return what must be done now. Each item is returned once. The next write comes only
+        after :meth:`stored`."""
+        return self._call(self._take_work)
+
+    def stored(self, number: int) -> None:
+        """Report that the write ``number`` is durable. If a write fails, discard the engine."""
+        self._raise_failure()
+        if not self._node.store.has_given(number):
+            raise ValueError(f"This engine has given out no write with the number {number!r}")
+        self._call(self._node.stored, number)
+        if self._has_last_write and not self._node.store.is_writing:
+            self._failure = EngineFailedError(
+                f"This voter has halted: {self._halted}. {REPLACE_IT}"
+            )
+
+    @property
+    def leader(self) -> int | None:
+        """The id of the voter that probably leads, or None. This is a hint, never a lock: another
+        voter may lead already."""
+        self._raise_failure()
+        return None if self._halted else self._node.leader().voter or None
+
+    def status(self) -> EngineStatus:
+        """This voter's view of the cluster, such as why there is no leader."""
+        self._raise_failure()
+        status = self._node.status()
+        if self._halted:
+            why = f"This voter has halted: {self._halted}"
+            return msgspec.structs.replace(status, leader=None, why_no_leader=why)
+        return status
+
+    def _take_work(self) -> EngineWork:
+        if work := self._advance(self._node.take_work):
+            return work
+        store = self._node.store
+        if not (self._has_last_write or store.is_writing):
+            self._has_last_write = True
+            store.write_halt(self._halted)
+        return EngineWork([], [], store.take_writes())
+
+    def _advance(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T | None:
+        """Call a ``function`` that runs the algorithm. Returns None once that has halted."""
+        if not self._halted:
+            try:
+                return function(*args)
+            except HaltedError as error:
+                self._halted = str(error)
+        return None
+
+    def _call(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T:
+        self._raise_failure()
+        if self._is_in_call:
+            # Final, because an error inside `apply` would become a result at only this voter.
+            self._failure = EngineFailedError(
+                "The engine was called during another of its calls. Use it from one thread, and "
+                "never from its machine"
+            )
+            raise self._failure
+        self._is_in_call = True
+        try:
+            result = function(*args)
+        except BaseException as error:  # also after Ctrl-C, a step is only half done
+            why = f"{type(error).__name__}: {message_of(error)}"
+            self._failure = EngineFailedError(f"The engine has stopped after {why}")
+            if isinstance(error, Exception):
+                raise self._failure from error
+            raise
+        finally:
+            self._is_in_call = False
+        self._raise_failure()
+        return result
+
+    def _raise_failure(self) -> None:
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
+
+
+def _as_bytes(what: str, data: object) -> bytes:
+    if type(data) is bytes:
+        return data
+    if isinstance(data, bytes | bytearray | memoryview):
+        return bytes(data)
+    raise TypeError(f"{what} must be bytes, not {type(data).__name__}")

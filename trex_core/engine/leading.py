@@ -1,0 +1,165 @@
+"""What an engine does for all engines, itself included, while it leads under one ballot.
+
+All of this is dropped with the leadership: the engines repeat their requests to the next leader.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Final
+
+from trex_paxos.core.engine.commands import OWNER
+from trex_paxos.core.engine.messages import (
+    AskChange,
+    AskHandOver,
+    AskRead,
+    Forward,
+    Life,
+    OpenSession,
+    Outbox,
+    ReadSlot,
+    ToLeader,
+)
+from trex_paxos.core.eras import era_value, why_no_effect
+from trex_paxos.core.paxos.algorithm import window_left
+from trex_paxos.core.paxos.reads import ReadIndex, last_recovered, read_index
+from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, StartHandOver, State
+from trex_paxos.core.sessions import Sessions
+from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, encode_value
+
+PROPOSALS_MAX: Final = 2
+"""Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
+further commands wait and share one."""
+READS_MAX: Final = 4096
+"""Maximum number of questions about reads that wait. The senders repeat further ones."""
+
+
+class _Inbox:
+    """One session's forwarded commands. Each is proposed once by this leader, and in order."""
+
+    def __init__(self, session: int) -> None:
+        self.session = session
+        self.next = 1
+        self.values: dict[int, bytes] = {}
+        """By sequence number. The sender's limit on sent commands bounds them."""
+
+    def add(self, forward: Forward) -> None:
+        ballot, unanswered = forward.ballot, forward.unanswered
+        if unanswered > self.next:  # an earlier leader has proposed those below
+            self.next = unanswered
+            self.values = {key: value for key, value in self.values.items() if key >= unanswered}
+        for sequence, command in enumerate(forward.commands, forward.first):
+            if sequence >= self.next:
+                kind = Kind.SKIP if command is None else Kind.COMMAND
+                value = Value(kind, ballot, 0, self.session, sequence, unanswered, command or b"")
+                self.values[sequence] = encode_value(value)
+
+
+class Leading:
+    """The requests that wait at the new leader ``role``."""
+
+    def __init__(self, config: Config, role: Leader, outbox: Outbox) -> None:
+        self.ballot: Final = role.ballot
+        self._config = config
+        self._outbox = outbox
+        self._recovered = last_recovered(role)
+        self._inboxes: dict[int, _Inbox] = {}
+        """By voter, in the order in which they are served."""
+        self._others: dict[bytes, int] = {}
+        """The values to propose that are not commands, each with the voter that waits for it."""
+        self._reads: deque[tuple[ReadIndex, Life, int]] = deque()
+        self._awaited: deque[int] = deque()
+        """The last slots of the proposals of whose commit a follower waits to hear."""
+
+    def take(
+        self, state: State, role: Leader, sender: Life, message: ToLeader
+    ) -> StartHandOver | None:
+        """Take a request. Returns an event for the algorithm, if the request needs one."""
+        voter, incarnation, _ = sender
+        if message.ballot != self.ballot or state.eras is None:
+            return None
+        match message:
+            case AskChange(change=change):
+                if not why_no_effect(state.eras, change):
+                    self._others[era_value(change, Value(Kind.ERA, self.ballot))] = voter
+            case _ if not state.eras.now.has(voter, incarnation):
+                pass  # a storage that does not vote may only ask for a change
+            case Forward(session=session):
+                if voter not in self._inboxes or self._inboxes[voter].session < session:
+                    self._inboxes[voter] = _Inbox(session)
+                if self._inboxes[voter].session == session:  # else it is of an earlier start
+                    self._inboxes[voter].add(message)
+            case AskRead(request=request):
+                if len(self._reads) < READS_MAX:
+                    self._reads.append((read_index(state, role, self._recovered), sender, request))
+            case OpenSession():
+                value = Value(Kind.OPEN, self.ballot, command=OWNER.pack(*sender))
+                self._others[encode_value(value)] = voter
+            case AskHandOver(to=to):  # pragma: no branch - there is no other request
+                if to == 0 or self._could_lead(state, role, to):
+                    return StartHandOver(to)
+        return None
+
+    def _could_lead(self, state: State, role: Leader, voter: int) -> bool:
+        """P6: commits pause during a hand-over, so none begins to a silent or lagging voter."""
+        return any(
+            ack.voter == voter
+            and state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
+            and state.fixed - ack.fixed <= 4 * WINDOW_SLOTS_MAX
+            for ack in role.acks
+        )
+
+    def close_unused(self, sessions: Sessions, era: Era) -> None:
+        """Close all sessions but one for each voter: the first of its newest start."""
+        in_use: dict[int, tuple[int, int]] = {}
+        for name in sorted(sessions.open):
+            voter, incarnation, boot = OWNER.unpack(sessions.open[name].owner)
+            if era.has(voter, incarnation) and boot > in_use.get(voter, (0, 0))[0]:
+                in_use[voter] = boot, name
+        for name in sorted(set(sessions.open) - {name for _, name in in_use.values()}):
+            value = Value(Kind.CLOSE, self.ballot, session=name)
+            self._others[encode_value(value)] = self._config.voter
+
+    def next_event(self, state: State, role: Leader) -> Propose | Beat | None:
+        """Reply to the confirmed reads, and return the algorithm's next event, if there is one."""
+        while self._reads and self._reads[0][0].is_reached(role.beat_acked, state.fixed):
+            index, asker, request = self._reads.popleft()
+            self._outbox.send(asker[0], ReadSlot(asker, request, index.slot))
+        has_news = False
+        while self._awaited and self._awaited[0] <= state.fixed:
+            has_news = self._awaited.popleft() > role.announced
+        if proposal := self._proposal(state, role):
+            return proposal  # its Accept announces the commits too
+        if has_news or (self._reads and self._reads[-1][0].needs_round(role)):
+            return Beat()
+        return None
+
+    def _proposal(self, state: State, role: Leader) -> Propose | None:
+        slots, size = window_left(state)
+        if len(role.flights) >= PROPOSALS_MAX or not slots or state.eras is None:
+            return None
+        values: list[bytes] = []
+        is_awaited = False
+        for voter, value in self._take_values():
+            values.append(value)
+            is_awaited = is_awaited or voter != self._config.voter
+            size -= len(value)
+            if len(values) == slots or size <= 0:
+                break
+        if is_awaited:
+            self._awaited.append(role.next_slot + len(values) - 1)
+        if not values and role.next_slot == state.eras.now.first:
+            # A change of the voters is answered once the new ones have committed a slot.
+            values.append(encode_value(Value(Kind.NOOP, self.ballot)))
+        return Propose(tuple(values)) if values else None
+
+    def _take_values(self) -> Iterator[tuple[int, bytes]]:
+        """Remove and yield the values that can be proposed, each with the voter that waits."""
+        for value in list(self._others):
+            yield self._others.pop(value), value
+        for voter in list(self._inboxes):
+            inbox = self._inboxes[voter] = self._inboxes.pop(voter)  # next time, it is the last
+            while inbox.next in inbox.values:
+                inbox.next += 1
+                yield voter, inbox.values.pop(inbox.next - 1)

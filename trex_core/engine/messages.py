@@ -1,0 +1,204 @@
+"""The messages between engines, and their envelope.
+
+An envelope is a frame (``wire.frames``) of the channel ENGINE, whose body is an array of messages.
+The frame's ``counter`` is the receiver's id, and its ``salt`` the sender's *founding mark*.
+"""
+
+import zlib
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameError,
+    Identity,
+    decoded,
+    encode_body,
+    frame,
+    unframe,
+)
+from trex_paxos.core.wire.messages import (
+    RUN_BYTES_MAX,
+    Ballot,
+    Compared,
+    EraChange,
+    Fingerprints,
+    Number,
+    PeerMessage,
+)
+
+MESSAGE_BYTES_MAX: Final = RUN_BYTES_MAX + (64 << 10)
+"""The size of the largest message that an engine sends: 1 MiB + 64 KiB."""
+RETRY_TICKS: Final = 10
+"""A request to another engine is repeated after this many ticks without progress."""
+FOUNDED: Final = 0
+"""The founding mark of an engine that has the cluster's first slot."""
+JOINING: Final = 1
+"""The founding mark of a joining engine that lacks the first slot."""
+
+Life: TypeAlias = tuple[int, int, int]
+"""One start of one storage: voter, incarnation and boot (P3)."""
+
+
+class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """Asks the leader of ``ballot`` to open a session for the sender's start."""
+
+    ballot: Ballot
+
+
+class Forward(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """Commands for the leader of ``ballot``, with the sequence numbers from ``first``. None skips a
+    number. The sender has applied all numbers below ``unanswered``."""
+
+    ballot: Ballot
+    session: Number
+    unanswered: Number
+    first: Number
+    commands: tuple[bytes | None, ...]
+
+
+class AskRead(msgspec.Struct, frozen=True, array_like=True, tag=22):
+    """Asks the leader of ``ballot`` which slot the sender's queries up to ``request`` must see."""
+
+    ballot: Ballot
+    request: Number
+
+
+class ReadSlot(msgspec.Struct, frozen=True, array_like=True, tag=23):
+    """The reply to the :class:`AskRead` of ``asker``."""
+
+    asker: Life
+    request: Number
+    slot: Number
+
+
+class AskChange(msgspec.Struct, frozen=True, array_like=True, tag=24):
+    """Asks the leader of ``ballot`` to propose a change of the voters."""
+
+    ballot: Ballot
+    change: EraChange
+
+
+class AskHandOver(msgspec.Struct, frozen=True, array_like=True, tag=25):
+    """Asks the leader of ``ballot`` to hand over to voter ``to`` (0: any)."""
+
+    ballot: Ballot
+    to: Number
+
+
+class Probe(msgspec.Struct, frozen=True, array_like=True, tag=26):
+    """Asks which storage runs under the receiver's id. ``tick`` is the sender's time."""
+
+    tick: Number
+
+
+class Probed(msgspec.Struct, frozen=True, array_like=True, tag=27):
+    """The reply to the :class:`Probe` of ``asker``: the last committed slot, and the leader."""
+
+    asker: Life
+    tick: Number
+    fixed: Number
+    leader: Ballot
+
+
+class AskLog(msgspec.Struct, frozen=True, array_like=True, tag=28):
+    """Asks for the committed slots from ``first``. The sender already has ``parts`` parts of the
+    snapshot with ``digest``."""
+
+    first: Number
+    digest: bytes = b""
+    parts: Number = 0
+
+
+class Entries(msgspec.Struct, frozen=True, array_like=True, tag=29):
+    """A reply to :class:`AskLog`. The fields are those of the event ``Learn``."""
+
+    first: Number
+    chain_before: bytes
+    values: tuple[bytes, ...]
+    tip_slot: Number
+
+
+class SnapshotPart(msgspec.Struct, frozen=True, array_like=True, tag=30):
+    """A reply to :class:`AskLog`: part ``index`` of the ``count`` parts of a snapshot."""
+
+    slot: Number
+    digest: bytes
+    index: Number
+    count: Number
+    data: bytes
+
+
+class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=31):
+    """The hashes of the sender's results, and its findings (``monitoring.comparison``)."""
+
+    fingerprints: Fingerprints
+    compared: tuple[Compared, ...]
+
+
+ToLeader: TypeAlias = OpenSession | Forward | AskRead | AskChange | AskHandOver
+Message: TypeAlias = (
+    PeerMessage | ToLeader | ReadSlot | Probe | Probed | AskLog | Entries | SnapshotPart | Hashes
+)
+
+_decoder: Final = msgspec.msgpack.Decoder(tuple[Message, ...])
+
+
+def founding_mark(voters: tuple[int, ...]) -> int:
+    """The mark of an engine that waits to found a cluster of ``voters``."""
+    return max(JOINING + 1, zlib.crc32(encode_body(voters)))
+
+
+def bodies(items: Iterable[object]) -> Iterator[bytes]:
+    """``items`` as few encoded arrays. Only an array of one item exceeds RUN_BYTES_MAX by much."""
+    batch: list[msgspec.Raw] = []
+    size = 0
+    for data in map(encode_body, items):
+        if batch and size + len(data) > RUN_BYTES_MAX:
+            yield encode_body(batch)
+            batch, size = [], 0
+        batch.append(msgspec.Raw(data))
+        size += len(data)
+    if batch:
+        yield encode_body(batch)
+
+
+def open_envelope(data: bytes, me: Identity) -> tuple[Frame, tuple[Message, ...]]:
+    """The header and the messages in ``data``. Raises only ``FrameError`` (P4)."""
+    header = unframe(data, me.cluster_id, Channel.ENGINE)
+    if header.counter != me.sender:
+        raise FrameError("receiver")
+    return header, decoded(_decoder, header.body)
+
+
+class Outbox:
+    """The messages that the engine ``me`` has yet to give out, or to deliver to itself."""
+
+    def __init__(self, me: Identity) -> None:
+        self._me = me
+        self._waiting: dict[int, list[Message]] = {}
+
+    def send(self, to: int, message: Message) -> None:
+        """Queue ``message`` for the voter ``to``."""
+        self._waiting.setdefault(to, []).append(message)
+
+    @property
+    def has_own(self) -> bool:
+        """True if a message to this engine itself waits."""
+        return self._me.sender in self._waiting
+
+    def take_own(self) -> list[Message]:
+        """Remove and return the messages to this engine itself."""
+        return self._waiting.pop(self._me.sender, [])
+
+    def take_envelopes(self, mark: int) -> list[tuple[int, bytes]]:
+        """Remove all messages, and return them in envelopes with the founding ``mark``."""
+        waiting, self._waiting = self._waiting, {}
+        return [
+            (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
+            for to, messages in waiting.items()
+            for body in bodies(messages)
+        ]

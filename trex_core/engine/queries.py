@@ -1,0 +1,70 @@
+"""The linearizable queries that were made at this engine (P5).
+
+The leader names a slot that the queries must see (``paxos.reads``). They run on the local machine
+once that slot is applied. Requests are numbered in order, so a reply covers all earlier queries.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from trex_paxos.core.engine.messages import RETRY_TICKS, AskRead, Outbox, ReadSlot
+from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.machine import Machine, QueryFailed, message_of
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.request_errors import Failed, with_cause
+from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
+
+
+class Queries:
+    """Asks the leader about queries, and answers them from ``replica``."""
+
+    def __init__(
+        self, replica: MachineReplica[Machine], requests: Requests, outbox: Outbox
+    ) -> None:
+        self._replica = replica
+        self._requests = requests
+        self._outbox = outbox
+        self._unconfirmed: OrderedDict[int, bytes] = OrderedDict()
+        self._confirmed: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
+        """The queries that wait only for a slot, each with that slot."""
+        self._asked = AskRead(NO_BALLOT, 0)
+        self._asked_tick = 0
+
+    def add(self, request: int, query: bytes) -> None:
+        """Take a new query."""
+        self._unconfirmed[request] = query
+
+    def give_up(self, request: int) -> None:
+        """Forget the query of ``request``, if there is one."""
+        self._unconfirmed.pop(request, None)
+        self._confirmed.pop(request, None)
+
+    def send(self, leader: Ballot, tick: int) -> None:
+        """Ask the ``leader`` if it or a query is new, or if the reply is late."""
+        if not self._unconfirmed:
+            return
+        asked = AskRead(leader, next(reversed(self._unconfirmed)))
+        if asked != self._asked or tick >= self._asked_tick + RETRY_TICKS:
+            self._asked, self._asked_tick = asked, tick
+            self._outbox.send(leader.voter, asked)
+
+    def confirm(self, reply: ReadSlot) -> None:
+        """Take a reply. It says nothing about queries that were made after the question."""
+        while self._unconfirmed and next(iter(self._unconfirmed)) <= reply.request:
+            request, query = self._unconfirmed.popitem(last=False)
+            self._confirmed[request] = reply.slot, query
+
+    def answer(self) -> None:
+        """Run the queries whose slot is applied."""
+        while self._confirmed:
+            request, (slot, query) = next(iter(self._confirmed.items()))
+            if slot > self._replica.applied:
+                return
+            del self._confirmed[request]
+            try:
+                self._requests.answer(request, self._replica.query(query))
+            except QueryFailed as error:
+                cause = error.__cause__ or error
+                failed = Failed("failed", str(error), message=message_of(cause))
+                self._requests.answer(request, error=with_cause(failed, cause))

@@ -1,0 +1,188 @@
+"""The format of an engine's records, and the checks at a start (P2).
+
+A record is a frame (``wire.frames``) of the channel ENGINE_STORAGE. The frame names the cluster,
+the voter, the incarnation and the boot. Its ``salt`` numbers the replacements of that boot, and its
+``counter`` is the record's position in the list. The bodies are, in this order:
+
+1. one :class:`Head`;
+2. the parts of a snapshot (``core.snapshot``), unless the storage has never started;
+3. arrays of the algorithm's records. A :class:`Halt` among them forbids another start.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.core.paxos.state import Record
+from trex_paxos.core.wire.frames import (
+    Channel,
+    Frame,
+    FrameError,
+    Identity,
+    cluster_of,
+    decoded,
+    encode_body,
+    frame,
+    unframe,
+)
+from trex_paxos.core.wire.messages import VOTER_ID_MAX, VOTERS_MAX
+
+RECORD_BYTES_MAX: Final = MESSAGE_BYTES_MAX
+"""The size of the largest record that an engine writes: 1 MiB + 64 KiB."""
+REPLACE_IT: Final = (
+    "To replace this voter's storage, format an empty one with joining=True, start it, and call "
+    "change_voters(add=[ID]) with the voter's id"
+)
+
+
+class Founding(msgspec.Struct, frozen=True, array_like=True):
+    """How a storage was formatted: for a cluster of ``voters``, which it founds or joins."""
+
+    voters: tuple[int, ...]
+    is_joining: bool
+
+
+class Head(msgspec.Struct, frozen=True, array_like=True):
+    """The first of the ``records`` of a replacement. The next ``parts`` are a snapshot."""
+
+    founding: Founding
+    parts: int
+    records: int
+
+
+class Halt(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """The mark of an engine that the algorithm has stopped permanently (P7)."""
+
+    why: str
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The checked content of a storage, which ``writer`` has written."""
+
+    writer: Identity
+    founding: Founding
+    snapshot: tuple[bytes, ...]
+    records: list[Record]
+
+
+_head: Final = msgspec.msgpack.Decoder(Head)
+_batch: Final = msgspec.msgpack.Decoder(tuple[Record | Halt, ...])
+
+
+def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:
+    """A caller's ``ids``, sorted. Raises ``ValueError`` unless they are distinct ids of voters."""
+    given = tuple(ids)
+    for each in given:
+        if type(each) is not int or not 0 < each <= VOTER_ID_MAX:
+            raise ValueError(f"A voter's id is an int from 1 to {VOTER_ID_MAX}, not {each!r}")
+    if len(set(given)) < len(given):
+        raise ValueError(f"Each voter may be named only once, but these are named: {given}")
+    return tuple(sorted(given))
+
+
+def formatted(me: Identity, voters: Iterable[int], *, is_joining: bool) -> list[bytes]:
+    """The records of a new storage. Raises ``ValueError`` if the ids do not fit."""
+    ids = voter_ids(voters)
+    (voter,) = voter_ids([me.sender])
+    if not 0 < len(ids) <= VOTERS_MAX:
+        raise ValueError(f"A cluster has 1 to {VOTERS_MAX} voters, not {len(ids)}")
+    if is_joining and ids == (voter,):
+        raise ValueError("A joining voter copies the log from others. Name them in `voters`")
+    if not is_joining and voter not in ids:
+        raise ValueError(f"Voter {voter} is not among {ids}. For a later voter, pass joining=True")
+    founding = Founding(tuple(sorted({*ids, voter})), is_joining)
+    return framed(me, 0, 0, replacement(founding, (), ()))
+
+
+def replacement(founding: Founding, parts: Sequence[bytes], rest: Sequence[bytes]) -> list[bytes]:
+    """The bodies that replace all records: a head, the snapshot's ``parts`` and the ``rest``."""
+    head = Head(founding, len(parts), 1 + len(parts) + len(rest))
+    return [encode_body(head), *parts, *rest]
+
+
+def framed(me: Identity, generation: int, first: int, bodies: Iterable[bytes]) -> list[bytes]:
+    """``bodies`` as the records from position ``first``, after replacement ``generation``."""
+    return [
+        frame(me, Channel.ENGINE_STORAGE, body, salt=generation, counter=position)
+        for position, body in enumerate(bodies, first)
+    ]
+
+
+def refusal(what: str) -> EngineStorageError:
+    """The error for records with which a voter could contradict its earlier votes."""
+    return EngineStorageError(
+        f"The stored records are refused: {what}. A storage must return all its records, "
+        f"unchanged and in order. {REPLACE_IT}"
+    )
+
+
+def read_records(records: Sequence[bytes]) -> Stored:
+    """Check and decode all records of a storage. Raises :class:`EngineStorageError`."""
+    if not records:
+        raise EngineStorageError(
+            "The storage has no records. An empty storage never starts, because this voter may "
+            "have voted before. For a new cluster, store first_records(...), or call "
+            f"format_storage. {REPLACE_IT}"
+        )
+    frames = [_unframed(position, data) for position, data in enumerate(records)]
+    cluster_id, first = cluster_of(records[0]), frames[0]
+    for position, each in enumerate(frames):
+        if cluster_of(records[position]) != cluster_id or _origin(each) != _origin(first):
+            raise refusal(
+                f"record {position} is foreign to record 0. It is of another cluster, voter or "
+                "start, or a replacement has left old records behind"
+            )
+    _check_order([each.counter for each in frames])
+    try:
+        head = decoded(_head, first.body)
+        batches = [decoded(_batch, each.body) for each in frames[1 + head.parts :]]
+    except FrameError:
+        raise _too_new("A record") from None
+    if len(frames) < head.records:
+        raise refusal(f"a replacement is incomplete, with {len(frames)} of {head.records} records")
+    return Stored(
+        Identity(cluster_id, first.sender, first.incarnation, first.boot),
+        head.founding,
+        tuple(each.body for each in frames[1 : 1 + head.parts]),
+        [_unless_halt(record) for batch in batches for record in batch],
+    )
+
+
+def _unframed(position: int, data: bytes) -> Frame:
+    try:
+        return unframe(data, cluster_of(data), Channel.ENGINE_STORAGE)
+    except FrameError as error:
+        if error.reason == "version":
+            raise _too_new(f"Record {position}") from None
+        raise refusal(f"record {position} is damaged ({error.reason})") from None
+
+
+def _too_new(which: str) -> EngineStorageError:
+    return EngineStorageError(
+        f"{which} has an unknown version. If a newer TRex has written it, install that version. "
+        f"Otherwise the record is damaged. {REPLACE_IT}"
+    )
+
+
+def _origin(record: Frame) -> tuple[int, int, int, int]:
+    return record.sender, record.incarnation, record.boot, record.salt
+
+
+def _check_order(positions: list[int]) -> None:
+    for expected, found in enumerate(positions):
+        if found == expected:
+            continue
+        if found < expected:
+            raise refusal(f"record {found} is repeated")
+        if expected in positions:
+            raise refusal(f"they are in a wrong order, with record {found} before {expected}")
+        raise refusal(f"there is a gap, because record {expected} is missing")
+
+
+def _unless_halt(record: Record | Halt) -> Record:
+    if isinstance(record, Halt):
+        raise EngineStorageError(f"This storage must never start again: {record.why}. {REPLACE_IT}")
+    return record

@@ -1,0 +1,201 @@
+"""What an engine keeps durable: the recovery at a start, the writes, and snapshots (P1, P2).
+
+Only one write is open at a time. So a caller cannot reorder writes, and all records that arise
+during one sync share the next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun
+from trex_paxos.core.engine.log import EncodedSnapshot, Log, parts_of, size_of
+from trex_paxos.core.engine.messages import bodies
+from trex_paxos.core.engine.records import Founding, Halt, Stored, framed, refusal, replacement
+from trex_paxos.core.engine.values import EngineWrite
+from trex_paxos.core.machine import Machine, message_of
+from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    PromiseRecord,
+    Record,
+    ReplayError,
+    Send,
+    State,
+    replay,
+)
+from trex_paxos.core.paxos.vote_gate import VoteGate
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
+from trex_paxos.core.wire.frames import Identity
+from trex_paxos.core.wire.messages import NO_BALLOT, VOTERS_MAX
+
+SNAPSHOT_AFTER_BYTES: Final = 2 << 20
+"""A snapshot is due when the log has grown by this much, and by the size of the last snapshot."""
+PARTS_PER_TICK: Final = 4
+"""A large snapshot is encoded in steps, so that heartbeats and commits go on."""
+SNAPSHOT_RETRY_TICKS: Final = 500
+UNWRITTEN_MAX: Final = 1 << 15
+"""Maximum number of records and votes that wait behind a slow write."""
+UNWRITTEN_BYTES_MAX: Final = 128 << 20
+"""The same for the bytes of committed slots."""
+
+
+def recover(stored: Stored, replica: MachineReplica[Machine]) -> tuple[State, Log]:
+    """Bring the new ``replica`` to the ``stored`` state, and return the algorithm's state."""
+    # The initial state is stored too. So a restart with a used machine applies nothing twice.
+    parts = stored.snapshot or tuple(parts_of(replica.capture()))
+    try:
+        snapshot = decode_snapshot(b"".join(parts))
+        replica.restore(snapshot)
+        log = Log(EncodedSnapshot(snapshot.slot, parts), snapshot.chain)
+        state = State(NO_BALLOT, snapshot.slot, snapshot.chain, (), snapshot.formed, snapshot.eras)
+        for record in stored.records:
+            state, runs = replay(state, record)
+            for run in runs:
+                log.add(run)
+                list(replica.apply(run))
+    except (SnapshotError, ReplayError) as error:
+        raise refusal(f"they contradict each other ({error})") from None
+    return state, log
+
+
+class _Draft(msgspec.Struct):
+    """The snapshot at ``slot``, while it is being encoded."""
+
+    slot: int
+    rest: Iterator[bytes]
+    parts: list[bytes]
+
+
+class Store:
+    """Turns the records of ``gate`` into writes, and takes the snapshots that bound them."""
+
+    def __init__(self, me: Identity, founding: Founding, gate: VoteGate, log: Log) -> None:
+        self.log = log
+        self.snapshot_error = ""
+        self._me = me
+        self._founding = founding
+        self._gate = gate
+        self._writes: list[EngineWrite] = []
+        self._made = self._stored = 0
+        """The numbers of the newest write, and of the newest durable one."""
+        self._generation = self._position = 0
+        self._appended_bytes = self._unwritten_bytes = 0
+        self._must_replace = True  # P1
+        self._draft: _Draft | None = None
+        self._retry_tick = 0
+
+    @property
+    def is_writing(self) -> bool:
+        """True if a write is not reported as stored yet."""
+        return self._stored < self._made
+
+    @property
+    def pauses_voter(self) -> bool:
+        """True if the voter must ignore all input: until its new boot number is durable (P1), and
+        while too much waits behind a slow write. To the others, the voter is then down."""
+        gate = self._gate
+        return (
+            not self._stored
+            or len(gate.records) + len(gate.votes) > UNWRITTEN_MAX
+            or self._unwritten_bytes > UNWRITTEN_BYTES_MAX
+        )
+
+    def add(self, run: FixedRun) -> None:
+        """Note the next committed slots."""
+        self.log.add(run)
+        self._unwritten_bytes += size_of(run.values)
+
+    # --- writes -----------------------------------------------------------------------------
+
+    def write(self) -> list[Send]:
+        """Make the next write, if one is due. Returns the votes that may be sent (R5)."""
+        if not self.is_writing:
+            if self._must_replace or self.pauses_voter:
+                self._gate.hurry()
+            self._gate.write(self._store)
+        return self._gate.release(self._stored)
+
+    def write_halt(self, why: str) -> None:
+        """P7: make the last write."""
+        self._add_write(bodies([Halt(why)]), replaces=False)
+
+    def take_writes(self) -> list[EngineWrite]:
+        """Remove and return the writes that the caller does not have yet."""
+        writes, self._writes = self._writes, []
+        return writes
+
+    def has_given(self, number: int) -> bool:
+        """True if the caller has got the write ``number``."""
+        return 0 < number <= self._made
+
+    def stored(self, number: int) -> list[Send]:
+        """Note that the write ``number`` is durable. Returns the votes that may be sent (R5)."""
+        self._stored = max(self._stored, number)
+        return self._gate.release(self._stored)
+
+    def _store(self, records: list[Record]) -> int:
+        self._unwritten_bytes = 0
+        if self._must_replace:
+            self._replace()  # the state includes all that the records say
+        elif records:
+            self._add_write(bodies(records), replaces=False)
+        return self._made
+
+    def _replace(self) -> None:
+        state = self._gate.state
+        accepted = [AcceptRecord(run.ballot, run.first, run.values) for run in state.accepted]
+        rest = list(bodies([PromiseRecord(state.promised), *self.log.records(), *accepted]))
+        self._generation += 1
+        self._position = 0
+        self._add_write(replacement(self._founding, self.log.snapshot.parts, rest), replaces=True)
+        self._appended_bytes = 0
+        self._must_replace = False
+
+    def _add_write(self, contents: Iterable[bytes], *, replaces: bool) -> None:
+        records = framed(self._me, self._generation, self._position, contents)
+        self._position += len(records)
+        self._appended_bytes += sum(map(len, records))
+        self._made += 1
+        self._writes.append(EngineWrite(self._made, records, replaces))
+
+    # --- snapshots --------------------------------------------------------------------------
+
+    def install(self, snapshot: EncodedSnapshot, chain: bytes) -> None:
+        """Go on from another voter's snapshot. Later votes wait for the replacement. After a crash
+        before that, the old records still hold all that this voter has voted for."""
+        self.log = Log(snapshot, chain)
+        self._draft = None
+        self._must_replace = True
+
+    def work_on_snapshot(self, replica: MachineReplica[Machine]) -> None:
+        """Begin a snapshot if one is due, and encode some parts. Call this at each tick."""
+        if self._draft is None and not self._is_snapshot_due():
+            return
+        try:
+            draft = self._draft or _Draft(replica.applied, parts_of(replica.capture()), [])
+            parts = list(islice(draft.rest, PARTS_PER_TICK))
+        except Exception as error:  # noqa: BLE001 - the user's bug would stop all voters together
+            self.snapshot_error = f"{type(error).__name__}: {message_of(error)}"
+            self._retry_tick = self._gate.state.tick + SNAPSHOT_RETRY_TICKS
+            self._draft = None
+            return
+        draft.parts += parts
+        self._draft = draft
+        if len(parts) < PARTS_PER_TICK:
+            self.log.compact(EncodedSnapshot(draft.slot, tuple(draft.parts)))
+            self.snapshot_error = ""
+            self._draft = None
+            self._must_replace = True
+
+    def _is_snapshot_due(self) -> bool:
+        if self._must_replace or self._gate.state.tick < self._retry_tick:
+            return False
+        limit = max(SNAPSHOT_AFTER_BYTES, sum(map(len, self.log.snapshot.parts)))
+        # A voter cannot vote while it stores a snapshot, so each has its own interval.
+        limit += limit * (self._me.sender % VOTERS_MAX) // (2 * VOTERS_MAX)
+        return max(self._appended_bytes, self.log.new_bytes) > limit
