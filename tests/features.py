@@ -46,6 +46,8 @@ FEATURES = {
     "trex-dash": "e2e/test_dash.py::test_a_cluster_is_watched_recorded_and_replayed",
     "trex dev, and etcd's API": "e2e/test_dev.py::test_two_run_at_once_and_their_commands_work_as_printed",
     "an embedded voter": "e2e/test_embedded_voter.py::test_a_machine_is_replicated_from_threads_and_survives_a_restart",
+    "the engine": "engine/test_guide.py::test_the_reader_kills_the_leader_and_replaces_its_disk",
+    "the engine's durability": "engine/test_faults.py::test_sqlite_has_synced_a_command_before_the_vote_for_it_leaves",
     "trex demo": "e2e/test_demo.py::test_nothing_is_left_running_when_the_demo_is_killed",
 }
 # fmt: on

@@ -2,13 +2,10 @@
 
 import os
 import runpy
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
-from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,43 +14,17 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.e2e.harness import Child, LocalCluster
+from tests.postgres import INITDB, needs_postgres, postgres
 from tests.waiting import SOON_S, until
-from trex_paxos.dashboard.admin.ports import PortBlock
 
 EXAMPLE = ROOT / "examples" / "sql_fencing"
-INITDB = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.full,
-    pytest.mark.skipif(INITDB is None, reason="PostgreSQL is not in /usr/lib/postgresql"),
-]
-
-
-def answers(url):
-    with suppress(psycopg.OperationalError), psycopg.connect(url):
-        return True
-    return False
+pytestmark = [pytest.mark.e2e, pytest.mark.full, needs_postgres]
 
 
 @pytest.fixture(scope="module")
 def url():
-    # PostgreSQL refuses to run as root, and `nobody` cannot enter pytest's folders.
-    user = "nobody" if os.getuid() == 0 else None
-    with tempfile.TemporaryDirectory(prefix="trex-test-") as folder, closing(PortBlock()) as block:
-        if user:
-            shutil.chown(folder, user)
-        port = str(block.ports[0])
-        initdb = [INITDB, "--no-sync", "--auth=trust", "--username=test", folder]
-        subprocess.run(initdb, check=True, user=user, cwd=folder, timeout=SOON_S)
-        postgres = [INITDB.with_name("postgres"), "-D", folder, "-F", "-k", ""]
-        postgres += ["-h", "127.0.0.1", "-p", port]
-        with subprocess.Popen(postgres, user=user, cwd=folder) as server:
-            try:
-                url = f"postgresql://test@127.0.0.1:{port}/postgres"
-                until(lambda: answers(url))
-                yield url
-            finally:
-                server.send_signal(signal.SIGQUIT)
+    with postgres() as url:
+        yield url
 
 
 @pytest.fixture
