@@ -375,6 +375,8 @@ def _heading_code(entry: Entry) -> str:
             return line
         lines = [f"    {each},\n" for each in _parameters(entry.module, node.args)]
         return _signature(entry, inside="\n" + "".join(lines))
+    if re.fullmatch(CONSTANT, entry.name):
+        return f"{entry.name} = {getattr(import_module(entry.module), entry.name)!r}"
     if not isinstance(node, ast.ClassDef):
         value = ast.unparse(node.value).replace("'", '"')  # the formatter checks this block
         return "" if isinstance(node.value, ast.Call) else f"{entry.name} = {value}"
@@ -382,7 +384,9 @@ def _heading_code(entry: Entry) -> str:
     if entry.name in {
         "BlockingListener",
         "Child",
+        "Engine",
         "LocalCluster",
+        "SqliteStorage",
         "TokenGuard",
     }:  # users make these
         (start,) = (each for each in node.body if getattr(each, "name", "") == "__init__")

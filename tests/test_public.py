@@ -64,7 +64,7 @@ def test_the_reference_describes_each_returned_type():
 
 
 def test_the_reference_names_no_private_constant():
-    names = set(re.findall(CONSTANT, reference()))
+    names = set(re.findall(CONSTANT, reference())) - set(titles().values())
     variables = {name for name in names if name.startswith(("TREX_", "SSL_"))}
     assert names - variables == {"TASK_STATUS_IGNORED"}  # which is anyio's
 
