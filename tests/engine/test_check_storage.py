@@ -3,8 +3,8 @@
 import sqlite3
 
 import pytest
-from trex_paxos.engine import EngineStorageError, SqliteStorage
 
+from trex_paxos.engine import EngineStorageError, SqliteStorage
 from trex_paxos.testing import WrongStorage, check_storage
 
 

@@ -47,7 +47,7 @@ def check_storage(open_storage: Callable[[], EngineStorage], *, exclusive: bool 
             if exclusive:
                 _check_second_engine(trial)
             with _rule("replace with no records empties the storage"):
-                trial.replace([])
+                trial.replace_all([])
         finally:
             _close(trial.storage)
     return PASSED
@@ -70,7 +70,7 @@ class _Trial:
         self.expected += records
         self.compare()
 
-    def replace(self, records: Sequence[bytes]) -> None:
+    def replace_all(self, records: Sequence[bytes]) -> None:
         self.thread.submit(write_to, self.storage, list(records), replaces=True).result()
         self.expected = list(records)
         self.compare()
@@ -162,11 +162,11 @@ def _largest(seed: bytes) -> bytes:
 
 def _check_replace(trial: _Trial) -> None:
     with _rule("replace replaces all records"):
-        trial.replace([b"new", b"new", _largest(b"c"), b"last"])
+        trial.replace_all([b"new", b"new", _largest(b"c"), b"last"])
     with _rule("a replacement is there after reopening"):
         trial.reopen()
     with _rule("append goes on at the end after replace"):
-        trial.replace([b"again %d" % number for number in range(12)])
+        trial.replace_all([b"again %d" % number for number in range(12)])
         trial.append([b"after"])
         trial.reopen()
 
@@ -182,7 +182,7 @@ def _check_failed_replace(trial: _Trial) -> None:
     records = [b"half", cast("bytes", _Unwritable()), b"done"]
     with _rule("replace is all or nothing, also if it fails midway"):
         if trial.thread.submit(trial.storage.replace, records).exception() is None:
-            trial.replace(trial.expected)  # a storage in memory takes any object
+            trial.replace_all(trial.expected)  # a storage in memory takes any object
         trial.reopen()
 
 
