@@ -23,6 +23,8 @@ UNDO_COMMANDS_MAX: Final = 16_384
 """Maximum number of commands that :class:`GuardedMachine` keeps after its last snapshot, to replay
 after a failure.
 """
+UNDO_COMMAND_BYTES: Final = 128
+"""About the memory that a kept command takes beside its bytes."""
 MESSAGE_CHARS_MAX: Final = 4096
 """The message of a user's exception is cut to this length."""
 
@@ -137,9 +139,16 @@ class GuardedMachine:
     ``MemoryError`` is not caught. That error depends on the host, not on the command, so a replica
     that turned it into a result would diverge. Exceptions from ``restore`` are not caught either.
     If ``snapshot`` raises when a new base is due, the old base stays.
+
+    With ``rare_bases``, the limit on kept commands grows with a large base. The machine then pauses
+    for fewer snapshots, but a rollback takes longer.
     """
 
-    def __init__(self, machine: Machine, *, total: bool = False, undo: bool = True) -> None:
+    def __init__(
+        self, machine: Machine, *, total: bool = False, undo: bool = True, rare_bases: bool = False
+    ) -> None:
+        self._rare_bases = rare_bases
+        self._commands_max = UNDO_COMMANDS_MAX
         self.machine: Final = machine
         self._total = total
         self._undoes = undo and not total
@@ -178,7 +187,7 @@ class GuardedMachine:
             return OutcomeStatus.FAILED, failure.encode("utf-8", "replace")
         self._since.append((slot, command))
         self._since_bytes += len(command)
-        if len(self._since) - self._tried >= UNDO_COMMANDS_MAX or self._since_bytes >= max(
+        if len(self._since) - self._tried >= self._commands_max or self._since_bytes >= max(
             UNDO_BYTES_MIN, 2 * len(self._base)
         ):
             self._rebase()
@@ -218,6 +227,8 @@ class GuardedMachine:
         self._base = base
         self._since = []
         self._since_bytes = self._tried = 0
+        if self._rare_bases:
+            self._commands_max = max(UNDO_COMMANDS_MAX, len(base) // UNDO_COMMAND_BYTES)
 
 
 def message_of(error: BaseException) -> str:

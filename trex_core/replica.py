@@ -80,6 +80,10 @@ def _hashes_of(machine: Machine) -> OwnHashes:
     return OwnHashes(name_of(machine))
 
 
+def _immutable(chunk: bytes) -> bytes:
+    return chunk if type(chunk) is bytes else bytes(memoryview(chunk))
+
+
 class LevelNotReached(BaseTrexError):  # noqa: N818 - the client gets this name
     """A client's command needs a higher feature level than the cluster has."""
 
@@ -118,7 +122,7 @@ class _UserMachine:
     def snapshot(self) -> Iterable[bytes]:
         chunks = self._machine.snapshot()
         if isinstance(chunks, Iterator | list):  # a later read could see later commands
-            return tuple([bytes(memoryview(chunk)) for chunk in chunks])
+            return tuple(map(_immutable, chunks))
         return chunks
 
     def restore(self, data: bytes) -> None:
@@ -171,16 +175,25 @@ class MachineReplica(Generic[_M]):
     The replica starts before slot 1, where the hash chain is ``chain``. Call :meth:`restore` or
     :meth:`resume` to start later, then :meth:`apply` for each committed run. Only one thread may
     use the replica at a time, even for reading: sessions and machine may hold working copies.
+    ``rare_bases`` is as in :class:`GuardedMachine`.
     """
 
-    def __init__(self, machine: _M, chain: bytes, on_error: OnError = lambda *_: None) -> None:
+    def __init__(
+        self,
+        machine: _M,
+        chain: bytes,
+        on_error: OnError = lambda *_: None,
+        *,
+        rare_bases: bool = False,
+    ) -> None:
         self.machine: Final = machine
         if isinstance(machine, MetadataMachine):  # this machine raises nothing but TooOld
             self._guard = GuardedMachine(machine, total=True)
             machine.slot_time_ms, machine.on_error = lambda: self.value.time_ms, on_error
         else:
             wrapped = _UserMachine(machine, self._is_client_command, on_error)
-            self._guard = GuardedMachine(wrapped, undo=getattr(machine, "undo", True) is not False)
+            undo = getattr(machine, "undo", True) is not False
+            self._guard = GuardedMachine(wrapped, undo=undo, rare_bases=rare_bases)
         self.hashes: Final = _hashes_of(machine)
         """The hashes by which this replica is compared with others."""
         self.sessions = NO_SESSIONS

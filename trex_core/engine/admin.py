@@ -124,13 +124,13 @@ class VoterChange:
 class LeaderChange:
     """One request that voter ``to`` shall lead, or with 0, another voter than ``me``."""
 
-    def __init__(self, request: int, me: int, to: int, state: State) -> None:
+    def __init__(self, request: int, me: int, to: int) -> None:
         self.waits_for = ""
         self.was_sent = False
         self._request = request
         self._me = me
         self._to = to
-        self._until_tick = state.tick + HAND_OVER_TICKS
+        self._until_tick = 0
 
     def go_on(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
         """Take the next step, which may be the answer."""
@@ -141,9 +141,10 @@ class LeaderChange:
         elif voters and not wanted and not self.was_sent:
             why = f"There is no such voter to hand over to. The cluster has {named(voters)}"
             requests.answer(self._request, error=Rejected("invalid", why))
-        elif state.tick >= self._until_tick:
+        elif self.was_sent and state.tick >= self._until_tick:
             why = "No successor has taken over yet. It must run, and have the log"
             requests.answer(self._request, error=OutcomeUnknown(why, None))
         elif leader != NO_BALLOT:
             self.was_sent = True
+            self._until_tick = self._until_tick or state.tick + HAND_OVER_TICKS
             outbox.send(leader.voter, AskHandOver(leader, self._to))

@@ -28,7 +28,7 @@ from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, StartHand
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, encode_value
 
-PROPOSALS_MAX: Final = 2
+PROPOSALS_MAX: Final = 1
 """Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
 further commands wait and share one."""
 READS_MAX: Final = 4096

@@ -102,7 +102,7 @@ class Log:
             chain = self._chains[slot - self._before]
             return Entries(asked.first, chain, self._after(slot), self.last)
         digest, count = snapshot.digest, len(snapshot.parts)
-        index = asked.parts if asked.digest == digest else 0
+        index = asked.parts % count if asked.digest == digest else 0
         return SnapshotPart(snapshot.slot, digest, index, count, snapshot.parts[index])
 
     def _after(self, slot: int) -> tuple[bytes, ...]:

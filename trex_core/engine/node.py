@@ -62,6 +62,9 @@ from trex_paxos.core.wire.messages import (
     PeerMessage,
 )
 
+ELECTION_TICKS_MIN: Final = 50
+"""Twice a voter's timeout, because the application and its snapshots share the engine's thread."""
+ELECTION_TICKS_MAX: Final = 75
 PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
 AHEAD_SLOTS_MAX: Final = 2 * WINDOW_SLOTS_MAX
@@ -76,10 +79,20 @@ class Node:
         self._life: Life = me.sender, me.incarnation, me.boot
         self._raised: dict[int, Exception] = {}
         """The machine's newest exception, by its slot."""
-        self._replica = MachineReplica(machine, chain_start(me.cluster_id), self._note_raised)
+        self._replica = MachineReplica(
+            machine, chain_start(me.cluster_id), self._note_raised, rare_bases=True
+        )
         state, log = recover(stored, self._replica)
         voters = stored.founding.voters
-        config = Config(me.sender, voters, me.incarnation, me.boot, seed=me.incarnation)
+        config = Config(
+            me.sender,
+            voters,
+            me.incarnation,
+            me.boot,
+            seed=me.incarnation,
+            election_ticks_min=ELECTION_TICKS_MIN,
+            election_ticks_max=ELECTION_TICKS_MAX,
+        )
         self._gate = VoteGate(config, state)
         self.store: Final = Store(me, stored.founding, self._gate, log)
         self.requests: Final = Requests()
@@ -124,7 +137,7 @@ class Node:
         """Take a request to move the leadership."""
         request = self.requests.add(0)
         if request in self.requests.waiting:
-            self._changes[request] = LeaderChange(request, self._me.sender, to, self._gate.state)
+            self._changes[request] = LeaderChange(request, self._me.sender, to)
         return request
 
     def give_up(self, request: int) -> None:
@@ -198,7 +211,7 @@ class Node:
             if message.asker == self._life:  # P3: else it is for an earlier start or storage
                 self._on_reply(sender, message)
         elif isinstance(message, AskLog):
-            self._outbox.send(sender[0], self.store.log.serve(message))
+            self._outbox.send(sender[0], self.store.serve(message))
         elif isinstance(message, Entries):
             self._step(self._catching_up.on_entries(state, sender[0], message))
         elif isinstance(message, SnapshotPart):

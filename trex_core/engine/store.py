@@ -14,7 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.engine.log import EncodedSnapshot, Log, parts_of, size_of
-from trex_paxos.core.engine.messages import bodies
+from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart, bodies
 from trex_paxos.core.engine.records import Founding, Halt, Stored, framed, refusal, replacement
 from trex_paxos.core.engine.values import EngineWrite
 from trex_paxos.core.machine import Machine, message_of
@@ -38,6 +38,10 @@ SNAPSHOT_AFTER_BYTES: Final = 2 << 20
 PARTS_PER_TICK: Final = 4
 """A large snapshot is encoded in steps, so that heartbeats and commits go on."""
 SNAPSHOT_RETRY_TICKS: Final = 500
+SERVING_TICKS: Final = 100
+SERVING_FACTOR: Final = 4
+"""A new snapshot makes a download begin again. So for SERVING_TICKS after a part was served, the
+log may grow this many times as much."""
 UNWRITTEN_MAX: Final = 1 << 15
 """Maximum number of records and votes that wait behind a slow write."""
 UNWRITTEN_BYTES_MAX: Final = 128 << 20
@@ -81,13 +85,15 @@ class Store:
         self._founding = founding
         self._gate = gate
         self._writes: list[EngineWrite] = []
-        self._made = self._stored = 0
+        self._before_first = me.boot << 40
+        """Each start has its own numbers, so a late report for a discarded engine is refused."""
+        self._made = self._stored = self._before_first
         """The numbers of the newest write, and of the newest durable one."""
         self._generation = self._position = 0
         self._appended_bytes = self._unwritten_bytes = 0
         self._must_replace = True  # P1
         self._draft: _Draft | None = None
-        self._retry_tick = 0
+        self._retry_tick = self._serving_until_tick = 0
 
     @property
     def is_writing(self) -> bool:
@@ -100,7 +106,7 @@ class Store:
         while too much waits behind a slow write. To the others, the voter is then down."""
         gate = self._gate
         return (
-            not self._stored
+            self._stored == self._before_first
             or len(gate.records) + len(gate.votes) > UNWRITTEN_MAX
             or self._unwritten_bytes > UNWRITTEN_BYTES_MAX
         )
@@ -131,7 +137,7 @@ class Store:
 
     def has_given(self, number: int) -> bool:
         """True if the caller has got the write ``number``."""
-        return 0 < number <= self._made
+        return self._before_first < number <= self._made
 
     def stored(self, number: int) -> list[Send]:
         """Note that the write ``number`` is durable. Returns the votes that may be sent (R5)."""
@@ -164,6 +170,13 @@ class Store:
         self._writes.append(EngineWrite(self._made, records, replaces))
 
     # --- snapshots --------------------------------------------------------------------------
+
+    def serve(self, asked: AskLog) -> Entries | SnapshotPart:
+        """The reply to a voter that catches up."""
+        reply = self.log.serve(asked)
+        if isinstance(reply, SnapshotPart):
+            self._serving_until_tick = self._gate.state.tick + SERVING_TICKS
+        return reply
 
     def install(self, snapshot: EncodedSnapshot, chain: bytes) -> None:
         """Go on from another voter's snapshot. Later votes wait for the replacement. After a crash
@@ -198,4 +211,6 @@ class Store:
         limit = max(SNAPSHOT_AFTER_BYTES, sum(map(len, self.log.snapshot.parts)))
         # A voter cannot vote while it stores a snapshot, so each has its own interval.
         limit += limit * (self._me.sender % VOTERS_MAX) // (2 * VOTERS_MAX)
+        if self._gate.state.tick < self._serving_until_tick:
+            limit *= SERVING_FACTOR
         return max(self._appended_bytes, self.log.new_bytes) > limit

@@ -101,7 +101,9 @@ async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None
             async with asyncio.timeout(SEND_S_MAX):
                 await network.send(voter, data)
             is_failing = False
-        except Exception as error:  # noqa: BLE001 - whatever the user's network raises
+        except (Exception, asyncio.CancelledError) as error:
+            if _is_cancelled(error):
+                raise
             if not is_failing:
                 fields = {"to": voter, "why": repr(error)}
                 log_event(LOG, logging.WARNING, "engine.send.failed", fields)
@@ -116,7 +118,9 @@ async def receive_all(network: EngineNetwork, deliver: Callable[[bytes], None]) 
         for _ in range(RECEIVES_PER_PASS):
             try:
                 data = await network.receive()
-            except Exception as error:  # noqa: BLE001 - whatever the user's network raises
+            except (Exception, asyncio.CancelledError) as error:
+                if _is_cancelled(error):
+                    raise
                 if not is_failing:
                     log_event(LOG, logging.WARNING, "engine.receive.failed", {"why": repr(error)})
                 is_failing = True
@@ -125,3 +129,9 @@ async def receive_all(network: EngineNetwork, deliver: Callable[[bytes], None]) 
                 is_failing = False
                 deliver(data)
         await anyio.lowlevel.checkpoint()  # a network that always has a message never waits
+
+
+def _is_cancelled(error: BaseException) -> bool:
+    """True if this task was cancelled, and not only something that the network has waited for."""
+    task = asyncio.current_task()
+    return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0

@@ -73,7 +73,9 @@ def format_storage(
 def write_to(storage: EngineStorage, records: list[bytes], *, replaces: bool) -> None:
     """Make ``records`` durable."""
     write: Callable[[list[bytes]], object] = storage.replace if replaces else storage.append
-    finished(write(records))
+    result = finished(write(records))
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("A method of the storage is a generator, so it has written nothing")
 
 
 def finished(result: _T) -> _T:

@@ -101,9 +101,11 @@ class _Runner:
     def stop(self) -> None:
         self._is_running = False
         self._tasks.cancel_scope.cancel()
+        why = self.failure or "The voter has stopped"
         for waiter in self._waiters.values():
             if not waiter.answer.done():
-                error = OutcomeUnknown("The voter has stopped. The request may have run", None)
+                error = OutcomeUnknown(f"The request may have run. {why}", None)
+                error.__cause__ = self.failure
                 waiter.answer.set_exception(error)
         self._waiters.clear()
 
@@ -234,8 +236,8 @@ async def open_engine(
     storage or the engine fails later, the block is cancelled and raises
     :class:`EngineFailedError`. The caller closes the storage and the network.
 
-    A silent leader is replaced after 25 to 50 ticks. Raise ``tick_s`` at all voters if a round
-    trip, a sync or a call of the machine can take 10 ticks.
+    A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
+    trip, a sync or a call of the machine can take 20 ticks.
     """
     if not tick_s > 0:
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
