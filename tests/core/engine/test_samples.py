@@ -1,0 +1,58 @@
+"""Records and messages of the first version, which all later ones must open.
+
+Never write a sample again. Add one for each new message or format.
+"""
+
+import json
+from pathlib import Path
+from typing import get_args
+
+import msgspec
+import pytest
+
+from tests.core.engine.group import Group, Tape, opened
+from trex_paxos.core.engine.messages import Message
+from trex_paxos.engine import Engine, EngineStorageError
+
+SAMPLES = Path(__file__).with_name("samples")
+RECORDS = json.loads((SAMPLES / "records.json").read_text())
+MESSAGES = json.loads((SAMPLES / "messages.json").read_text())
+
+
+def records(name):
+    return list(map(bytes.fromhex, RECORDS[name]))
+
+
+@pytest.mark.parametrize(
+    ("name", "committed", "accepted"),
+    [("founder", b"", b""), ("appended", b"ab", b"c"), ("replaced", b"ab", b"c")],
+)
+def test_stored_records_start(name, committed, accepted):
+    """The command "a" is only in a snapshot."""
+    group = Group(1)
+    group.disks[1] = records(name)
+    group.start(1)
+    assert group.machines[1].data == committed
+    assert group.read(1) == committed + accepted
+
+
+def test_a_stored_joining_voter_does_not_vote():
+    status = Engine(Tape(), records("joining")).status()
+    assert (status.voter, status.is_voting) == (2, False)
+
+
+def test_a_stored_halt_forbids_the_start():
+    with pytest.raises(EngineStorageError, match="must never start again"):
+        Engine(Tape(), records("halted"))
+
+
+def test_each_message_has_a_sample():
+    assert {kind.__name__ for kind in get_args(Message)} == set(MESSAGES)
+
+
+def test_stored_messages_keep_their_fields():
+    for name, sample in MESSAGES.items():
+        header, (message,) = opened(1, bytes.fromhex(sample["bytes"]))
+        assert (header.sender, type(message).__name__) == (2, name)
+        fields = {field: getattr(message, field) for field in sample["fields"]}
+        assert json.loads(msgspec.json.encode(fields)) == sample["fields"]

@@ -1,0 +1,270 @@
+# ruff: noqa: E501 - edits and test names are copied whole
+"""Mutants of the files in ``trex_core/engine/`` and ``src/trex_paxos/engine/``."""
+
+from tests.mutants.tree import one
+
+ADMIN = "trex_core/engine/admin.py"
+CATCHUP = "trex_core/engine/catchup.py"
+ENGINE = "trex_core/engine/engine.py"
+LEADING = "trex_core/engine/leading.py"
+MESSAGES = "trex_core/engine/messages.py"
+NETWORK = "src/trex_paxos/engine/network.py"
+NODE = "trex_core/engine/node.py"
+QUERIES = "trex_core/engine/queries.py"
+RECORDS = "trex_core/engine/records.py"
+SQLITE = "src/trex_paxos/engine/sqlite.py"
+STATUS = "trex_core/engine/status.py"
+STORAGE = "src/trex_paxos/engine/storage.py"
+STORE = "trex_core/engine/store.py"
+VOTER = "src/trex_paxos/engine/voter.py"
+
+MUTANTS = (
+    one(
+        "engine-speaks-before-its-first-write",
+        "P1: no message leaves before the first write is stored",
+        STORE,
+        "            self._stored == self._before_first\n            or len",
+        "            len",
+        "core/engine/test_work.py::test_a_start_replaces_all_records_and_is_silent_until_then",
+    ),
+    one(
+        "engine-first-write-appends",
+        "P1: the first write of a start replaces all records",
+        STORE,
+        "rest), replaces=True)",
+        "rest), replaces=self._me.boot == 1)",
+        "core/engine/test_work.py::test_a_start_replaces_all_records_and_is_silent_until_then",
+    ),
+    one(
+        "engine-votes-before-the-disk",
+        "P1: a vote waits for its write",
+        STORE,
+        "self._gate.write(self._store)\n        return self._gate.release(self._stored)",
+        "self._gate.write(self._store)\n        return self._gate.release(self._made)",
+        "core/engine/test_work.py::test_no_vote_and_no_answer_comes_before_the_disk",
+    ),
+    one(
+        "engine-replacement-forgets-accepted",
+        "P2: a replacement keeps the accepted values",
+        STORE,
+        ", *accepted]",
+        "]",
+        "core/engine/test_records.py::test_a_replacement_keeps_accepted_values",
+    ),
+    one(
+        "engine-replacement-forgets-promise",
+        "P2: a replacement keeps the promise",
+        STORE,
+        "[PromiseRecord(state.promised), ",
+        "[",
+        "core/engine/test_records.py::test_a_replacement_keeps_the_promise",
+    ),
+    one(
+        "engine-order-is-not-checked",
+        "P2: gaps, repeats and a wrong order are refused",
+        RECORDS,
+        "    _check_order([each.counter for each in frames])\n",
+        "",
+        "core/engine/test_records.py::test_every_gap_swap_and_repeat_is_named",
+    ),
+    one(
+        "engine-half-a-replacement-starts",
+        "P2: a replacement is all or nothing",
+        RECORDS,
+        "len(frames) < head.records",
+        "len(frames) < head.records - 1",
+        "core/engine/test_records.py::test_every_lost_end_starts_but_no_part_of_a_replacement",
+    ),
+    one(
+        "engine-foreign-record-is-taken",
+        "P2: foreign records are refused",
+        RECORDS,
+        " or _origin(each) != _origin(first)",
+        "",
+        "core/engine/test_records.py::test_each_kind_of_foreign_record_is_refused",
+    ),
+    one(
+        "engine-incarnation-is-reused",
+        "P3: each first_records draws a new incarnation",
+        STORAGE,
+        "secrets.randbits(63) | 1",
+        "1",
+        "core/engine/test_records.py::test_each_first_records_is_a_new_identity",
+    ),
+    one(
+        "engine-joiners-found-a-cluster",
+        "P3: a joining voter founds no cluster",
+        STATUS,
+        "self._mark != JOINING and mark in",
+        "mark in",
+        "core/engine/test_voters.py::test_joining_voters_found_no_cluster",
+    ),
+    one(
+        "engine-reply-to-an-earlier-start",
+        "P3: a reply names the boot",
+        NODE,
+        "message.asker == self._life",
+        "message.asker[:2] == self._life[:2]",
+        "core/engine/test_requests.py::test_a_late_reply_confirms_no_later_query",
+    ),
+    one(
+        "engine-reply-to-an-earlier-disk",
+        "P3: a reply names the incarnation",
+        NODE,
+        "message.asker == self._life",
+        "message.asker[::2] == self._life[::2]",
+        "core/engine/test_requests.py::test_a_late_reply_confirms_no_later_query",
+    ),
+    one(
+        "engine-takes-mail-of-others",
+        "P4: a message for another voter is dropped",
+        MESSAGES,
+        "header.counter != me.sender",
+        "False",
+        "core/engine/test_network.py::test_foreign_messages_are_dropped_and_counted",
+    ),
+    one(
+        "engine-catch-up-is-not-repeated",
+        "P4: the engine repeats a catch-up itself",
+        CATCHUP,
+        "if waited % RETRY_TICKS == 0",
+        "if False",
+        "core/engine/test_network.py::test_a_lost_catch_up_is_repeated_and_then_another_voter_is_asked",
+    ),
+    one(
+        "engine-sent-command-did-not-run",
+        "P5: a command that was sent may run",
+        NODE,
+        "        if may_run:\n",
+        "        if False:\n",
+        "core/engine/test_requests.py::test_a_sent_command_may_run_and_blocks_no_later_one",
+    ),
+    one(
+        "engine-query-before-its-slot",
+        "P5: a query waits for the local machine",
+        QUERIES,
+        "slot > self._replica.applied",
+        "False",
+        "core/engine/test_requests.py::test_a_query_waits_for_the_local_machine",
+    ),
+    one(
+        "engine-reply-covers-later-queries",
+        "P5: a reply confirms only earlier queries",
+        QUERIES,
+        " and next(iter(self._unconfirmed)) <= reply.request",
+        "",
+        "core/engine/test_requests.py::test_a_late_reply_confirms_no_later_query",
+    ),
+    one(
+        "engine-read-without-a-majority",
+        "P5: a majority confirms the leader for each read",
+        LEADING,
+        "is_reached(role.beat_acked,",
+        "is_reached(role.beat + 1,",
+        "core/engine/test_requests.py::test_a_deposed_leader_answers_no_query",
+    ),
+    one(
+        "engine-adds-a-silent-voter",
+        "P6: an added voter runs and has the log",
+        ADMIN,
+        "able.issuperset(self._add) and ",
+        "",
+        "core/engine/test_voters.py::test_no_change_leads_to_voters_that_cannot_serve",
+    ),
+    one(
+        "engine-change-loses-the-majority",
+        "P6: a majority of the new voters runs",
+        ADMIN,
+        "2 * len(able) > len(disks)",
+        "2 * len(able) >= len(disks)",
+        "core/engine/test_voters.py::test_no_change_leads_to_voters_that_cannot_serve",
+    ),
+    one(
+        "engine-hands-over-to-the-dead",
+        "P6: no hand-over begins to a silent voter",
+        LEADING,
+        "to == 0 or self._could_lead(state, role, to)",
+        "True",
+        "core/engine/test_voters.py::test_a_hand_over_to_a_dead_voter_ends_and_pauses_no_commit",
+    ),
+    one(
+        "engine-halt-is-not-stored",
+        "P7: the records of a halted engine never start again",
+        STORE,
+        "bodies([Halt(why)])",
+        "[]",
+        "core/engine/test_work.py::test_a_halted_engine_marks_its_records_and_the_advice_replaces_it",
+    ),
+    one(
+        "engine-goes-on-after-an-error",
+        "P7: after a fatal error, every call raises it",
+        ENGINE,
+        "            raise self._failure.with_traceback(None)\n",
+        "            self._failure = None\n",
+        "core/engine/test_work.py::test_a_step_that_breaks_an_invariant_is_fatal",
+    ),
+    one(
+        "engine-failed-write-counts",
+        "a storage that raises ends the voter",
+        VOTER,
+        "partial(self._fail, what, error)",
+        "partial(self._input, self._engine.stored, write.number)",
+        "engine/test_open_engine.py::test_a_command_whose_write_fails_names_the_cause",
+    ),
+    one(
+        "engine-async-write-counts",
+        "a write that has only begun is not durable",
+        STORAGE,
+        "inspect.isawaitable(result) or ",
+        "",
+        "engine/test_open_engine.py::test_a_write_that_returns_before_its_work_is_refused",
+    ),
+    one(
+        "engine-formats-a-used-storage",
+        "format_storage refuses a storage that is not empty",
+        STORAGE,
+        "if list(finished(storage.load())):",
+        "if False:",
+        "engine/test_open_engine.py::test_only_an_empty_storage_is_formatted_and_none_starts",
+    ),
+    one(
+        "engine-storage-is-shared",
+        "a storage serves one engine at a time",
+        VOTER,
+        "_in_use.setdefault(id(storage), thread) is not thread",
+        "_in_use.setdefault(id(storage := object()), thread) is not thread",
+        "engine/test_open_engine.py::test_a_storage_serves_one_engine",
+    ),
+    one(
+        "engine-queue-has-no-bound",
+        "a send that hangs uses bounded memory",
+        NETWORK,
+        " or self._bytes > QUEUED_BYTES_MAX",
+        "",
+        "engine/test_open_engine.py::test_messages_that_nobody_takes_are_bounded",
+    ),
+    one(
+        "engine-sqlite-is-shared",
+        "SqliteStorage refuses a second engine",
+        SQLITE,
+        "locking_mode = EXCLUSIVE",
+        "locking_mode = NORMAL",
+        "engine/test_sqlite.py::test_a_second_engine_is_refused_here_and_in_another_process",
+    ),
+    one(
+        "engine-sqlite-does-not-sync",
+        "SqliteStorage syncs each write",
+        SQLITE,
+        "synchronous = FULL",
+        "synchronous = NORMAL",
+        "engine/test_sqlite.py::test_each_commit_syncs",
+    ),
+    one(
+        "engine-sqlite-replaces-in-two-steps",
+        "a replacement is all or nothing",
+        SQLITE,
+        'execute("DELETE FROM trex_records")',
+        'executescript("DELETE FROM trex_records")',
+        "engine/test_sqlite.py::test_a_process_that_is_killed_in_a_replacement_leaves_the_old_records",
+    ),
+)
