@@ -1,0 +1,6 @@
+"""A seeded simulation of engines, driven through their public calls by the worst lawful caller.
+
+``world`` runs one seed with the ``options`` that it draws. Each ``host`` drives an engine, with a
+``disk`` and the ``network``. The ``admin`` changes the voters. The ``judge`` sees each ``apply`` of
+the machine ``ledger``, and each answer.
+"""

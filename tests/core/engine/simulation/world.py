@@ -1,0 +1,232 @@
+"""One seed: requests under faults, and then a calm in which everything must come to its end."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from itertools import count, product
+from random import Random
+from unittest.mock import patch
+from uuid import UUID
+
+from tests.core.engine.simulation.admin import IDS, Admin
+from tests.core.engine.simulation.host import Host
+from tests.core.engine.simulation.judge import Judge, Request
+from tests.core.engine.simulation.ledger import FAILS, NAME_BYTES
+from tests.core.engine.simulation.network import Network
+from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
+from trex_paxos.core import sessions
+from trex_paxos.core.engine import node, store
+from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+from trex_paxos.engine import EngineFailedError, EngineStorageError, first_records
+
+PROGRESS_TICKS = 800
+"""The time that engines get after the faults. It is below the core's own wait for a catch-up."""
+
+
+class World:
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+        self.random = Random(seed)
+        self.options = Options(seed, self.random)
+        self.seen: Counter[str] = Counter()
+        """How often each fault and each kind of answer has occurred."""
+        self.now = 0
+        self.is_healed = False
+        self.judge = Judge(undo=self.options.undo)
+        self.network = Network(self.options, self.random, self.seen)
+        self.hosts: dict[int, Host] = {}
+        self.absent: Host | None = None
+        """A host that is down until the calm, and misses all changes of the voters."""
+        self._names = count()
+        self._partition_until = 0
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def install(self, voter: int, voters: Iterable[int], *, joining: bool) -> None:
+        with patch("secrets.randbits", self.random.getrandbits):
+            records = first_records(UUID(int=1), voter=voter, voters=voters, joining=joining)
+        self.hosts[voter] = Host(self, voter, records)
+
+    def run(self) -> None:
+        founders = range(1, self.options.voters + 1)
+        self.seen[f"cluster of {len(founders)}"] += 1
+        for voter in founders:
+            self.install(voter, founders, joining=False)
+        self.admin = Admin(self)
+        for _ in range(self.options.moments):
+            self._make_requests()
+            self._disturb_hosts()
+            self._disturb_network()
+            self._pass_moment()
+        self._check_progress()
+        self._check_rest()
+
+    def _pass_moment(self) -> None:
+        self.now += 1
+        self.admin.run()
+        for to, data in self.network.advance():
+            if to in self.hosts:
+                self.hosts[to].deliver(data)
+        for host in self.hosts.values():
+            if host is self.absent:
+                continue
+            if self.now == host.sleeps_until and host.is_awake:  # it may believe that it leads
+                self._request(host, "query")
+            host.run()
+            if self.now % 40 == 0 and host.is_awake:
+                host.check_status()
+        self.judge.check_history()
+
+    # --- requests ---------------------------------------------------------------------------
+
+    def _make_requests(self) -> None:
+        options, random = self.options, self.random
+        if self.chance(options.change_rate):
+            self.admin.begin()
+        host = self._any_host()
+        if not host.is_awake:
+            return
+        if self.chance(options.request_rate):
+            kind = random.choice(("command", "query"))
+            self._request(host, kind, self._any_size(), fails=self.chance(0.05))
+        if self.chance(0.002):
+            for _ in range(1200 if options.is_large else 30):
+                self._request(host, "command")
+            if options.partition_rate:  # so the voter learns of its own commands by a snapshot
+                self._cut(set(product(IDS, [host.voter])))
+        if self.chance(options.hand_over_rate):
+            number = host.engine.hand_over(random.choice((None, 7, *self.hosts)))
+            host.expect(number, Request("hand-over"))
+        if host.waiting and self.chance(options.give_up_rate):
+            host.give_up(random.choice(list(host.waiting)))
+
+    def _any_size(self) -> int:
+        if self.options.is_large and self.chance(0.02 / self.options.request_rate):
+            return COMMAND_BYTES_MAX + self.random.choice((-600_000, -50_000, 0, 1))
+        return self.random.choice((NAME_BYTES, 20, 100))
+
+    def _request(self, host: Host, kind: str, size: int = 0, *, fails: bool = False) -> Request:
+        mark = FAILS if fails else b"#"
+        data = (mark + b"%07d" % next(self._names)).ljust(size)
+        request = self.judge.called(kind, data)
+        call = host.engine.submit if kind == "command" else host.engine.query
+        return host.expect(call(data), request)
+
+    # --- faults -----------------------------------------------------------------------------
+
+    def _any_host(self) -> Host:
+        return self.random.choice(list(self.hosts.values()))
+
+    def _victim(self) -> Host:
+        """Any host, but most often a leader."""
+        host = self._any_host()
+        if host.is_awake and self.chance(0.4):
+            return self.hosts.get(host.engine.leader, host)
+        return host
+
+    def _any_time(self) -> int:
+        return self.random.randint(1, self.random.choice((5, 60, 250)))
+
+    def _strikes(self, fault: str, rate: float) -> bool:
+        strikes = self.chance(rate)
+        self.seen[fault] += strikes
+        return strikes
+
+    def _disturb_hosts(self) -> None:
+        options = self.options
+        if self._strikes("crash", options.crash_rate):
+            self._victim().crash(self._any_time(), cuts_power=self.chance(0.5))
+        for host in self.hosts.values():
+            if self._strikes("crash in a write", options.write_crash_rate * host.disk.unsynced):
+                host.crash(self.random.randint(1, 10), cuts_power=self.chance(0.5))
+        if self._strikes("crash of all", options.blackout_rate):
+            cuts_power = self.chance(0.7)
+            for host in self.hosts.values():
+                host.crash(self.random.randint(1, 20), cuts_power=cuts_power)
+        may_leave = not self.absent and self.judge.applied and len(self.admin.voters) > 2
+        if may_leave and self._strikes("long absence", options.absence_rate):
+            self.absent = self._any_host()
+            self.absent.crash(0, cuts_power=True)
+        if self._strikes("pause", options.pause_rate):
+            self._victim().sleeps_until = self.now + self._any_time()
+        if self._strikes("hanging disk", options.pause_rate):
+            self._victim().disk_hangs_until = self.now + self._any_time()
+
+    def _disturb_network(self) -> None:
+        network, host = self.network, self._any_host()
+        if self._strikes("partition", self.options.partition_rate):
+            side = {self._victim().voter for _ in range(self.random.randint(1, 2))}
+            outward, inward = set(product(side, IDS - side)), set(product(IDS - side, side))
+            some = {link for link in sorted(outward | inward) if self.chance(0.5)}
+            self._cut(self.random.choice((outward | inward, outward, inward, some)))
+        if self.now == self._partition_until:
+            network.cuts = set()
+        if self.chance(self.options.echo_rate):
+            network.echo(host.voter, 1, "very late message")
+        if host.is_awake and self.chance(0.01):
+            self._deliver_bad_message(host)
+
+    def _cut(self, links: set[tuple[int, int]]) -> None:
+        self.network.cuts = links
+        self._partition_until = self.now + self.random.randint(20, 300)
+
+    def _deliver_bad_message(self, host: Host) -> None:
+        meant = self._any_host()
+        for data in map(bytearray, self.network.old_messages(meant.voter, 1)):
+            if meant is host:
+                data[self.random.randrange(len(data))] ^= 1 << self.random.randrange(8)
+            self.seen["message damaged" if meant is host else "message misdirected"] += 1
+            host.deliver_bad(bytes(data))
+
+    # --- the calm ---------------------------------------------------------------------------
+
+    def _voters(self) -> list[Host]:
+        return [self.hosts[voter] for voter in sorted(self.admin.voters)]
+
+    def _wait_for(self, what: str, is_reached: Callable[[], bool]) -> None:
+        for _ in range(PROGRESS_TICKS * MOMENTS_PER_TICK):
+            self._pass_moment()
+            if is_reached():
+                return
+        views = "\n".join(str(host.engine.status()) for host in self.hosts.values())
+        raise AssertionError(f"no progress to {what}, with {self.admin.change}:\n{views}")
+
+    def _wait_for_answers(self) -> None:
+        self._wait_for("all answers", lambda: not any(host.waiting for host in self._voters()))
+
+    def _check_progress(self) -> None:
+        self.is_healed = self.network.is_healed = True
+        self.absent = None
+        for host in self.hosts.values():
+            host.sleeps_until = 0
+        self._wait_for("the new voters", lambda: self.admin.change is None)
+        self._wait_for_answers()
+        # The query goes first, so that a voter which was removed and added again has heard of it.
+        for kind in ("query", "command"):
+            requests = [self._request(host, kind) for host in self._voters()]
+            self._wait_for_answers()
+            assert not any(each.answer.error for each in requests), f"in the calm: {requests}"
+
+    def _check_rest(self) -> None:
+        for _ in range(2 * node.PERIOD_TICKS * MOMENTS_PER_TICK):  # the engines compare hashes
+            self._pass_moment()
+        results = len(IDS) * (200 + 2 * sessions.SESSION_RESULT_BYTES_MAX)
+        snapshot = self.options.state_bytes + results
+        bound = snapshot + 3 * max(snapshot, store.SNAPSHOT_AFTER_BYTES)
+        for host in self._voters():
+            host.check_status()
+            status = host.engine.status()
+            assert status.is_voting and set(status.voters) == self.admin.voters, status
+            assert host.machine.state == self.judge.state, f"a voter stays behind: {status}"
+            assert host.disk.size <= bound, f"a storage has {host.disk.size} bytes, over {bound}"
+
+
+def simulate(seed: int) -> World:
+    """Run one seed. Raises ``AssertionError`` if an engine breaks a promise."""
+    world = World(seed)
+    try:
+        with world.options.limits_in_force():
+            world.run()
+    except (AssertionError, EngineFailedError, EngineStorageError) as error:
+        raise AssertionError(f"seed {seed}, moment {world.now}: {error}") from error
+    return world

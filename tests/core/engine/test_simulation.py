@@ -1,0 +1,75 @@
+"""Seeds of the simulation of engines. ``python -m tests.core.engine.simulation`` runs more."""
+
+from collections import Counter
+from functools import cache
+
+from tests.core.engine.simulation.world import simulate
+
+SEEDS = range(100)
+"""One range for all mutants, because any change of the engine changes what a single seed does."""
+FAULTS = (
+    "crash",
+    "crash of all",
+    "crash in a write",
+    "long absence",
+    "pause",
+    "hanging disk",
+    "readable records lost",
+    "write partly kept",
+    "start from records that are not durable",
+    "message cut off",
+    "message lost",
+    "message repeated",
+    "message damaged",
+    "message misdirected",
+    "very late message",
+    "message for an earlier start",
+    "message for an earlier disk",
+)
+EVENTS = (
+    *(f"cluster of {voters}" for voters in range(1, 6)),
+    "voter added",
+    "voter removed",
+    "voter swapped",
+    "voters moved",
+    "disk replaced",
+    "snapshot of many messages",
+    "message near the limit",
+    "record near the limit",
+)
+OUTCOMES = {
+    "command": (
+        "done",
+        "Failed",
+        "NoQuorum",
+        "OutcomeUnknown",
+        "TooLarge",
+        "Unavailable",
+        "Compacted",
+    ),
+    "query": ("done", "Failed", "NoQuorum", "TooLarge", "Unavailable"),
+    "change": ("done", "NoQuorum", "OutcomeUnknown"),
+    "hand-over": ("done", "NoQuorum", "OutcomeUnknown", "Rejected"),
+}
+
+
+@cache
+def seen_in_all_seeds() -> Counter[str]:
+    return sum((simulate(seed).seen for seed in SEEDS), Counter())
+
+
+def test_engines_keep_their_promises():
+    seen_in_all_seeds()
+
+
+def test_each_kind_of_fault_and_answer_occurs():
+    """A test of its own, so that no mutant counts as killed only because a fault is missing."""
+    seen = seen_in_all_seeds()
+    answers = [f"{kind}: {each}" for kind, outcomes in OUTCOMES.items() for each in outcomes]
+    missing = [name for name in (*FAULTS, *EVENTS, *answers) if not seen[name]]
+    assert not missing, f"no seed has shown {missing}"
+
+
+def test_a_seed_always_gives_the_same_run():
+    first, again, other = (simulate(seed).network.checksum for seed in (0, 0, 1))
+    assert first == again != other
