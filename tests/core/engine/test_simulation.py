@@ -1,7 +1,6 @@
 """Seeds of the simulation of engines. ``python -m tests.core.engine.simulation`` runs more."""
 
 from collections import Counter
-from functools import cache
 
 from tests.core.engine.simulation.world import simulate
 
@@ -53,21 +52,12 @@ OUTCOMES = {
 }
 
 
-@cache
-def seen_in_all_seeds() -> Counter[str]:
-    return sum((simulate(seed).seen for seed in SEEDS), Counter())
-
-
 def test_engines_keep_their_promises():
-    seen_in_all_seeds()
-
-
-def test_each_kind_of_fault_and_answer_occurs():
-    """A test of its own, so that no mutant counts as killed only because a fault is missing."""
-    seen = seen_in_all_seeds()
+    seen = sum((simulate(seed).seen for seed in SEEDS), Counter())
     answers = [f"{kind}: {each}" for kind, outcomes in OUTCOMES.items() for each in outcomes]
     missing = [name for name in (*FAULTS, *EVENTS, *answers) if not seen[name]]
-    assert not missing, f"no seed has shown {missing}"
+    if missing:  # not an assertion, which would count as the kill of a mutant
+        raise LookupError(f"no seed has shown {missing}")
 
 
 def test_a_seed_always_gives_the_same_run():
