@@ -36,6 +36,7 @@ TIME_LIMIT_FACTOR = 5
 """A test may take this many times its recorded time, even if the usual limit is lower."""
 ALWAYS_IN_GATE = (
     "tests/simulation/",
+    "tests/core/engine/test_simulation.py::",
     "tests/node/simulation/",
     "tests/node/test_simulation.py::",
     "tests/partitions/simulation/",
