@@ -39,12 +39,19 @@ class CatchingUp:
         self._outbox = outbox
         self._download: _Download | None = None
         self._waited_ticks = 0
+        self._unknown_ticks: dict[int, int] = {}
 
     def ask(self, voter: int, first: int) -> None:
         """Carry out the algorithm's ``Catchup``, unless a download is under way."""
         if self._download is None:
             self._waited_ticks = 0
             self._outbox.send(voter, AskLog(first))
+
+    def ask_unknown(self, state: State, voter: int) -> None:
+        """Ask a voter that the algorithm does not know, unless it was asked just now."""
+        if self._download is None and state.tick >= self._unknown_ticks.get(voter, 0):
+            self._unknown_ticks[voter] = state.tick + PATIENCE_TICKS
+            self._outbox.send(voter, AskLog(state.fixed + 1))
 
     def tick(self, state: State) -> CatchupFailed | None:
         """Repeat the open request, or return the event that ends it."""

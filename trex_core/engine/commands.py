@@ -17,6 +17,7 @@ import msgspec
 
 from trex_paxos.core.engine.messages import RETRY_TICKS, Forward, Life, OpenSession, Outbox
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.machine import message_of
 from trex_paxos.core.request_errors import Compacted, Failed, OutcomeUnknown, with_cause
 from trex_paxos.core.sessions import Delivered, Sessions, earlier_outcome
 from trex_paxos.core.wire.messages import (
@@ -153,4 +154,6 @@ def _fitting(sent: Iterable[_Sent]) -> tuple[bytes | None, ...]:
 def _failure(outcome: Delivered, cause: Exception | None) -> Failed:
     # Only a machine that does not undo has a second line (``GuardedMachine.apply``).
     name, line_break, message = outcome.body.decode(errors="replace").partition("\n")
+    if cause is not None:
+        message = message_of(cause)
     return with_cause(Failed("failed", name, outcome.slot, message, not line_break), cause)

@@ -70,7 +70,7 @@ class Engine:
 
     def hand_over(self, to: int | None = None) -> int:
         """Make the voter ``to`` the leader, or by default any voter but this one. Returns the
-        number of the request."""
+        number of the request. It fails if no successor has taken over after 150 ticks."""
         successor = 0 if to is None else voter_ids([to])[0]
         return self._call(self._node.hand_over, successor)
 

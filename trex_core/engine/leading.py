@@ -31,6 +31,9 @@ from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, en
 PROPOSALS_MAX: Final = 1
 """Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
 further commands wait and share one."""
+STALL_TICKS: Final = 400
+"""A leader gives way if it can commit nothing for this long. Its heartbeats may still arrive, as on
+a path that loses only large messages."""
 READS_MAX: Final = 4096
 """Maximum number of questions about reads that wait. The senders repeat further ones."""
 
@@ -71,6 +74,18 @@ class Leading:
         self._reads: deque[tuple[ReadIndex, Life, int]] = deque()
         self._awaited: deque[int] = deque()
         """The last slots of the proposals of whose commit a follower waits to hear."""
+        self._fixed = self._stalled_ticks = 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if this leader should give way."""
+        return self._stalled_ticks >= STALL_TICKS
+
+    def tick(self, state: State) -> None:
+        """Count the time in which proposed values wait, and none is committed."""
+        is_waiting = state.accepted and state.fixed == self._fixed
+        self._stalled_ticks = self._stalled_ticks + 1 if is_waiting else 0
+        self._fixed = state.fixed
 
     def take(
         self, state: State, role: Leader, sender: Life, message: ToLeader
@@ -80,9 +95,8 @@ class Leading:
         if message.ballot != self.ballot or state.eras is None:
             return None
         match message:
-            case AskChange(change=change):
-                if not why_no_effect(state.eras, change):
-                    self._others[era_value(change, Value(Kind.ERA, self.ballot))] = voter
+            case AskChange(change=change) if not why_no_effect(state.eras, change):
+                self._others[era_value(change, Value(Kind.ERA, self.ballot))] = voter
             case _ if not state.eras.now.has(voter, incarnation):
                 pass  # a storage that does not vote may only ask for a change
             case Forward(session=session):
@@ -96,9 +110,10 @@ class Leading:
             case OpenSession():
                 value = Value(Kind.OPEN, self.ballot, command=OWNER.pack(*sender))
                 self._others[encode_value(value)] = voter
-            case AskHandOver(to=to):  # pragma: no branch - there is no other request
-                if to == 0 or self._could_lead(state, role, to):
-                    return StartHandOver(to)
+            case AskHandOver(to=to) if to == 0 or self._could_lead(state, role, to):
+                return StartHandOver(to)
+            case _:
+                pass
         return None
 
     def _could_lead(self, state: State, role: Leader, voter: int) -> bool:

@@ -16,6 +16,7 @@ from trex_paxos.core.engine.commands import Commands
 from trex_paxos.core.engine.leading import Leading
 from trex_paxos.core.engine.log import EncodedSnapshot
 from trex_paxos.core.engine.messages import (
+    FOUNDED,
     RETRY_TICKS,
     AskLog,
     Entries,
@@ -58,6 +59,7 @@ from trex_paxos.core.wire.messages import (
     WINDOW_SLOTS_MAX,
     Accept,
     Ballot,
+    HeartbeatAck,
     Kind,
     PeerMessage,
 )
@@ -142,7 +144,10 @@ class Node:
 
     def give_up(self, request: int) -> None:
         """P5: end a request, with an error that says whether it may still run."""
-        why = self._why_no_leader() or "The voters have not answered in time"
+        why = self._why_no_leader() or (
+            "The voters have not answered in time. If this lasts, check their storages, and that "
+            "the network carries MESSAGE_BYTES_MAX in both directions"
+        )
         self._queries.give_up(request)
         may_run = self._commands.give_up(request)
         if change := self._changes.pop(request, None):
@@ -166,6 +171,8 @@ class Node:
         self._commands.tick()
         self.store.work_on_snapshot(self._replica)
         state = self._gate.state
+        if self._leading is not None:
+            self._leading.tick(state)
         if state.tick % RETRY_TICKS == 0:
             for request, change in list(self._changes.items()):
                 change.go_on(state, self.leader(), self.requests, self._outbox)
@@ -190,10 +197,18 @@ class Node:
         if self.store.pauses_voter:
             return
         self._peers.hear(self._gate.state, header)
+        if header.salt == FOUNDED and self.leader() == NO_BALLOT:
+            self._ask_if_unknown(header.sender)
         may_vote = self._peers.may_vote_with(self._gate.state, header.salt)
         for message in messages:
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
+
+    def _ask_if_unknown(self, sender: int) -> None:
+        """E7: all voters that this one knows may have been replaced while it was away."""
+        state = self._gate.state
+        if sender not in voters_now(self._gate.config, state):
+            self._catching_up.ask_unknown(state, sender)
 
     def stored(self, number: int) -> None:
         """Take the end of a write."""
@@ -202,7 +217,7 @@ class Node:
     def _dispatch(self, sender: Life, message: Message) -> None:
         state = self._gate.state
         if isinstance(message, PeerMessage):
-            if type(message) is not Accept or message.first <= state.fixed + AHEAD_SLOTS_MAX:
+            if not self._drops(message):
                 self._step(Receive(*sender, message))
         elif isinstance(message, ToLeader):
             if self._leading is not None and isinstance(state.role, Leader):
@@ -222,6 +237,12 @@ class Node:
         else:
             self._comparison.hear(sender[:2], sender[2], message.fingerprints, message.compared)
             self._comparison.compare()
+
+    def _drops(self, message: PeerMessage) -> bool:
+        """True if ``message`` is treated as lost, which is always safe."""
+        if type(message) is HeartbeatAck:  # R9: without these, the leader steps down
+            return self._leading is not None and self._leading.is_stalled
+        return type(message) is Accept and message.first > self._gate.state.fixed + AHEAD_SLOTS_MAX
 
     def _on_reply(self, sender: Life, reply: ReadSlot | Probed) -> None:
         if isinstance(reply, ReadSlot):

@@ -7,7 +7,7 @@ from typing import Final
 
 from trex_paxos.core.engine.messages import FOUNDED, JOINING, founding_mark
 from trex_paxos.core.engine.records import Founding
-from trex_paxos.core.paxos.state import Config, State, voters_now
+from trex_paxos.core.paxos.state import Config, Polling, State, voters_now
 from trex_paxos.core.wire.frames import Frame
 
 SILENT_TICKS: Final = 150
@@ -73,6 +73,8 @@ class Peers:
             )
         if state.eras is None:
             return self._why_not_founded(state) + unheard
+        if isinstance(state.role, Polling) and any(hears for _, hears in state.role.answers):
+            return f"Other voters have a leader whose messages do not reach this voter{unheard}"
         if 2 * len(silent) >= len(state.eras.now.voters):
             return f"A leader needs a majority of the voters{unheard}"
         return f"An election is under way{unheard}"
