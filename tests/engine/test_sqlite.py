@@ -94,3 +94,19 @@ def test_the_folder_must_exist_and_the_storage_must_be_open(path):
 def test_a_database_in_memory_is_refused(name):
     with pytest.raises(ValueError, match="must be durable"):
         SqliteStorage(name)
+
+
+def test_the_exit_of_a_forked_child_loses_no_later_record(path):
+    then = "storage.append([b'a']); os.fork() or sys.exit(); os.wait(); "
+    then += "storage.append([b'b']); os.kill(os.getpid(), 9)"
+    assert in_another_process(path, then).returncode == -9
+    with SqliteStorage(path) as storage:
+        assert storage.load() == [b"a", b"b"]
+
+
+def test_no_write_succeeds_after_the_wal_was_deleted(path):
+    with SqliteStorage(path) as storage:
+        Path(f"{path}-wal").unlink()
+        for write in (storage.append, storage.replace):
+            with pytest.raises(EngineStorageError, match="was deleted"):
+                write([b"a"])

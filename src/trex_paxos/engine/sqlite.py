@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sqlite3
-from collections.abc import Sequence
+import weakref
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
 
 from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.runtime.aio.forks import keep_from_children
 
 _SET_UP: Final = """
-    PRAGMA locking_mode = EXCLUSIVE;  -- the first access locks the file until it is closed
+    -- Not locking_mode = EXCLUSIVE: the exit of a forked child would then delete the WAL.
     PRAGMA journal_mode = WAL;  -- one sync for each commit
     PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON;  -- on macOS, a plain sync does not reach the disk
     PRAGMA secure_delete = OFF;  -- else each replacement writes the old records once more
     PRAGMA journal_size_limit = 8388608;
     CREATE TABLE IF NOT EXISTS trex_records (position INTEGER PRIMARY KEY, data BLOB NOT NULL);
-    -- After a failed sync, the end of the WAL may be readable but not durable. A power failure
-    -- would then lose all that was appended to it.
-    PRAGMA wal_checkpoint(TRUNCATE);
 """
 _INSERT: Final = "INSERT INTO trex_records (data) VALUES (?)"
 
@@ -39,16 +40,20 @@ class SqliteStorage:
             raise ValueError(
                 "SqliteStorage needs the path of a file, because votes must be durable"
             )
-        self._path = Path(path).absolute()
+        self._path = Path(path).resolve()
+        self._wal = Path(f"{self._path}-wal")
         try:
-            self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
-        except sqlite3.Error as error:
+            with ExitStack() as stack:
+                stack.enter_context(_locked(f"{self._path}-lock"))
+                self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
+                stack.callback(self._db.close)
+                self._db.executescript(_SET_UP)
+                self._empty_wal()
+                self._wal_inode = self._wal.stat().st_ino
+                self._close = weakref.finalize(self, stack.pop_all().close)
+        except (sqlite3.Error, OSError) as error:
             raise self._refusal(error) from error
-        try:
-            self._db.executescript(_SET_UP)
-        except sqlite3.Error as error:
-            self._db.close()
-            raise self._refusal(error) from error
+        self._close.atexit = False  # an engine in another thread may still write
 
     def load(self) -> list[bytes]:
         """Return all records, in order."""
@@ -62,16 +67,18 @@ class SqliteStorage:
         """Add ``records`` at the end, and sync."""
         with self._db:
             self._db.executemany(_INSERT, zip(records))
+        self._check_wal()
 
     def replace(self, records: Sequence[bytes]) -> None:
         """Replace all records in one transaction, and sync."""
         with self._db:
             self._db.execute("DELETE FROM trex_records")
             self._db.executemany(_INSERT, zip(records))
+        self._check_wal()
 
     def close(self) -> None:
         """Close and unlock the file."""
-        self._db.close()
+        self._close()
 
     def __enter__(self) -> Self:
         return self
@@ -79,9 +86,23 @@ class SqliteStorage:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _refusal(self, error: sqlite3.Error) -> EngineStorageError:
+    def _empty_wal(self) -> None:
+        """After a failed sync, the end of the WAL may be readable but not durable. A power failure
+        would then lose all that was appended to it."""
+        is_blocked, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+        if is_blocked:
+            raise BlockingIOError("another program reads it")
+
+    def _check_wal(self) -> None:
+        """SQLite goes on writing to a deleted file, which no later start would find."""
+        with suppress(FileNotFoundError):
+            if self._wal.stat().st_ino == self._wal_inode:
+                return
+        raise EngineStorageError(f"{self._wal} was deleted or moved while in use. {REPLACE_IT}")
+
+    def _refusal(self, error: sqlite3.Error | OSError) -> EngineStorageError:
         name = getattr(error, "sqlite_errorname", "")
-        if name.startswith("SQLITE_BUSY"):
+        if isinstance(error, BlockingIOError) or name.startswith("SQLITE_BUSY"):
             advice = (
                 "A storage serves one engine at a time. Stop the other one, or close its storage"
             )
@@ -90,3 +111,16 @@ class SqliteStorage:
         else:
             advice = "The storage must be open, and its folder must exist and be writable"
         return EngineStorageError(f"Cannot use {self._path}: {error}. {advice}")
+
+
+@contextmanager
+def _locked(path: str) -> Iterator[None]:
+    """Lock the file ``path``. SQLite's own lock is not enough: it ends as soon as any other code of
+    this process opens and closes the database."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        keep_from_children(descriptor)
+        yield
+    finally:
+        os.close(descriptor)

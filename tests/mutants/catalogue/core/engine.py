@@ -1,4 +1,3 @@
-# ruff: noqa: E501 - edits and test names are copied whole
 """Mutants of the files in ``trex_core/engine/`` and ``src/trex_paxos/engine/``."""
 
 from tests.mutants.tree import one
@@ -247,9 +246,9 @@ MUTANTS = (
         "engine-sqlite-is-shared",
         "SqliteStorage refuses a second engine",
         SQLITE,
-        "locking_mode = EXCLUSIVE",
-        "locking_mode = NORMAL",
-        "engine/test_sqlite.py::test_a_second_engine_is_refused_here_and_in_another_process",
+        "fcntl.LOCK_EX",
+        "fcntl.LOCK_EX",
+        "fcntl.LOCK_SH",
     ),
     one(
         "engine-sqlite-does-not-sync",
