@@ -230,3 +230,11 @@ def test_the_leader_keeps_at_most_4096_reads():
     group[1].receive(envelope(2, 1, *[asked] * 4097))
     group.settle()
     assert len(group.sent[ReadSlot]) == 4096
+
+
+def test_a_result_may_have_one_mib():
+    group = serving(1)
+    group.machines[1].apply = lambda _, command: bytes(MIB + len(command))
+    assert len(group.submit(1, b"")) == MIB
+    error = group.answer(1, group[1].submit(b"a")).error
+    assert (type(error), error.detail) == (Failed, "ResultTooLarge")
