@@ -247,8 +247,8 @@ MUTANTS = (
         "SqliteStorage refuses a second engine",
         SQLITE,
         "fcntl.LOCK_EX",
-        "fcntl.LOCK_EX",
         "fcntl.LOCK_SH",
+        "engine/test_sqlite.py::test_a_second_engine_is_refused_here_and_in_another_process",
     ),
     one(
         "engine-sqlite-does-not-sync",
