@@ -63,6 +63,11 @@ class Options:
         if self.is_moving:
             self.change_rate, self.absence_rate = 0.05, 0.01
             self.crash_rate = self.blackout_rate = self.pause_rate = self.partition_rate = 0
+        if seed % 10 == 7:  # requests outlast a partition, and the snapshot lacks their results
+            self.request_rate, self.partition_rate = 0.6, 0.004
+            self.crash_rate = self.write_crash_rate = self.blackout_rate = self.give_up_rate = 0
+            self.limits["engine.store.SNAPSHOT_AFTER_BYTES"] = 1000
+            self.limits["sessions.SESSION_RESULT_BYTES_MAX"] = 40
 
     @contextmanager
     def limits_in_force(self) -> Iterator[None]:
