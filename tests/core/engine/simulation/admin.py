@@ -111,5 +111,5 @@ class Admin:
             status = change.host.engine.status()
             assert set(status.voters) == self.voters, f"the voters are not {self.voters}: {status}"
         for voter in change.remove:
-            if world.chance(0.6):  # else it runs on, and may be added again
+            if world.options.is_moving or world.chance(0.6):  # else it may be added again
                 del world.hosts[voter]

@@ -61,7 +61,8 @@ class Options:
         self.is_moving = seed % 10 == 4
         """The cluster moves to new voters, while one is absent. Few other faults hold that up."""
         if self.is_moving:
-            self.change_rate, self.absence_rate = 0.05, 0.01
+            self.voters = min(self.voters, 3)
+            self.change_rate, self.absence_rate = 0.05, 0.1
             self.crash_rate = self.blackout_rate = self.pause_rate = self.partition_rate = 0
         if seed % 10 == 7:  # requests outlast a partition, and the snapshot lacks their results
             self.request_rate, self.partition_rate = 0.6, 0.004
