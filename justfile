@@ -78,7 +78,7 @@ fmt:
 coverage:
     .venv/bin/coverage run -m pytest -q -p no:cacheprovider tests/core
     .venv/bin/coverage report
-    .venv/bin/coverage run --source listeners/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
+    .venv/bin/coverage run --source src/trex_paxos/etcd/wire/http2 -m pytest -q -p no:cacheprovider tests/etcd/wire/http2/test_rfc.py
     .venv/bin/coverage report
 
 # long runs, until Ctrl-C: products, long tests, uvloop, model search, simulator, decoders, journals, attacks

@@ -14,7 +14,6 @@ import msgspec
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.members.routing import Pick
 from trex_paxos.core.metadata.owners import Owner
-from trex_paxos.core.metadata.partitions.view import Route, route_of, why_no_route
 from trex_paxos.core.metadata.plans import Plan, writers
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import Ring
@@ -23,6 +22,7 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.source.network import Explained
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
+from trex_paxos.partitions.core.view import Route, route_of, why_no_route
 
 
 class NotReadyError(RuntimeError, BaseTrexError):

@@ -22,11 +22,11 @@ from trex_paxos.core.errors import BaseTrexError
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 RETURNED = {
     "trex_paxos.voters.client.recipes": ["Barrier", "Counter"],
-    "trex_paxos.voters.client.partitions.groups": ["Partitions"],
+    "trex_paxos.partitions.client.groups": ["Partitions"],
     "trex_paxos.voters.client.plans.api": ["Plans", "BlockingPlans"],
     "trex_paxos.voters.client.rings": ["Rings", "BlockingRings"],
     "trex_paxos.voters.client.blocking": ["BlockingBarrier", "BlockingCounter"],
-    "trex_paxos.voters.client.partitions.blocking": ["BlockingPartitions"],
+    "trex_paxos.partitions.client.blocking": ["BlockingPartitions"],
     "trex_paxos.voters.driver.connection_state": ["States"],
     "trex_paxos.core.metadata.rings.ring": ["Effect", "Move", "Range", "RingDelta"],
     "trex_paxos.core.metadata.rings.balanced": ["Entry"],

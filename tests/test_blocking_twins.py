@@ -22,12 +22,8 @@ TWINS = {
     "voters.client.blocking:BlockingClient": "voters.client.api:Client",
     "voters.client.blocking:BlockingCounter": "voters.client.recipes:Counter",
     "voters.client.blocking_driver:BlockingDriver": "voters.driver.driver:Driver",
-    "voters.client.partitions.blocking:BlockingPartitions": (
-        "voters.client.partitions.groups:Partitions"
-    ),
-    "voters.client.partitions.partition:BlockingPartition": (
-        "voters.client.partitions.partition:Partition"
-    ),
+    "partitions.client.blocking:BlockingPartitions": ("partitions.client.groups:Partitions"),
+    "partitions.client.partition:BlockingPartition": ("partitions.client.partition:Partition"),
     "voters.client.plans.api:BlockingPlans": "voters.client.plans.api:Plans",
     "voters.client.registration:BlockingRegistration": "voters.client.registration:Registration",
     "voters.client.rings:BlockingRings": "voters.client.rings:Rings",

@@ -15,7 +15,7 @@ PRODUCT = ("trex_core", "voters", "listeners", "dashboard", "src", "examples", "
 ALLOWED = {
     "_current_frames": {
         "src/trex_paxos/service/testing/class_source.py",
-        "voters/client/partitions/pool_threads.py",
+        "src/trex_paxos/partitions/client/pool_threads.py",
     },
     "_current_exceptions": set(),
     "dump_traceback": set(),

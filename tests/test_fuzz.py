@@ -23,7 +23,9 @@ PACKAGES = (
     "voters",
     "listeners",
     "dashboard",
-    "listeners/etcd",
+    "src/trex_paxos/etcd",
+    "src/trex_paxos/node",
+    "src/trex_paxos/partitions",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
     "listeners/writes",
@@ -114,7 +116,7 @@ KNOWN = {
     "trex_core/metadata/nodes/faults.py": "node.report",
     "trex_core/metadata/nodes/notes.py": "node.wait_note",
     "trex_core/metadata/partitions/layout.py": "partitions.record",
-    "trex_core/node/stamps.py": "node.request",
+    "src/trex_paxos/node/core/stamps.py": "node.request",
     "trex_core/metadata/rings/ring.py": None,  # words of a digest of its own
     "trex_core/sessions.py": "sessions.",
     "trex_core/wire/messages.py": "messages.",
@@ -136,9 +138,9 @@ KNOWN = {
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
     "src/trex_paxos/runtime/net/sockets.py": None,  # the list of interfaces, from the kernel
     "src/trex_paxos/service/snapshots/sqlite_pages.py": None,  # what SQLite has just serialised
-    "listeners/etcd/wire/mapping.py": "etcd.",
-    "listeners/etcd/wire/http2/connection.py": "etcd.http2",
-    "listeners/etcd/wire/http2/headers.py": "etcd.http2",
+    "src/trex_paxos/etcd/wire/mapping.py": "etcd.",
+    "src/trex_paxos/etcd/wire/http2/connection.py": "etcd.http2",
+    "src/trex_paxos/etcd/wire/http2/headers.py": "etcd.http2",
     "voters/config.py": "voters.decode_setup",
     "voters/client/watch/http_port.py": "watch.event",
     "voters/client/watch/etcd_port.py": "watch.line",
@@ -159,14 +161,14 @@ KNOWN = {
     "dashboard/admin/authority.py": None,  # files of the operator's own, read by access.holder_of
     "dashboard/keyfiles/formats.py": None,  # the same: what `trex config apply` is given
     "dashboard/keyfiles/consul_etcd.py": None,  # and `trex config import`
-    "dashboard/importers/etcd/source.py": None,  # and the etcd that the operator names to it
-    "dashboard/importers/etcd/target.py": None,  # its own record, from a voter by TLS
+    "src/trex_paxos/etcd/importer/source.py": None,  # and the etcd that the operator names to it
+    "src/trex_paxos/etcd/importer/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
     "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
     "dashboard/tui/past_events.py": None,  # a row of its own listener's store
-    "listeners/http_nodes/tickets.py": "http.ticket",
-    "listeners/http_nodes/caller.py": None,  # an error that its own service has encoded
+    "src/trex_paxos/node/http/tickets.py": "http.ticket",
+    "src/trex_paxos/node/http/caller.py": None,  # an error that its own service has encoded
     "src/trex_paxos/service/listener/http_calls.py": None,  # a result, from a voter by TLS
     "dashboard/cli/commands/sql.py": None,  # JSON that its own listener made
     "src/trex_paxos/service/cli/call.py": None,  # the result of a call, from a voter by TLS

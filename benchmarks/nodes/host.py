@@ -25,8 +25,8 @@ import anyio
 from tests.stream_server import StreamServer
 from trex_paxos import open_node
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.core.node.stamps import StampedAnswer, answer_text
 from trex_paxos.node import Node, NotCurrent, Peer, TokenRanges
+from trex_paxos.node.core.stamps import StampedAnswer, answer_text
 from trex_paxos.runtime.portable import raise_limit
 from trex_paxos.voters import TrexError
 

@@ -17,9 +17,9 @@ from pathlib import Path
 import anyio
 
 from trex_paxos.core.credentials import FOLDER
+from trex_paxos.etcd.endpoint import open_endpoint
+from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners import ListenerOptions, open_listener
-from trex_paxos.listeners.etcd.endpoint import open_endpoint
-from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.voters import open_driver
 

@@ -227,7 +227,7 @@ def run_dev(
     Raises :class:`DevFailedError` if the cluster does not start, or if the listener or a majority
     of the voters ends. Also raises :class:`ConfigError`, ``AddOnMissingError`` and ``OSError``.
     """
-    require_add_on("listeners.etcd")  # the listener always serves etcd's API
+    require_add_on("etcd")  # the listener always serves etcd's API
     voters_run: list[Child] = []
     with _until_signal() as signals, ExitStack() as stack:
         added: DevService | None = None

@@ -16,7 +16,6 @@ import msgspec
 
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.certificates import is_reported_due
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, EtcdState
@@ -43,6 +42,7 @@ from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
 from trex_paxos.dashboard.health.topics import Facts
 from trex_paxos.dashboard.health.view import View
+from trex_paxos.partitions.core.view import GroupInfo
 from trex_paxos.voters.machines import how_to_start, machine_of_cluster
 from trex_paxos.voters.server.snapshot_writer import SKIPPED_MAX
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.dashboard.fmt import count, one_line
+from trex_paxos.partitions.core.view import GroupInfo
 
 DEATHS_OFTEN: Final = 3
 """This many deaths of workers in a row look like a crash loop. The Prometheus alert uses the same

@@ -31,7 +31,6 @@ from trex_paxos.core.access import why_no_stream
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
 from trex_paxos.core.levels import PARTITIONS_LEVEL
-from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
@@ -64,6 +63,8 @@ from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.partitions.client.groups import read_groups
+from trex_paxos.partitions.core.view import GroupInfo
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
@@ -73,7 +74,6 @@ from trex_paxos.runtime.net.sockets import join, send_on, socket_for
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_file
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.client import connect
-from trex_paxos.voters.client.partitions.groups import read_groups
 from trex_paxos.voters.config import voter_paths
 from trex_paxos.voters.driver.driver import Driver, grant_held_by
 from trex_paxos.voters.storage.machine_file import read_machine

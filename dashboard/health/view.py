@@ -15,7 +15,6 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
-from trex_paxos.core.metadata.partitions.view import GroupInfo
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
 from trex_paxos.core.stream.listener_faults import has_old_ring
 from trex_paxos.core.stream.roster import LISTENERS_MAX as ROSTER_MAX
@@ -35,6 +34,7 @@ from trex_paxos.dashboard.health.member_moves import MemberMoved
 from trex_paxos.dashboard.health.past import PastAwaited, PastRead, with_past
 from trex_paxos.dashboard.health.rules import LEARNER
 from trex_paxos.dashboard.health.service_view import ServiceView, with_page
+from trex_paxos.partitions.core.view import GroupInfo
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans (periods of one voter in one role) kept for the ballot timeline."""

@@ -43,7 +43,6 @@ from trex_paxos.core.metadata.kv.keys import etcd_key
 from trex_paxos.core.metadata.partitions.guard import is_group_key
 from trex_paxos.core.metadata.partitions.layout import PREFIX as GROUPS_PREFIX
 from trex_paxos.core.metadata.partitions.layout import group_of
-from trex_paxos.core.metadata.partitions.view import groups_among
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import key_fault, parts_of
@@ -53,6 +52,7 @@ from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
 from trex_paxos.dashboard.keyfiles import group_keys
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
+from trex_paxos.partitions.core.view import groups_among
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import (
     Client,

@@ -32,14 +32,12 @@ from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.ending import ending_with_terminal
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
-from trex_paxos.dashboard.tui.group_watch import GroupWatch
 from trex_paxos.dashboard.tui.ring_watch import RingWatch
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.tabs.overview import Overview
-from trex_paxos.dashboard.tui.tabs.partitions import PartitionsPane
 from trex_paxos.dashboard.tui.tabs.service import ServicePane
 from trex_paxos.dashboard.tui.tabs.sql import SqlPane
 from trex_paxos.dashboard.tui.widgets import confirm
@@ -55,6 +53,8 @@ from trex_paxos.dashboard.tui.widgets.header import (
     verdict_picture,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
+from trex_paxos.partitions.tui.group_watch import GroupWatch
+from trex_paxos.partitions.tui.tab import PartitionsPane
 
 OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 

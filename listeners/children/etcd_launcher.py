@@ -103,7 +103,7 @@ def etcd_child(address: str, setup: EtcdSetup) -> Iterator[EtcdChild]:
     caller must run. Bad options raise :class:`ConfigError` here, once, and not at each start of the
     child."""
     try:
-        require_add_on("listeners.etcd")
+        require_add_on("etcd")
     except AddOnMissingError as error:
         raise ConfigError(f"--etcd: {error}") from error
     urls = tuple(_url(each) for text in setup.advertise for each in text.split(","))

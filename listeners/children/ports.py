@@ -33,10 +33,8 @@ from trex_paxos.listeners.children.etcd_launcher import (
     check_writer,
     etcd_child,
 )
-from trex_paxos.listeners.children.group_vitals import GroupFigures
 from trex_paxos.listeners.children.last_state import StateSender
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
-from trex_paxos.listeners.children.ring_vitals import RingFigures
 from trex_paxos.listeners.listener import (
     Listener,
     replica_of,
@@ -45,6 +43,8 @@ from trex_paxos.listeners.listener import (
     report_http,
     report_plain,
 )
+from trex_paxos.node.listener.ring_vitals import RingFigures
+from trex_paxos.partitions.listener.group_vitals import GroupFigures
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.binding import Callers, HttpOptions, is_exposed
 from trex_paxos.runtime.http.users import read_users
@@ -179,7 +179,7 @@ class Ports:
 
 def _load_endpoint() -> ServeEtcd:
     """Load the endpoint by name, as for a child, because the endpoint is a client too."""
-    serve: ServeEtcd = load_add_on("listeners.etcd.process").serve
+    serve: ServeEtcd = load_add_on("etcd.process").serve
     return serve
 
 

@@ -41,9 +41,9 @@ from trex_paxos.listeners.http.queries import SqlSocketClient
 from trex_paxos.listeners.http.resources import RESOURCES, in_turn, read
 from trex_paxos.listeners.http.shutdown import ending_with_server
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.http_nodes.key_nodes import KEY_NODES, key_nodes
-from trex_paxos.listeners.http_nodes.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.listeners.listener import SOCKET_FILE, Listener, ListenerStoppedError
+from trex_paxos.node.http.key_nodes import KEY_NODES, key_nodes
+from trex_paxos.node.http.ring_steps import STEP_PATH, RingSteps
 from trex_paxos.runtime.http.auth import SQL_PATH
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess

@@ -21,7 +21,6 @@ from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.partitions.layout import Keys
-from trex_paxos.core.metadata.partitions.view import route_of, why_no_route
 from trex_paxos.core.metadata.rings import members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
@@ -42,6 +41,7 @@ from trex_paxos.listeners.http.parameters import (
 )
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.partitions.core.view import route_of, why_no_route
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
 

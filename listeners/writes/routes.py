@@ -23,7 +23,6 @@ from trex_paxos.listeners.http.parameters import asked
 from trex_paxos.listeners.http.queries import BODY_S
 from trex_paxos.listeners.http.responses import LeaseRow, encode
 from trex_paxos.listeners.http.watch import Watch
-from trex_paxos.listeners.http_nodes.routes import NodeRoutes
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.writes import orders, receipts
 from trex_paxos.listeners.writes.calls import CallRoute
@@ -48,6 +47,7 @@ from trex_paxos.listeners.writes.parameters import (
 from trex_paxos.listeners.writes.rights import check_role
 from trex_paxos.listeners.writes.sender import WriteSender
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.node.http.routes import NodeRoutes
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers

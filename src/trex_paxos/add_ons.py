@@ -1,4 +1,4 @@
-"""Loading the add-ons: services (``service``) and etcd's endpoint (``listeners.etcd``).
+"""Loading the add-ons: services (``service``) and etcd's endpoint (``etcd``).
 
 An add-on imports the backbone, and the backbone never imports an add-on. The backbone loads a part
 of an add-on by name, when a user asks for the feature. So a process without a service has none of
@@ -16,7 +16,7 @@ from trex_paxos.core.errors import BaseTrexError
 if TYPE_CHECKING:
     from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 
-FEATURES: Final = {"service": "services", "listeners.etcd": "etcd's API"}
+FEATURES: Final = {"service": "services", "etcd": "etcd's API"}
 """The package of each add-on, relative to ``trex_paxos``, and what users call the feature."""
 
 

@@ -36,9 +36,9 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
 )
 from trex_paxos.dashboard.admin.authority import read_authority
+from trex_paxos.etcd.guard import admitting
+from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.children.launcher import HttpSetup
-from trex_paxos.listeners.etcd.guard import admitting
-from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.listeners.writes.routes import open_writes

@@ -98,7 +98,7 @@ from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.testing import open_cluster_blocking
-import trex_paxos.dashboard.cli.move, trex_paxos.dashboard.dev.run, trex_paxos.dashboard.tui.main
+import trex_paxos.etcd.cli.move, trex_paxos.dashboard.dev.run, trex_paxos.dashboard.tui.main
 
 async def show_the_service_tab(folder):
     dash = DashApp(lambda: open_replay(Path(sys.argv[1]), directory=folder, speed=0, at_ms=5000))
@@ -117,7 +117,7 @@ with open_cluster_blocking() as cluster, tempfile.TemporaryDirectory() as folder
         options = ["--config", str(cluster.config_path), "--deadline", "60"]
         assert not trex.main([*words, *options], standalone_mode=False)
     asyncio.run(show_the_service_tab(Path(folder)))
-add_ons = ("trex_paxos.service", "trex_paxos.listeners.etcd")
+add_ons = ("trex_paxos.service", "trex_paxos.etcd")
 print([name for name in sys.modules if name.startswith(add_ons)])
 """
 

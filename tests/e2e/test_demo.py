@@ -79,7 +79,7 @@ def test_nothing_is_left_running_when_the_demo_is_killed(start_demo):
     assert any("voters.archive" in command for command in running.values())
     assert any("listeners run" in command for command in running.values())
     assert any("trex_paxos.dashboard.demo.member" in command for command in running.values())
-    assert sum("trex_paxos.dashboard.demo.node" in command for command in running.values()) == 3
+    assert sum("trex_paxos.node.demo.node" in command for command in running.values()) == 3
     demo.kill()
     left = wait_until_gone(list(running), 10)
     assert left == [], {pid: running[pid] for pid in left}

@@ -17,10 +17,10 @@ from typing import Any
 
 from trex_paxos import open_listener
 from trex_paxos.core.access import Grant
-from trex_paxos.listeners.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
-from trex_paxos.listeners.etcd.rpc import Proto, RpcCaller
-from trex_paxos.listeners.etcd.wire.messages import METHODS, RpcMethod
-from trex_paxos.listeners.etcd.wire.port import serving
+from trex_paxos.etcd.endpoint import EndpointOptions, EtcdEndpoint, open_endpoint
+from trex_paxos.etcd.rpc import Proto, RpcCaller
+from trex_paxos.etcd.wire.messages import METHODS, RpcMethod
+from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.testing.cluster import InProcessCluster, open_cluster
 from trex_paxos.voters.driver.driver import Driver

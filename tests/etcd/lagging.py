@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.etcd.here import Here
-from trex_paxos.listeners.etcd.rpc import RpcError
+from trex_paxos.etcd.rpc import RpcError
 from trex_paxos.listeners.listener import replica_of
 
 

@@ -14,8 +14,8 @@ from tests.etcd.watch.test_watch_clients import made
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.calls import split_state
 from trex_paxos.core.seed import decode_seed
-from trex_paxos.listeners.etcd.api import backup
-from trex_paxos.listeners.etcd.rpc import Code
+from trex_paxos.etcd.api import backup
+from trex_paxos.etcd.rpc import Code
 from trex_paxos.service import command
 from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.archive.downloads import Downloads

@@ -25,9 +25,9 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.authority import read_authority
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
-from trex_paxos.listeners.etcd.guard import admitting
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire.calls import CallerInfo
+from trex_paxos.etcd.guard import admitting
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire.calls import CallerInfo
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.runtime.http import guard

@@ -24,14 +24,14 @@ from trex_paxos.core.metadata.kv.keys import entries_in
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.metadata.transitions import apply
+from trex_paxos.etcd.rpc import RpcCaller, RpcError
+from trex_paxos.etcd.store import refill
+from trex_paxos.etcd.store.answers import answer_write
+from trex_paxos.etcd.store.events import key_value
+from trex_paxos.etcd.store.history import KeyHistory
+from trex_paxos.etcd.store.slices import Sliced, Slicer
+from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
-from trex_paxos.listeners.etcd.rpc import RpcCaller, RpcError
-from trex_paxos.listeners.etcd.store import refill
-from trex_paxos.listeners.etcd.store.answers import answer_write
-from trex_paxos.listeners.etcd.store.events import key_value
-from trex_paxos.listeners.etcd.store.history import KeyHistory
-from trex_paxos.listeners.etcd.store.slices import Sliced, Slicer
-from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.testing.cluster import open_cluster
 
 KEYS = (b"a", b"b", b"c", b"\xff")

@@ -12,7 +12,7 @@ import pytest
 
 from tests.etcd.here import open_here
 from tests.etcd.judge import ByGrpc, ByJson, DifferenceError, Judge, real_etcd
-from trex_paxos.listeners.etcd.store import history, ranges
+from trex_paxos.etcd.store import history, ranges
 
 pytestmark = [
     pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed (etcd-server)"),

@@ -18,9 +18,9 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands
 from trex_paxos.core.metadata.kv.commands import KvGrant, KvRevoke
 from trex_paxos.dashboard.admin.authority import read_authority
-from trex_paxos.listeners.etcd.rpc import RpcCaller
-from trex_paxos.listeners.etcd.store import history, ranges, slices
-from trex_paxos.listeners.etcd.store.keyspace import error_of
+from trex_paxos.etcd.rpc import RpcCaller
+from trex_paxos.etcd.store import history, ranges, slices
+from trex_paxos.etcd.store.keyspace import error_of
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.testing.cluster import open_cluster
 
@@ -229,7 +229,7 @@ async def test_a_large_deletion_is_answered_in_slices(
     names = sorted([b"k%d" % n for n in range(20)] + [b"k1\xff", b"\xff"])
     await here.call("Txn", success=[put(name, name) for name in (b"a", *names)])
     monkeypatch.setattr(commands, "TXN_ROWS_MAX", 5)
-    monkeypatch.setattr("trex_paxos.listeners.etcd.store.answers.SLICE_ROWS", 3)
+    monkeypatch.setattr("trex_paxos.etcd.store.answers.SLICE_ROWS", 3)
     delete = {"request_delete_range": {"key": b"k", "range_end": b"\0", "prev_kv": True}}
     done = await here.call("Txn", success=[delete, delete, get(**ALL)])
     first, again = (each.response_delete_range for each in done.responses[:2])

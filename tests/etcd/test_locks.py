@@ -11,9 +11,9 @@ from tests.etcd.here import PATIENT_S, endpoint_of, open_here
 from tests.etcd.lagging import paused
 from tests.etcd.test_leases import error_of, grant
 from trex_paxos.core.access import Grant
-from trex_paxos.listeners.etcd.api import inboxes, locks
-from trex_paxos.listeners.etcd.rpc import Code
-from trex_paxos.listeners.etcd.store import errors
+from trex_paxos.etcd.api import inboxes, locks
+from trex_paxos.etcd.rpc import Code
+from trex_paxos.etcd.store import errors
 
 EXPIRED = Code.UNKNOWN, "mutex: session is expired"
 NOT_LEADER = Code.UNKNOWN, "election: not leader"

@@ -15,10 +15,10 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.wire.messages import ListenerDigest, ListenerSeen
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.etcd import place
+from trex_paxos.etcd.api import members
+from trex_paxos.etcd.rpc import RpcCaller, RpcError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup
-from trex_paxos.listeners.etcd import place
-from trex_paxos.listeners.etcd.api import members
-from trex_paxos.listeners.etcd.rpc import RpcCaller, RpcError
 from trex_paxos.runtime.cluster_file import read_cluster
 
 THREE = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]

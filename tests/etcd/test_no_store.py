@@ -15,9 +15,9 @@ from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, sta
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
+from trex_paxos.etcd.store.history import KeyHistory
 from trex_paxos.listeners import ListenerOptions, SqlUnavailableError, StoreError, open_listener
 from trex_paxos.listeners.__main__ import app
-from trex_paxos.listeners.etcd.store.history import KeyHistory
 from trex_paxos.listeners.sql.unix_socket import query_socket
 from trex_paxos.runtime.process import missing
 

@@ -23,10 +23,10 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import RejectedResult
 from trex_paxos.core.metadata.kv.transitions import KEY_LIMIT
+from trex_paxos.etcd.metrics import CallCounts
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.store import errors
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_child
-from trex_paxos.listeners.etcd.metrics import CallCounts
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.store import errors
 
 __all__ = ["cluster", "ports"]
 pytestmark = pytest.mark.e2e

@@ -14,7 +14,7 @@ from tests.etcd.test_history import a_command
 from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.core.metadata.kv.commands import KvCompact
 from trex_paxos.core.wire.messages import AskOther, CatchupRequest
-from trex_paxos.listeners.etcd.store import refill
+from trex_paxos.etcd.store import refill
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.voters.archive.answers import Archive
 

@@ -12,9 +12,9 @@ from hyperframe import frame as frames
 from tests.etcd.here import URL, open_here
 from tests.etcd.wire.served import RANGE, framed, raw, until
 from trex_paxos.core.access import Grant
-from trex_paxos.listeners.etcd.rpc import AT_ONCE_BYTES_MAX, Code, RpcCaller, RpcError
-from trex_paxos.listeners.etcd.wire.messages import RangeRequest, RangeResponse
-from trex_paxos.listeners.etcd.wire.port import serving
+from trex_paxos.etcd.rpc import AT_ONCE_BYTES_MAX, Code, RpcCaller, RpcError
+from trex_paxos.etcd.wire.messages import RangeRequest, RangeResponse
+from trex_paxos.etcd.wire.port import serving
 
 CALLER = RpcCaller(None, URL)
 

@@ -12,9 +12,9 @@ from tests.etcd.here import Here, method_named, open_here
 from tests.etcd.lagging import refusal
 from tests.etcd.test_kv import TIMED_OUT, put
 from trex_paxos.core.metadata.kv import keys
-from trex_paxos.listeners.etcd.api import kv, leases, locks
-from trex_paxos.listeners.etcd.rpc import RpcCaller
-from trex_paxos.listeners.etcd.store import ranges, slices
+from trex_paxos.etcd.api import kv, leases, locks
+from trex_paxos.etcd.rpc import RpcCaller
+from trex_paxos.etcd.store import ranges, slices
 
 KEYS = 100
 QUEUE = {"key": b"q/", "range_end": b"q0"}

@@ -36,8 +36,8 @@ from trex_paxos import open_listener
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import SlotChanges
-from trex_paxos.listeners.etcd.wire import messages
 from trex_paxos.voters.driver.driver import open_driver
 
 NAMES = ("one", "two", "three")

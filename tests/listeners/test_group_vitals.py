@@ -21,10 +21,10 @@ from tests.core.metadata.partitions.records import (
 from tests.core.monitoring.samples import LISTENER_A
 from tests.waiting import until_async
 from trex_paxos.core.metadata.partitions.layout import PARTITIONS_MAX, Troubles
-from trex_paxos.core.metadata.partitions.observer import GroupObserver
 from trex_paxos.core.monitoring.vitals import decode_vitals, encode_vitals
-from trex_paxos.listeners.children import group_vitals
-from trex_paxos.listeners.children.group_vitals import GROUPS_MAX, GroupFigures, reported
+from trex_paxos.partitions.core.observer import GroupObserver
+from trex_paxos.partitions.listener import group_vitals
+from trex_paxos.partitions.listener.group_vitals import GROUPS_MAX, GroupFigures, reported
 from trex_paxos.runtime.http.monitor import Monitor
 
 pytestmark = pytest.mark.anyio

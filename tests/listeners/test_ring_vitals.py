@@ -17,8 +17,8 @@ from tests.waiting import until_async
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.monitoring.vitals import decode_vitals, encode_vitals
-from trex_paxos.listeners.children import ring_vitals
-from trex_paxos.listeners.children.ring_vitals import NAMED_MAX, RingFigures
+from trex_paxos.node.listener import ring_vitals
+from trex_paxos.node.listener.ring_vitals import NAMED_MAX, RingFigures
 from trex_paxos.runtime.http.monitor import Monitor
 
 pytestmark = pytest.mark.anyio

@@ -10,7 +10,7 @@ import pytest
 
 from tests.node.rings import KEYS, SOON_S, Disk, ids, in_threads, soon
 from trex_paxos import open_node
-from trex_paxos.core.node import holding
+from trex_paxos.node.core import holding
 
 
 def deleting(store):

@@ -11,11 +11,11 @@ import pytest
 from tests.node.rings import KEY, KEYS, REFUSED_S, SOON_S, answers, error_of, ids, soon
 from tests.waiting import until_async
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.node import holding
-from trex_paxos.core.node.fitness import STUCK
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.node import NotAcknowledged, NotCurrent, work
+from trex_paxos.node.core import holding
+from trex_paxos.node.core.fitness import STUCK
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.process import NodeProcess
 
 
 def full():

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from trex_paxos.core.node.actions import Wait
 from trex_paxos.node import lease
+from trex_paxos.node.core.actions import Wait
 
 
 @pytest.mark.anyio

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.node.rings import KEY, soon
-from trex_paxos.core.node import asking
-from trex_paxos.core.node.process import NodeProcess
 from trex_paxos.node import work
+from trex_paxos.node.core import asking
+from trex_paxos.node.core.process import NodeProcess
 
 
 @pytest.mark.parametrize("is_idle", [True, False])

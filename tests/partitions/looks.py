@@ -12,8 +12,8 @@ import sqlite3
 import sys
 import time
 
+from trex_paxos.partitions.client import pool_threads
 from trex_paxos.runtime.aio.daemon_threads import call_aside
-from trex_paxos.voters.client.partitions import pool_threads
 
 DEADLOCK_S = 20
 

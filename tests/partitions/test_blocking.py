@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from tests.waiting import SOON_S, until
-from trex_paxos.core.metadata.partitions import failures
+from trex_paxos.partitions.core import failures
 from trex_paxos.voters import Behind
 
 

@@ -15,10 +15,10 @@ import pytest
 from tests.partitions.crew import Crew, info_when
 from tests.releases import ROOT
 from tests.waiting import until_async
-from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MIN
+from trex_paxos.partitions.client import pool_threads, worker
+from trex_paxos.partitions.core.failures import PAUSE_S_MIN
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Fenced
-from trex_paxos.voters.client.partitions import pool_threads, worker
 
 pytestmark = pytest.mark.anyio
 

@@ -12,7 +12,7 @@ import pytest
 
 import trex_paxos
 from tests.waiting import SOON_S
-from trex_paxos.listeners.etcd.store import slices
+from trex_paxos.etcd.store import slices
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_aside
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.aio.thread_pool import Workers

@@ -14,7 +14,7 @@ from trex_paxos import connect, open_listener, open_node, open_voter, open_voter
 from trex_paxos.listeners import StoreError
 from trex_paxos.voters import BlockingVoter, format_voter
 
-add_ons = ("trex_paxos.service", "trex_paxos.listeners.etcd")
+add_ons = ("trex_paxos.service", "trex_paxos.etcd")
 print([name for name in sys.modules if name.startswith(add_ons)])
 """
 

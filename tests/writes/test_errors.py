@@ -14,10 +14,10 @@ from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import staged
 from tests.writes.answers import table_of
 from tests.writes.served import PATIENT_S, answers_withheld
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.store import errors, ranges
-from trex_paxos.listeners.etcd.wire import calls
-from trex_paxos.listeners.etcd.wire.messages import METHODS
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.store import errors, ranges
+from trex_paxos.etcd.wire import calls
+from trex_paxos.etcd.wire.messages import METHODS
 from trex_paxos.listeners.writes import orders, sender
 
 pytestmark = pytest.mark.anyio

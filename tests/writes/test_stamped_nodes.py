@@ -19,10 +19,10 @@ from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata.commands import NodeUpdate
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.plans import failure_key
-from trex_paxos.core.node.stamps import answer_in
-from trex_paxos.listeners.http_nodes import hold
-from trex_paxos.listeners.http_nodes.work import WorkRequest
 from trex_paxos.listeners.listener import DeadlineError, replica_of
+from trex_paxos.node.core.stamps import answer_in
+from trex_paxos.node.http import hold
+from trex_paxos.node.http.work import WorkRequest
 
 pytestmark = pytest.mark.anyio
 REFUSED, NOT_NOW, ENDED = (409, "refused"), (409, "exists"), (404, "lease_not_found")

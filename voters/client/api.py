@@ -32,7 +32,7 @@ from trex_paxos.voters.client.marked import LINGER_S
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.partitions.groups import Partitions
+    from trex_paxos.partitions.client.groups import Partitions
     from trex_paxos.voters.client.plans.api import Plans
     from trex_paxos.voters.client.recipes import Barrier, Counter
     from trex_paxos.voters.client.registration import Callback, Registration
@@ -120,7 +120,7 @@ class Client(BaseClient):
     @property
     def partitions(self) -> Partitions:
         """Shares work among workers, so that each partition of the work has one owner."""
-        from trex_paxos.voters.client.partitions.groups import Partitions
+        from trex_paxos.partitions.client.groups import Partitions
 
         return Partitions(self, self._keeper)
 

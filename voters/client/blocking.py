@@ -40,7 +40,7 @@ from trex_paxos.voters.driver.connection_state import ConnectionState, States
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX
 
 if TYPE_CHECKING:
-    from trex_paxos.voters.client.partitions.blocking import BlockingPartitions
+    from trex_paxos.partitions.client.blocking import BlockingPartitions
     from trex_paxos.voters.client.plans.api import BlockingPlans
     from trex_paxos.voters.client.rings import BlockingRings
     from trex_paxos.voters.client.watch.addresses import Via
@@ -138,7 +138,7 @@ class BlockingClient(Threaded[Client]):
     @property
     def partitions(self) -> BlockingPartitions:
         """As :attr:`Client.partitions`."""
-        from trex_paxos.voters.client.partitions.blocking import BlockingPartitions
+        from trex_paxos.partitions.client.blocking import BlockingPartitions
 
         return BlockingPartitions(self, self._thread)
 

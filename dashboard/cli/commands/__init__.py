@@ -3,8 +3,7 @@
 Start reading at COMMANDS and GROUPS, which name the module of each command. A module is imported,
 and a command is built, only when the command is looked up. ``trex --help`` imports all of these
 modules, so each module imports anything slow (asyncio, msgspec, the client) only inside functions.
-The commands for services are in the service add-on, and the tables name their modules with the
-prefix ``service.cli.``.
+A module with a dot in its name belongs to an add-on, and is named relative to ``trex_paxos``.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ GROUPS: Final = {
     "members": "members",
     "ring": "ring",
     "lease": "locks",
-    "partitions": "partitions",
+    "partitions": "partitions.cli",
     "leader": "cluster",
     "voters": "voters",
     "service": "service.cli.service",
@@ -71,8 +70,6 @@ SECTIONS: Final = {
     "Research": ("import",),
 }
 """The headings of ``trex --help``, each with its commands."""
-ADD_ON: Final = "service.cli."
-"""The prefix of the service add-on's modules in COMMANDS and GROUPS."""
 FOLDERS: Final = ("directory", "out", "credentials")
 """The parameters that name a folder."""
 
@@ -152,7 +149,7 @@ class Trex(_LazyGroup):
 
 
 def _load(build: Callable[[ModuleType, str], object], name: str, module: str) -> object:
-    if not module.startswith(ADD_ON):
+    if "." not in module:
         return build(import_module(f"{__name__}.{module}"), name)
     try:
         # Not with `load_add_on`, which loads the core: `trex --help` must stay quick.
@@ -160,7 +157,7 @@ def _load(build: Callable[[ModuleType, str], object], name: str, module: str) ->
     except ModuleNotFoundError:
         from trex_paxos.add_ons import has_add_on
 
-        if has_add_on(module):
+        if not module.startswith("service.") or has_add_on(module):
             raise
         return _stand_in(name, module)
 

@@ -414,14 +414,14 @@ def config_import(
         end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
-    from trex_paxos.dashboard.cli.move import move
-    from trex_paxos.dashboard.importers.etcd.difference import Permits
-    from trex_paxos.dashboard.importers.etcd.source import EtcdAccess
+    from trex_paxos.etcd.cli.move import move
+    from trex_paxos.etcd.importer.difference import Permits
+    from trex_paxos.etcd.importer.source import EtcdAccess
 
     login = etcd_options.login_of(user, password)
     access = EtcdAccess(from_etcd, cacert, cert, key, insecure_skip_tls_verify, *login)
     if users is not None:
-        from trex_paxos.dashboard.cli.move_users import move_users
+        from trex_paxos.etcd.cli.move_users import move_users
 
         move_users(access, users, dry_run=dry_run)
     move(call, access, Permits(overwrite, prune, keep_others), dry_run=dry_run)

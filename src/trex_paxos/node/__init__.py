@@ -2,7 +2,7 @@
 :func:`open_gateway`, and their ``_blocking`` variants for threads.
 
 A node needs both a client and a listener, so nodes have their own package. The state machine in
-``trex_paxos.core.node`` makes all decisions, and this package only carries out that machine's
+``trex_paxos.node.core`` makes all decisions, and this package only carries out that machine's
 actions. Start reading with ``node.py``, then ``gateway.py``.
 """
 

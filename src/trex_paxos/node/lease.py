@@ -12,10 +12,10 @@ import anyio
 from trex_paxos.core.metadata.commands import NodeUpdate, Reason
 from trex_paxos.core.metadata.nodes.status import state_of_node, why_taken
 from trex_paxos.core.metadata.nodes.view import NodeRing
-from trex_paxos.core.node.actions import Action, LoadLabel, Refuse, SaveLabel, Send
-from trex_paxos.core.node.holding import Holding
 from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.listeners.listener import DeadlineError
+from trex_paxos.node.core.actions import Action, LoadLabel, Refuse, SaveLabel, Send
+from trex_paxos.node.core.holding import Holding
 from trex_paxos.node.position import NodePosition
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters import when

@@ -15,10 +15,10 @@ from trex_paxos.core.metadata.commands import Member, NodeHold, Reason
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
 from trex_paxos.core.metadata.rings import ring_name_of
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.process import BegunRead, NodeProcess
 from trex_paxos.core.request_errors import Behind, Fenced, Rejected
 from trex_paxos.listeners.listener import DeadlineError, Listener, open_listener, replica_of
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.process import BegunRead, NodeProcess
 from trex_paxos.node.gateway import START_S, Gateway
 from trex_paxos.node.lease import NodeLease
 from trex_paxos.node.peers import Peer, PeerRequest, awaited, finish, text_of

@@ -16,11 +16,11 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.core.node.process import Begun, BegunRead, NodeProcess, RefusalError
-from trex_paxos.core.node.read_pace import ReadPace
-from trex_paxos.core.node.writing import Lags
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.node.core.process import Begun, BegunRead, NodeProcess, RefusalError
+from trex_paxos.node.core.read_pace import ReadPace
+from trex_paxos.node.core.writing import Lags
 from trex_paxos.voters.client.leases import HeldLease
 
 BARRIER_S: Final = 5.0

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import anyio
 
-from trex_paxos.core.node.calls import (
+from trex_paxos.node.call_threads import CallThreads
+from trex_paxos.node.core.calls import (
     Abandon,
     Barrier,
     Call,
@@ -25,10 +26,9 @@ from trex_paxos.core.node.calls import (
     Succeeded,
     TimedOut,
 )
-from trex_paxos.core.node.reading import Read
-from trex_paxos.core.node.versions import is_version
-from trex_paxos.core.node.writing import Write
-from trex_paxos.node.call_threads import CallThreads
+from trex_paxos.node.core.reading import Read
+from trex_paxos.node.core.versions import is_version
+from trex_paxos.node.core.writing import Write
 from trex_paxos.node.peers import MisuseError, Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NotAcknowledged, NotCurrent, RingPosition
 from trex_paxos.runtime.aio.green_threads import SimpleQueue

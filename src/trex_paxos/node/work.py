@@ -19,13 +19,14 @@ from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.steps import SILENT_TURN_MS
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import progress_key
-from trex_paxos.core.node import actions
-from trex_paxos.core.node.actions import Action, Outcome
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.part import Part
 from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.listeners.listener import DeadlineError, replica_of, report_soon
+from trex_paxos.node.client import node_plans
 from trex_paxos.node.copies import CopyCall
+from trex_paxos.node.core import actions
+from trex_paxos.node.core.actions import Action, Outcome
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.part import Part
 from trex_paxos.node.lease import NodeLease, log
 from trex_paxos.node.peers import Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
@@ -33,7 +34,6 @@ from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
-from trex_paxos.voters.client.plans import node_plans
 from trex_paxos.voters.client.plans.view import look_at_ring
 from trex_paxos.voters.driver.connection_state import now_ms
 

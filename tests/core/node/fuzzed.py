@@ -10,8 +10,8 @@ from tests.core.node.processes import CLUSTER, StampLog
 from tests.fuzz.mutate import message, spoilt
 from trex_paxos.core.metadata.commands import ConfigEntry
 from trex_paxos.core.metadata.nodes import faults, notes
-from trex_paxos.core.node import labels, stamps, versions
-from trex_paxos.core.node.reporting import step_for
+from trex_paxos.node.core import labels, stamps, versions
+from trex_paxos.node.core.reporting import step_for
 
 _LOG = StampLog()
 _VIEW = _LOG.view

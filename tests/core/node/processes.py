@@ -9,11 +9,11 @@ from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.view import holder_key, holder_text
-from trex_paxos.core.node import actions
-from trex_paxos.core.node.labels import Label
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.process import NodeProcess
-from trex_paxos.core.node.stamps import StampedAnswer, answer_text
+from trex_paxos.node.core import actions
+from trex_paxos.node.core.labels import Label
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.process import NodeProcess
+from trex_paxos.node.core.stamps import StampedAnswer, answer_text
 
 CLUSTER = b"cluster"
 TTL_MS = 10_000

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.node.processes import CLUSTER, TTL_MS, Process, StampLog, answer_to
-from trex_paxos.core.node.actions import AskPeer, Failed, Wait
-from trex_paxos.core.node.asking import question_to_peer
-from trex_paxos.core.node.freshness import CATCH_UP_MS
-from trex_paxos.core.node.stamps import StampedRequest, request_text
+from trex_paxos.node.core.actions import AskPeer, Failed, Wait
+from trex_paxos.node.core.asking import question_to_peer
+from trex_paxos.node.core.freshness import CATCH_UP_MS
+from trex_paxos.node.core.stamps import StampedRequest, request_text
 
 PART = "asking"
 

@@ -7,10 +7,10 @@ import pytest
 from tests.core.node.processes import Process, StampLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.node import holding
-from trex_paxos.core.node.actions import Failed, Grant, LoadLabel, Refuse, SaveLabel, Send, Wait
-from trex_paxos.core.node.labels import label_in
-from trex_paxos.core.node.part import PAUSE_MS_MAX
+from trex_paxos.node.core import holding
+from trex_paxos.node.core.actions import Failed, Grant, LoadLabel, Refuse, SaveLabel, Send, Wait
+from trex_paxos.node.core.labels import label_in
+from trex_paxos.node.core.part import PAUSE_MS_MAX
 
 PART = "holding"
 

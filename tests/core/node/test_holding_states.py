@@ -9,9 +9,9 @@ import pytest
 from tests.core.node.processes import Process, StampLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.node import holding, holding_states
-from trex_paxos.core.node.actions import AskVoters, Failed, LoadLabel, SaveLabel, Send, Sent
-from trex_paxos.core.node.holding_states import (
+from trex_paxos.node.core import holding, holding_states
+from trex_paxos.node.core.actions import AskVoters, Failed, LoadLabel, SaveLabel, Send, Sent
+from trex_paxos.node.core.holding_states import (
     OWNERSHIPS,
     PHASES,
     STANDINGS,

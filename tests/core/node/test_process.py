@@ -6,8 +6,8 @@ import pytest
 
 from tests.core.node.processes import CLUSTER, StampLog
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.core.node.process import DATA_GONE, NO_LEASE, RefusalError
-from trex_paxos.core.node.stamps import Complaint, StampedRequest, answer_in, request_text
+from trex_paxos.node.core.process import DATA_GONE, NO_LEASE, RefusalError
+from trex_paxos.node.core.stamps import Complaint, StampedRequest, answer_in, request_text
 
 
 def request_to(me, key="k", **fields):

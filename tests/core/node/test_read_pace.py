@@ -6,8 +6,8 @@ import pytest
 
 from tests.core.node.processes import StampLog
 from tests.core.node.test_requests import Request
-from trex_paxos.core.node.read_pace import PATIENCE_MS_MAX, PATIENCE_MS_MIN, SILENT_MS, ReadPace
-from trex_paxos.core.node.reading import Read
+from trex_paxos.node.core.read_pace import PATIENCE_MS_MAX, PATIENCE_MS_MIN, SILENT_MS, ReadPace
+from trex_paxos.node.core.reading import Read
 
 
 def read_at(log, pace, now_ms=0, **fields):

@@ -6,14 +6,14 @@ import pytest
 
 from tests.core.node.processes import CLUSTER, StampLog, answer_to
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.node import writing
-from trex_paxos.core.node.calls import Abandon, Barrier, Call, Sleep, Succeeded, TimedOut
-from trex_paxos.core.node.process import NO_LEASE
-from trex_paxos.core.node.read_pace import ReadPace
-from trex_paxos.core.node.reading import Read
-from trex_paxos.core.node.stamps import request_in
-from trex_paxos.core.node.versions import version_after
-from trex_paxos.core.node.writing import Write
+from trex_paxos.node.core import writing
+from trex_paxos.node.core.calls import Abandon, Barrier, Call, Sleep, Succeeded, TimedOut
+from trex_paxos.node.core.process import NO_LEASE
+from trex_paxos.node.core.read_pace import ReadPace
+from trex_paxos.node.core.reading import Read
+from trex_paxos.node.core.stamps import request_in
+from trex_paxos.node.core.versions import version_after
+from trex_paxos.node.core.writing import Write
 
 ENDS_MS = 60_000
 PATIENCE_MS = 2000

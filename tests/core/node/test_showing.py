@@ -7,8 +7,8 @@ import pytest
 from tests.core.node.processes import Process, StampLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import notes
-from trex_paxos.core.node import actions
-from trex_paxos.core.node.showing import LONG_MS, LOOK_MS
+from trex_paxos.node.core import actions
+from trex_paxos.node.core.showing import LONG_MS, LOOK_MS
 
 
 def ask(log, name):

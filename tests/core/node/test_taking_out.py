@@ -10,9 +10,9 @@ import pytest
 from tests.core.node.processes import TTL_MS, Process, StampLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.node.actions import Failed, ReadRing, Send, Wait
-from trex_paxos.core.node.fitness import STUCK
-from trex_paxos.core.node.stamps import Complaint
+from trex_paxos.node.core.actions import Failed, ReadRing, Send, Wait
+from trex_paxos.node.core.fitness import STUCK
+from trex_paxos.node.core.stamps import Complaint
 
 PART = "fitness"
 

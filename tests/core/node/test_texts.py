@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from tests.core.node.processes import CLUSTER, StampLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
-from trex_paxos.core.node import labels, stamps
-from trex_paxos.core.node.labels import Label, UnknownDataError
-from trex_paxos.core.node.stamps import Complaint, StampedAnswer, StampedRequest, StampError
-from trex_paxos.core.node.versions import is_version, version_after
 from trex_paxos.core.stream import roster
+from trex_paxos.node.core import labels, stamps
+from trex_paxos.node.core.labels import Label, UnknownDataError
+from trex_paxos.node.core.stamps import Complaint, StampedAnswer, StampedRequest, StampError
+from trex_paxos.node.core.versions import is_version, version_after
 
 REQUEST = StampedRequest("write", "a", 3, 9, "id", 7, "version")
 TEXT = stamps.request_text(REQUEST, CLUSTER)

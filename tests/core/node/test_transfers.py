@@ -10,7 +10,7 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import steps
 from trex_paxos.core.metadata.plans import probe_key
 from trex_paxos.core.metadata.rings.ring import Ring
-from trex_paxos.core.node.actions import (
+from trex_paxos.node.core.actions import (
     AskApplied,
     Copied,
     Copy,
@@ -20,8 +20,8 @@ from trex_paxos.core.node.actions import (
     Send,
     Wait,
 )
-from trex_paxos.core.node.runner import REMOVAL_MS
-from trex_paxos.core.node.stamps import request_in
+from trex_paxos.node.core.runner import REMOVAL_MS
+from trex_paxos.node.core.stamps import request_in
 
 PART = "transfers"
 

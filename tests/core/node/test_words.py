@@ -9,11 +9,11 @@ from tests.core.node.processes import CLUSTER, Process, StampLog
 from tests.core.node.test_requests import PATIENCE_MS, Request, versioned
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import health, words
-from trex_paxos.core.node.actions import Wait
-from trex_paxos.core.node.fitness import STALL_TIMES, STUCK
-from trex_paxos.core.node.lapsing import QUIET_TIMES, UNANSWERED_TIMES
-from trex_paxos.core.node.stamps import Complaint, StampedRequest, request_text
-from trex_paxos.core.node.writing import Write
+from trex_paxos.node.core.actions import Wait
+from trex_paxos.node.core.fitness import STALL_TIMES, STUCK
+from trex_paxos.node.core.lapsing import QUIET_TIMES, UNANSWERED_TIMES
+from trex_paxos.node.core.stamps import Complaint, StampedRequest, request_text
+from trex_paxos.node.core.writing import Write
 
 
 def begin(process, kind, complaint=None):

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from trex_paxos.core.metadata.partitions.layout import Troubles
-from trex_paxos.core.metadata.partitions.view import GroupInfo, PartitionInfo, WorkerInfo
-from trex_paxos.dashboard.cli.commands.partitions import views
-from trex_paxos.dashboard.cli.wrapper import processes, trees
+from trex_paxos.dashboard.cli.wrapper import processes
+from trex_paxos.partitions.cli import trees, views
+from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
 
 
 def owned(name, owner="a", token=7):

@@ -62,8 +62,8 @@ def test_help_loads_no_client(words):
 
 
 def test_the_tables_name_every_command_of_every_module():
-    singles, groups = {}, {}
-    for package, prefix in ((commands, ""), (service_commands, commands.ADD_ON)):
+    singles, groups = {}, {"partitions": "partitions.cli"}
+    for package, prefix in ((commands, ""), (service_commands, "service.cli.")):
         for module in iter_modules(package.__path__):
             entry = prefix + module.name
             for name, app in vars(import_module(f"{package.__name__}.{module.name}")).items():

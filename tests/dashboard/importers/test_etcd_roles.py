@@ -21,18 +21,18 @@ from tests.etcd.here import PATIENT_S
 from tests.etcd.judge import real_etcd
 from trex_paxos.core.access import may_read
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvRevoke
-from trex_paxos.dashboard.cli.move_users import _asked, move_users
-from trex_paxos.dashboard.importers.etcd.roles import (
+from trex_paxos.etcd.cli.move_users import _asked, move_users
+from trex_paxos.etcd.importer.roles import (
     EtcdPermission,
     EtcdUser,
     differences_of,
     map_user,
     read_etcd_users,
 )
-from trex_paxos.dashboard.importers.etcd.source import EtcdAccess
-from trex_paxos.listeners.etcd.rpc import RpcError
-from trex_paxos.listeners.etcd.store.keyspace import _allowed
-from trex_paxos.listeners.etcd.store.readable import parts_of, readable_by
+from trex_paxos.etcd.importer.source import EtcdAccess
+from trex_paxos.etcd.rpc import RpcError
+from trex_paxos.etcd.store.keyspace import _allowed
+from trex_paxos.etcd.store.readable import parts_of, readable_by
 from trex_paxos.runtime.http.users import User, hashed, read_users
 
 STARTS = (b"\0", b"a", b"a/", b"a/b", b"b", b"c", b"t", b"trex/b", "é".encode(), b"\xc3", b"\xfe")

@@ -30,9 +30,9 @@ from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.metadata import commands as limits
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.cli import move
-from trex_paxos.dashboard.importers.etcd import difference, reading, source, target, writing
 from trex_paxos.dashboard.local import Child
+from trex_paxos.etcd.cli import move
+from trex_paxos.etcd.importer import difference, reading, source, target, writing
 
 pytestmark = [
     pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed"),
@@ -695,7 +695,7 @@ def test_it_knows_its_etcd_after_a_compaction(old, new, monkeypatch, record):
 KILLED = """
 import itertools, os, signal
 from trex_paxos.dashboard.cli.__main__ import app
-from trex_paxos.dashboard.importers.etcd import target
+from trex_paxos.etcd.importer import target
 
 write, calls = target.EtcdTarget.write, itertools.count(1)
 target.MARK_SLOTS_MAX = 3

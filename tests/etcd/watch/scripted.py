@@ -13,10 +13,10 @@ from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.core.metadata.kv.commands import KvPut
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
+from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
+from trex_paxos.etcd.rpc import Proto
+from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
-from trex_paxos.listeners.etcd.endpoint import EndpointOptions, open_endpoint
-from trex_paxos.listeners.etcd.rpc import Proto
-from trex_paxos.listeners.etcd.wire import messages
 
 
 class Script:

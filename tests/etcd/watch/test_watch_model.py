@@ -17,8 +17,8 @@ from tests.etcd.watch.scripted import scripted
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
 from trex_paxos.core.metadata.kv.keys import entries_in
-from trex_paxos.listeners.etcd.watch import batches, hub, pace, streams
-from trex_paxos.listeners.etcd.wire import messages
+from trex_paxos.etcd.watch import batches, hub, pace, streams
+from trex_paxos.etcd.wire import messages
 
 KEYS = (b"a", b"a/1", b"a/2", b"b", b"\xff")
 RANGES = (*((key, b"") for key in KEYS), (b"a/", b"a0"), (b"a/2", b"c"), (b"\0", b"\0"))

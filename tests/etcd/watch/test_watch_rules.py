@@ -13,9 +13,9 @@ from tests.work import Work
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.kv.commands import KvCompact, KvDelete, KvGrant, KvPut, KvTxn
-from trex_paxos.listeners.etcd.store import history
-from trex_paxos.listeners.etcd.watch import hub, streams
-from trex_paxos.listeners.etcd.watch.index import RangeIndex
+from trex_paxos.etcd.store import history
+from trex_paxos.etcd.watch import hub, streams
+from trex_paxos.etcd.watch.index import RangeIndex
 
 MIB = 1 << 20
 ALL = {"range_end": b"\0"}

@@ -10,11 +10,11 @@ from hyperframe import frame as frames
 
 from tests.etcd.wire.served import KEEP_ALIVE, PREFACE, PUT, WATCH, Raw, Stage, framed, watching
 from tests.fuzz.mutate import spoilt
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import messages
-from trex_paxos.listeners.etcd.wire.calls import Switchboard
-from trex_paxos.listeners.etcd.wire.grpc import GrpcConnection, cut_message
-from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import messages
+from trex_paxos.etcd.wire.calls import Switchboard
+from trex_paxos.etcd.wire.grpc import GrpcConnection, cut_message
+from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
 
 TXN = messages.TxnRequest(
     compare=[{"key": b"a", "target": "MOD", "mod_revision": 7}],

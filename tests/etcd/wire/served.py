@@ -13,9 +13,9 @@ import hpack
 from hyperframe import frame as frames
 
 from tests.waiting import until_async
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import messages
-from trex_paxos.listeners.etcd.wire.port import serving
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import messages
+from trex_paxos.etcd.wire.port import serving
 
 RANGE = "/etcdserverpb.KV/Range"
 PUT = "/etcdserverpb.KV/Put"

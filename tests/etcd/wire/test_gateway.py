@@ -10,9 +10,9 @@ import pytest
 from tests.etcd.wire.raw_http import CREATED, WATCH_ONE, http
 from tests.etcd.wire.served import RANGE, WATCH, connected, staged, until
 from trex_paxos.core.access import Grant
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import calls, gateway, mapping, messages
-from trex_paxos.listeners.etcd.wire.mapping import JsonCutter, as_json
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import calls, gateway, mapping, messages
+from trex_paxos.etcd.wire.mapping import JsonCutter, as_json
 
 
 @pytest.fixture(autouse=True)

@@ -23,10 +23,10 @@ from tests.etcd.wire.served import (
     watching,
 )
 from trex_paxos.core.access import Grant
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import calls
-from trex_paxos.listeners.etcd.wire import grpc as wire
-from trex_paxos.listeners.etcd.wire.messages import (
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import calls
+from trex_paxos.etcd.wire import grpc as wire
+from trex_paxos.etcd.wire.messages import (
     LeaseKeepAliveRequest,
     PutRequest,
     RangeRequest,

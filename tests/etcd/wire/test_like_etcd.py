@@ -10,7 +10,7 @@ import pytest
 
 from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import SOON_S, Stage, channel_to, staged, stub, until
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.rpc import Code, RpcError
 
 ALL = '"key": "AA==", "range_end": "AA=="'
 READS = [

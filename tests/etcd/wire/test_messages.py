@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from aetcd.rpc import kv_pb2, rpc_pb2
 
-from trex_paxos.listeners.etcd.wire import messages
+from trex_paxos.etcd.wire import messages
 
 PROTOS = Path("/usr/share/gocode/src/go.etcd.io/etcd/etcdserver")
 THEIRS = {**kv_pb2.DESCRIPTOR.message_types_by_name, **rpc_pb2.DESCRIPTOR.message_types_by_name}

@@ -12,8 +12,8 @@ from tests.credentials import papers
 from tests.etcd.wire.raw_http import http
 from tests.etcd.wire.served import PREFACE, Raw, connected, raw, staged, until
 from tests.listeners.backbone import make_cluster
-from trex_paxos.listeners.etcd.wire import port
-from trex_paxos.listeners.etcd.wire.messages import RangeResponse
+from trex_paxos.etcd.wire import port
+from trex_paxos.etcd.wire.messages import RangeResponse
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.http.credentials import Tls
 

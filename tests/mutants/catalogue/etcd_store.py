@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
-KV = "listeners/etcd/api/kv.py"
-KEYSPACE = "listeners/etcd/store/keyspace.py"
-HISTORY = "listeners/etcd/store/history.py"
+KV = "src/trex_paxos/etcd/api/kv.py"
+KEYSPACE = "src/trex_paxos/etcd/store/keyspace.py"
+HISTORY = "src/trex_paxos/etcd/store/history.py"
 
 MUTANTS = (
     one(

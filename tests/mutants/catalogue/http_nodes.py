@@ -3,14 +3,14 @@
 # ruff: noqa: E501 - one mutant in each line
 from tests.mutants.tree import one
 
-KEYS = "listeners/http_nodes/key_nodes.py"
-STEPS = "listeners/http_nodes/ring_steps.py"
-ANSWERS = "listeners/http_nodes/answers.py"
-CALLER = "listeners/http_nodes/caller.py"
-HOLD = "listeners/http_nodes/hold.py"
-ROUTES = "listeners/http_nodes/routes.py"
-TICKETS = "listeners/http_nodes/node_tickets.py"
-WORK = "listeners/http_nodes/work.py"
+KEYS = "src/trex_paxos/node/http/key_nodes.py"
+STEPS = "src/trex_paxos/node/http/ring_steps.py"
+ANSWERS = "src/trex_paxos/node/http/answers.py"
+CALLER = "src/trex_paxos/node/http/caller.py"
+HOLD = "src/trex_paxos/node/http/hold.py"
+ROUTES = "src/trex_paxos/node/http/routes.py"
+TICKETS = "src/trex_paxos/node/http/node_tickets.py"
+WORK = "src/trex_paxos/node/http/work.py"
 STALE = "a_report_of_an_earlier_life_or_of_another_node_does_not_count"
 VOTERS = "nothing_is_answered_without_the_voters"
 SIGHT = "a_caller_must_be_able_to_read_the_whole_ring"

@@ -10,9 +10,9 @@ PEERS = "src/trex_paxos/node/peers.py"
 POSITION = "src/trex_paxos/node/position.py"
 REQUESTS = "src/trex_paxos/node/requests.py"
 WORK = "src/trex_paxos/node/work.py"
-HOLDING = "trex_core/node/holding.py"
-PROCESS = "trex_core/node/process.py"
-RUNNER = "trex_core/node/runner.py"
+HOLDING = "src/trex_paxos/node/core/holding.py"
+PROCESS = "src/trex_paxos/node/core/process.py"
+RUNNER = "src/trex_paxos/node/core/runner.py"
 
 TEST = "node/test_guarantees.py::test_"
 WRITE = TEST + "a_write_is_acknowledged_only_when_all_live_owners_have_it"
@@ -127,7 +127,7 @@ MUTANTS = (
         "reading checks that the node may answer",
         BLOCKING,
         "begun = self._position.begin_reading(key)",
-        "from trex_paxos.core.node.process import BegunRead\n"
+        "from trex_paxos.node.core.process import BegunRead\n"
         "        begun = BegunRead(self._position.me.lease, self._position.me.deletions, False)",
         OWN + "[blocking]",
     ),

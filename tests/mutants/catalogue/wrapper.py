@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 FRONT = "dashboard/cli/wrapper/front.py"
 JOB = "dashboard/cli/wrapper/job.py"
 KEEPER = "dashboard/cli/wrapper/keeper.py"
-TREES = "dashboard/cli/wrapper/trees.py"
+TREES = "src/trex_paxos/partitions/cli/trees.py"
 TESTS = "dashboard/cli/test_locks.py"
 PARTITIONS = "dashboard/cli/test_partitions.py"
 

@@ -1,6 +1,6 @@
 """A seeded simulation of a store on the rules for nodes: ``python -m tests.node.simulation``.
 
-It has no rule of its own. It carries out the actions of ``trex_paxos.core.node``, as the shells in
+It has no rule of its own. It carries out the actions of ``trex_paxos.node.core``, as the shells in
 ``trex_paxos.node`` do, on the product's state machine and views. Time is simulated, and one random
 generator decides each delay and fault. So a seed always gives the same history.
 

@@ -14,9 +14,9 @@ from tests.node.simulation.process import Process
 from tests.node.simulation.voters import CLUSTER
 from tests.node.simulation.world import NAMES, STALL_MS, World, opened
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.node.asking import IDLE_MS_MIN
-from trex_paxos.core.node.labels import Label
-from trex_paxos.core.node.versions import version_after
+from trex_paxos.node.core.asking import IDLE_MS_MIN
+from trex_paxos.node.core.labels import Label
+from trex_paxos.node.core.versions import version_after
 
 SHAPES = ((3, 2), (2, 1), (3, 1), (2, 2))
 """The replication factor and ``min_current``. Seeds take them in turn."""

@@ -10,14 +10,14 @@ from tests.node.simulation.listener import Listener
 from tests.node.simulation.network import Answer, Request
 from tests.node.simulation.tasks import Task
 from tests.node.simulation.voters import BEGAN_MS, CLUSTER
-from trex_paxos.core.node.calls import Abandon, Barrier, Call, CallAction, Sleep, Succeeded
-from trex_paxos.core.node.read_pace import ReadPace
-from trex_paxos.core.node.reading import Read
-from trex_paxos.core.node.writing import Lags, Write
+from trex_paxos.node.core.calls import Abandon, Barrier, Call, CallAction, Sleep, Succeeded
+from trex_paxos.node.core.read_pace import ReadPace
+from trex_paxos.node.core.reading import Read
+from trex_paxos.node.core.writing import Lags, Write
 
 if TYPE_CHECKING:
     from tests.node.simulation.world import World
-    from trex_paxos.core.node.process import NodeProcess
+    from trex_paxos.node.core.process import NodeProcess
 
 DEADLINE_MS = 10_000
 

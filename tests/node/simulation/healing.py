@@ -7,7 +7,7 @@ from tests.node.simulation.voters import TTL_MS
 from tests.node.simulation.world import NAMES, World
 from trex_paxos.core.metadata.nodes import faults, steps
 from trex_paxos.core.metadata.nodes.status import status_of
-from trex_paxos.voters.client.plans import node_plans
+from trex_paxos.node.client import node_plans
 
 HEALING_S_MAX = 150
 """A node stays down for up to a minute after its last fault."""

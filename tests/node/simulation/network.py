@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from tests.node.simulation.disks import Row
 from tests.node.simulation.tasks import Signal, Tasks, sleep
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.core.node.process import RefusalError
+from trex_paxos.node.core.process import RefusalError
 
 if TYPE_CHECKING:
     from tests.node.simulation.process import Process

@@ -14,10 +14,10 @@ from tests.node.simulation.program import Program
 from tests.node.simulation.tasks import sleep
 from tests.node.simulation.voters import CLUSTER, TTL_MS
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.node import actions
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.part import Part
-from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.node.core import actions
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.part import Part
+from trex_paxos.node.core.process import NodeProcess
 
 if TYPE_CHECKING:
     from tests.node.simulation.world import World

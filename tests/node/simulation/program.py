@@ -11,9 +11,9 @@ from tests.node.simulation.network import Answer, Request
 from tests.node.simulation.tasks import sleep
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.core.node.actions import SourceCopy
-from trex_paxos.core.node.asking import ONE_TOKEN
-from trex_paxos.core.node.process import RefusalError
+from trex_paxos.node.core.actions import SourceCopy
+from trex_paxos.node.core.asking import ONE_TOKEN
+from trex_paxos.node.core.process import RefusalError
 
 if TYPE_CHECKING:
     from tests.node.simulation.process import Process

@@ -20,7 +20,7 @@ from tests.node.simulation.scenes import (
 )
 from tests.node.simulation.voters import CLUSTER
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.node.holding import LABEL_MS
+from trex_paxos.node.core.holding import LABEL_MS
 
 
 def is_refused(world, name):

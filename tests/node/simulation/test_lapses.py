@@ -8,8 +8,8 @@ from tests.node.simulation.disks import KEYS
 from tests.node.simulation.scenes import KEY, hang, reach, release, status, stop, store
 from tests.node.simulation.world import REPORT_AFTER_MS, STALL_MS
 from trex_paxos.core.metadata.nodes import faults, health, words
-from trex_paxos.core.node.fitness import STALL_TIMES, STUCK_MS_MIN
-from trex_paxos.core.node.lapsing import QUIET_TIMES, UNANSWERED_TIMES
+from trex_paxos.node.core.fitness import STALL_TIMES, STUCK_MS_MIN
+from trex_paxos.node.core.lapsing import QUIET_TIMES, UNANSWERED_TIMES
 
 LONG_MS = 20 * REPORT_AFTER_MS
 

@@ -20,7 +20,7 @@ from tests.node.simulation.voters import TTL_MS
 from tests.node.simulation.world import REPORT_AFTER_MS
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.node.fitness import STUCK_MS_MIN
+from trex_paxos.node.core.fitness import STUCK_MS_MIN
 
 IN_TIME_MS = 2 * (REPORT_AFTER_MS + BRIEFLY_MS)
 """The first complaint of a gateway is only its word."""

@@ -7,9 +7,9 @@ import pytest
 from tests.node.simulation.disks import KEYS
 from tests.node.simulation.scenes import cut_off, store
 from tests.node.simulation.voters import TTL_MS
-from trex_paxos.core.node.asking import IDLE_MS_MIN
-from trex_paxos.core.node.freshness import CATCH_UP_MS
-from trex_paxos.core.node.read_pace import PATIENCE_MS_MIN
+from trex_paxos.node.core.asking import IDLE_MS_MIN
+from trex_paxos.node.core.freshness import CATCH_UP_MS
+from trex_paxos.node.core.read_pace import PATIENCE_MS_MIN
 
 IDLE_MS = max(TTL_MS, IDLE_MS_MIN)
 

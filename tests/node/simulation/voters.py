@@ -15,7 +15,7 @@ from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Ring, settings_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.core.node.actions import AskApplied
+from trex_paxos.node.core.actions import AskApplied
 
 CLUSTER = b"this cluster"
 TTL_MS = 3000

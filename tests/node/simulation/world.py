@@ -22,12 +22,12 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults, steps
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.node.actions import AskApplied, Send
-from trex_paxos.core.node.labels import label_in
-from trex_paxos.core.node.process import NodeProcess
-from trex_paxos.core.node.runner import Runner
 from trex_paxos.core.request_errors import Rejected
-from trex_paxos.voters.client.plans import node_plans
+from trex_paxos.node.client import node_plans
+from trex_paxos.node.core.actions import AskApplied, Send
+from trex_paxos.node.core.labels import label_in
+from trex_paxos.node.core.process import NodeProcess
+from trex_paxos.node.core.runner import Runner
 
 NAMES = "abcdef"
 REPORT_AFTER_MS = 800

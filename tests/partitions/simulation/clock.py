@@ -11,7 +11,7 @@ from itertools import count
 from random import Random, SystemRandom
 from unittest.mock import patch
 
-from trex_paxos.voters.client.partitions import pool_threads
+from trex_paxos.partitions.client import pool_threads
 
 TURNS_MAX = 2000
 """A loop that takes more turns at one moment would never sleep."""

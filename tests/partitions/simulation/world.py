@@ -11,9 +11,9 @@ from tests.partitions.simulation.network import Network, running
 from tests.partitions.simulation.process import Process
 from tests.partitions.simulation.program import Worker
 from tests.partitions.simulation.voters import Voters
-from trex_paxos.core.metadata.partitions.failures import PAUSE_S_MAX, PROOF_S, REST_S_MAX
 from trex_paxos.core.metadata.partitions.layout import numbered
-from trex_paxos.core.metadata.partitions.planning import DRAINED_MS
+from trex_paxos.partitions.core.failures import PAUSE_S_MAX, PROOF_S, REST_S_MAX
+from trex_paxos.partitions.core.planning import DRAINED_MS
 
 QUIET_S = PROOF_S + 2
 """Longer than every lease, grace time and delay of a message."""

@@ -63,7 +63,7 @@ def api(port: Port) -> Iterator[str]:
 
 def etcd(port: Port, checkout: Path) -> Iterator[str]:
     """The calls of etcd's API that the port answers, with the fields of their messages."""
-    is_in_listeners = (checkout / "listeners" / "etcd").is_dir()
+    is_in_listeners = (checkout / "listeners" / "etcd" / "__init__.py").is_file()
     package = "trex_paxos.listeners.etcd" if is_in_listeners else "trex_paxos.etcd"
     for method in import_module(f"{package}.wire.messages").METHODS.values():
         if method.request.__name__ == "Unserved":

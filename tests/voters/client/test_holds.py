@@ -10,7 +10,7 @@ from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.core.metadata.nodes.view import holder_key, holder_text
 from trex_paxos.core.request_errors import Rejected
-from trex_paxos.voters.client.plans.holds import holding_out, letting_in, why_not_out
+from trex_paxos.node.client.holds import holding_out, letting_in, why_not_out
 
 
 def hold(log, name, why=""):

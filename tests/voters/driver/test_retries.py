@@ -9,7 +9,7 @@ import pytest
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
 from trex_paxos.core.wire.messages import RefusalReason
-from trex_paxos.listeners.etcd.store.keyspace import error_of
+from trex_paxos.etcd.store.keyspace import error_of
 from trex_paxos.voters import NoQuorum, connect
 from trex_paxos.voters.driver import dialer
 from trex_paxos.voters.driver import driver as driver_module

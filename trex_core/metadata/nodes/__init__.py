@@ -35,6 +35,6 @@ Feature level 8 adds these, for programs that carry stamps:
 17. A read also asks the next owner after a short time, and asks a silent owner last.
 
 Start with ``view``, which describes one ring of nodes as of a slot. ``transitions`` is the state
-machine's part. The other modules decide from a view. ``core.node`` is the machine that a node's
+machine's part. The other modules decide from a view. ``node.core`` is the machine that a node's
 process runs, and is built on these modules.
 """

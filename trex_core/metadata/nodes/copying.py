@@ -2,7 +2,7 @@
 
 A return and a fetch for a plan take the same steps (rules 4 and 12): begin an epoch, announce the
 epoch, copy, report. So each write either reaches the node in that epoch, or was stored at the
-source before the copy began. ``core.node.transfers`` takes these steps.
+source before the copy began. ``node.core.transfers`` takes these steps.
 """
 
 from __future__ import annotations

@@ -25,9 +25,10 @@ from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.metadata.plans import Plan, fetched_key
 from trex_paxos.core.metadata.rings.specs import SETTINGS, key_of, ring_name_of
 from trex_paxos.core.request_errors import Behind, NoQuorum, OutcomeUnknown, Rejected
+from trex_paxos.node.client import holds, node_plans
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.plans import holds, may_stop, node_plans
+from trex_paxos.voters.client.plans import may_stop
 from trex_paxos.voters.client.plans.hand_run import (
     Edit,
     InTheWayError,

@@ -7,8 +7,9 @@ end, and ``holds`` holds a node out. ``progress`` has what ``steps`` and ``run``
 
 from __future__ import annotations
 
-from trex_paxos.dashboard.cli.commands.ring import holds, owner, run, steps
+from trex_paxos.dashboard.cli.commands.ring import owner, run, steps
 from trex_paxos.dashboard.cli.commands.ring.rings import ring_app
+from trex_paxos.node.cli import holds
 
 ring_app.registered_commands += owner.app.registered_commands
 ring_app.registered_commands += steps.app.registered_commands

@@ -17,10 +17,10 @@ from trex_paxos.core.metadata.nodes.view import KeptViews, holder_key, holder_te
 from trex_paxos.core.metadata.plans import KeptPlans
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.core.metadata.rings.places import places_unchanged
-from trex_paxos.core.node.actions import Wait
-from trex_paxos.core.node.holding_states import Phase
-from trex_paxos.core.node.machine import NodeMachine
-from trex_paxos.core.node.process import NodeProcess
+from trex_paxos.node.core.actions import Wait
+from trex_paxos.node.core.holding_states import Phase
+from trex_paxos.node.core.machine import NodeMachine
+from trex_paxos.node.core.process import NodeProcess
 
 
 class StampedLog(NodeLog):

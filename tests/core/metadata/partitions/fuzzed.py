@@ -15,8 +15,8 @@ from trex_paxos.core.metadata.partitions.layout import (
     records_below,
     text_of,
 )
-from trex_paxos.core.metadata.partitions.planning import Seen, planned
-from trex_paxos.core.metadata.partitions.view import info_of, route_of
+from trex_paxos.partitions.core.planning import Seen, planned
+from trex_paxos.partitions.core.view import info_of, route_of
 
 KEYS = Keys("g")
 VALUES = {

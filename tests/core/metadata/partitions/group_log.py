@@ -10,7 +10,6 @@ from trex_paxos.core.metadata.commands import (
     decode_result,
     encode_command,
 )
-from trex_paxos.core.metadata.partitions import steps
 from trex_paxos.core.metadata.partitions.layout import (
     RULES,
     Assigned,
@@ -24,10 +23,11 @@ from trex_paxos.core.metadata.partitions.layout import (
     numbered,
     records_below,
 )
-from trex_paxos.core.metadata.partitions.planning import Seen, planned
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
+from trex_paxos.partitions.core import steps
+from trex_paxos.partitions.core.planning import Seen, planned
 
 TIME_MS = 1_800_000_000_000
 

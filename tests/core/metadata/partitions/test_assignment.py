@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 
 from tests.core.metadata.partitions.oracle import even_shares, fewest_moves
-from trex_paxos.core.metadata.partitions.assignment import assign
 from trex_paxos.core.metadata.partitions.layout import PARTITIONS_MAX, WORKERS_MAX, numbered
+from trex_paxos.partitions.core.assignment import assign
 
 WORKERS = "abcde"
 EXAMPLES = settings(max_examples=100, deadline=None)

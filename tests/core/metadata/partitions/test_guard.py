@@ -8,7 +8,8 @@ from tests.core.metadata.partitions.group_log import GroupLog
 from trex_paxos.core.levels import GROUP_GUARD_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.kv.commands import TO_LAST, KvDelete, KvTxn
-from trex_paxos.core.metadata.partitions import guard, steps
+from trex_paxos.core.metadata.partitions import guard
+from trex_paxos.partitions.core import steps
 
 KEY = "partitions/g/group"
 AIMED = (

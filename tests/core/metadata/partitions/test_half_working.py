@@ -11,8 +11,6 @@ from msgspec.structs import replace
 
 from tests.core.metadata.partitions.group_log import TIME_MS, GroupLog
 from trex_paxos.core.metadata.commands import ConfigPut, LeaseExpire
-from trex_paxos.core.metadata.partitions import deaths, failures, steps, suspects
-from trex_paxos.core.metadata.partitions.assignment import assign
 from trex_paxos.core.metadata.partitions.layout import (
     Assigned,
     Deaths,
@@ -21,8 +19,10 @@ from trex_paxos.core.metadata.partitions.layout import (
     numbered,
     record_of,
 )
-from trex_paxos.core.metadata.partitions.planning import DRAINED_MS, tidying
-from trex_paxos.core.metadata.partitions.view import info_of
+from trex_paxos.partitions.core import deaths, failures, steps, suspects
+from trex_paxos.partitions.core.assignment import assign
+from trex_paxos.partitions.core.planning import DRAINED_MS, tidying
+from trex_paxos.partitions.core.view import info_of
 
 
 def report(log, worker, **fields):

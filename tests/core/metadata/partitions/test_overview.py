@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.core.metadata.partitions.records import assigned, group, state_of, working
-from trex_paxos.core.metadata.partitions.observer import GroupObserver
-from trex_paxos.core.metadata.partitions.view import UNTOUCHED_LISTED
+from trex_paxos.partitions.core.observer import GroupObserver
+from trex_paxos.partitions.core.view import UNTOUCHED_LISTED
 
 
 def test_an_overview_lists_the_named_partitions_in_order_and_counts_the_rest():

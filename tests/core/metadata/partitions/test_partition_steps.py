@@ -22,11 +22,12 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
     lease_keys_max,
 )
-from trex_paxos.core.metadata.partitions import layout, steps
+from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.core.metadata.partitions.layout import Drain, Group, Mark, Owner, Planning, Presence
-from trex_paxos.core.metadata.partitions.steps import Obstacle
 from trex_paxos.core.metadata.state import state_of
 from trex_paxos.core.metadata.transitions import apply
+from trex_paxos.partitions.core import steps
+from trex_paxos.partitions.core.steps import Obstacle
 
 
 def refusal(make):

@@ -17,8 +17,8 @@ from tests.core.metadata.partitions.test_half_working import (
     planned_group,
     report,
 )
-from trex_paxos.core.metadata.partitions import deaths
 from trex_paxos.core.metadata.partitions.layout import Trail, numbered
+from trex_paxos.partitions.core import deaths
 
 YOUNG = {"limit": 0, "is_proven": False}
 KINDS = {

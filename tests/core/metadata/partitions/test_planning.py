@@ -13,9 +13,10 @@ from trex_paxos.core.metadata.commands import (
     ConfigPut,
     LeaseExpire,
 )
-from trex_paxos.core.metadata.partitions import layout, planning, steps
+from trex_paxos.core.metadata.partitions import layout
 from trex_paxos.core.metadata.partitions.layout import Drain, Planning, Presence, Stored
-from trex_paxos.core.metadata.partitions.planning import Seen, planned
+from trex_paxos.partitions.core import planning, steps
+from trex_paxos.partitions.core.planning import Seen, planned
 
 HALVES = {"a": ("0", "1"), "b": ("2", "3")}
 GRACE_MS = 5000

@@ -14,8 +14,8 @@ from tests.core.metadata.partitions.records import (
     working,
 )
 from trex_paxos.core.metadata.partitions.layout import Mark, Owner, Presence, Troubles
-from trex_paxos.core.metadata.partitions.observer import GroupObserver, may_have_groups
-from trex_paxos.core.metadata.partitions.view import (
+from trex_paxos.partitions.core.observer import GroupObserver, may_have_groups
+from trex_paxos.partitions.core.view import (
     PartitionInfo,
     Route,
     WorkerInfo,

@@ -14,9 +14,9 @@ from tests.etcd.wire.http2 import written
 from tests.etcd.wire.http2.written import CONTINUATION, HEADERS, PADDED, WHOLE, frame, split
 from tests.etcd.wire.served import PREFACE
 from tests.fuzz.mutate import spoilt
-from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
-from trex_paxos.listeners.etcd.wire.http2.frames import Http2Error
-from trex_paxos.listeners.etcd.wire.http2.headers import encoded
+from trex_paxos.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
+from trex_paxos.etcd.wire.http2.frames import Http2Error
+from trex_paxos.etcd.wire.http2.headers import encoded
 
 BEGIN, DONE = encoded((b":status", b"200")), encoded((b"done", b"yes"))
 WINDOWS = (4, [0, 1]), (4, [9**3, 9**6])

@@ -9,8 +9,8 @@ from h2 import events
 from h2.connection import H2Connection
 
 from tests.etcd.wire.served import PUT, RANGE, connected, framed, headers_of, raw, staged
-from trex_paxos.listeners.etcd.rpc import Code
-from trex_paxos.listeners.etcd.wire.messages import (
+from trex_paxos.etcd.rpc import Code
+from trex_paxos.etcd.wire.messages import (
     PutRequest,
     PutResponse,
     RangeRequest,

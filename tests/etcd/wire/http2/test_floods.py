@@ -29,10 +29,10 @@ from tests.etcd.wire.http2.written import (
     window,
 )  # fmt: skip
 from tests.etcd.wire.served import RANGE, WATCH, framed, headers_of, raw, staged, until, watching
-from trex_paxos.listeners.etcd.rpc import AT_ONCE_BYTES_MAX
-from trex_paxos.listeners.etcd.wire import grpc as wire
-from trex_paxos.listeners.etcd.wire.http2.connection import Http2
-from trex_paxos.listeners.etcd.wire.messages import RangeRequest
+from trex_paxos.etcd.rpc import AT_ONCE_BYTES_MAX
+from trex_paxos.etcd.wire import grpc as wire
+from trex_paxos.etcd.wire.http2.connection import Http2
+from trex_paxos.etcd.wire.messages import RangeRequest
 
 BURST, TURN = 500, wire.FRAMES_PER_TURN
 GET, STREAMING = block(headers_of(RANGE).items()), block(headers_of(WATCH).items())

@@ -13,8 +13,8 @@ from tests.etcd.wire.raw_http import CREATED, WATCH_ONE
 from tests.etcd.wire.served import raw, staged, until
 from tests.listeners.backbone import make_cluster
 from trex_paxos.core.credentials import CERTIFICATE_FILE, PRIVATE_FILE
-from trex_paxos.listeners.etcd.rpc import Code, RpcError
-from trex_paxos.listeners.etcd.wire import calls, grpc
+from trex_paxos.etcd.rpc import Code, RpcError
+from trex_paxos.etcd.wire import calls, grpc
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.credentials import Tls
 

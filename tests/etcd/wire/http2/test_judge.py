@@ -24,8 +24,8 @@ from tests.etcd.wire.http2.written import (
     split,
 )  # fmt: skip
 from tests.etcd.wire.served import PREFACE
-from trex_paxos.listeners.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
-from trex_paxos.listeners.etcd.wire.http2.frames import Http2Error
+from trex_paxos.etcd.wire.http2.connection import Dropped, Http2, Received, Requested
+from trex_paxos.etcd.wire.http2.frames import Http2Error
 
 
 def seeds(quick, many):

@@ -48,9 +48,9 @@ from tests.etcd.wire.http2.written import (
     window,
 )  # fmt: skip
 from tests.etcd.wire.served import PREFACE
-from trex_paxos.listeners.etcd.wire.http2.connection import RESETS_KEPT, Http2
-from trex_paxos.listeners.etcd.wire.http2.frames import Fault, Http2Error
-from trex_paxos.listeners.etcd.wire.http2.headers import encoded
+from trex_paxos.etcd.wire.http2.connection import RESETS_KEPT, Http2
+from trex_paxos.etcd.wire.http2.frames import Fault, Http2Error
+from trex_paxos.etcd.wire.http2.headers import encoded
 
 PROTOCOL, FLOW, CLOSED, SIZE, COMPRESSION, CALM = 1, 3, 5, 6, 9, 11
 OPEN, HALF_CLOSED, CLOSED_ONE, SKIPPED, RESET_BY_US, IDLE = 1, 3, 5, 7, 9, 11

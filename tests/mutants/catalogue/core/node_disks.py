@@ -2,11 +2,11 @@
 
 from tests.mutants.tree import one
 
-HOLDING = "trex_core/node/holding.py"
-LABELS = "trex_core/node/labels.py"
-PROCESS = "trex_core/node/process.py"
+HOLDING = "src/trex_paxos/node/core/holding.py"
+LABELS = "src/trex_paxos/node/core/labels.py"
+PROCESS = "src/trex_paxos/node/core/process.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
-TRANSFERS = "trex_core/node/transfers.py"
+TRANSFERS = "src/trex_paxos/node/core/transfers.py"
 
 STORY = "node/simulation/test_leases_and_plans.py::test_"
 DISKS = "node/simulation/test_disks.py::test_"

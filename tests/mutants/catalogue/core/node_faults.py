@@ -3,12 +3,12 @@
 from tests.mutants.tree import one
 
 FAULTS = "trex_core/metadata/nodes/faults.py"
-FITNESS = "trex_core/node/fitness.py"
-HOLDING = "trex_core/node/holding.py"
-PROCESS = "trex_core/node/process.py"
-REPORTING = "trex_core/node/reporting.py"
+FITNESS = "src/trex_paxos/node/core/fitness.py"
+HOLDING = "src/trex_paxos/node/core/holding.py"
+PROCESS = "src/trex_paxos/node/core/process.py"
+REPORTING = "src/trex_paxos/node/core/reporting.py"
 STEPS = "trex_core/metadata/nodes/steps.py"
-WRITING = "trex_core/node/writing.py"
+WRITING = "src/trex_paxos/node/core/writing.py"
 
 STAMPED = "node/simulation/test_stamps.py::test_"
 REPORTS = "node/simulation/test_reports.py::test_"

@@ -2,10 +2,10 @@
 
 from tests.mutants.tree import one
 
-FITNESS = "trex_core/node/fitness.py"
-LAPSING = "trex_core/node/lapsing.py"
-REPORTING = "trex_core/node/reporting.py"
-WRITING = "trex_core/node/writing.py"
+FITNESS = "src/trex_paxos/node/core/fitness.py"
+LAPSING = "src/trex_paxos/node/core/lapsing.py"
+REPORTING = "src/trex_paxos/node/core/reporting.py"
+WRITING = "src/trex_paxos/node/core/writing.py"
 
 LAPSES = "node/simulation/test_lapses.py::test_"
 STALLS = LAPSES + "a_source_that_stalls_does_not_go_down_in_turn"
@@ -128,7 +128,7 @@ MUTANTS = (
     one(
         "lapses-clock-set-back",
         "a clock that is set back does not keep a reported node out",
-        "trex_core/node/holding.py",
+        "src/trex_paxos/node/core/holding.py",
         "began_ms = self.began_ms = min(",
         "began_ms = min(",
         LAPSES + "a_clock_that_is_set_back_does_not_keep_a_reported_node_out",

@@ -3,13 +3,13 @@
 from tests.mutants.catalogue.core.nodes import SEEDS
 from tests.mutants.tree import one
 
-PROCESS = "trex_core/node/process.py"
-READING = "trex_core/node/reading.py"
-STAMPS = "trex_core/node/stamps.py"
-TRANSFERS = "trex_core/node/transfers.py"
-VERSIONS = "trex_core/node/versions.py"
+PROCESS = "src/trex_paxos/node/core/process.py"
+READING = "src/trex_paxos/node/core/reading.py"
+STAMPS = "src/trex_paxos/node/core/stamps.py"
+TRANSFERS = "src/trex_paxos/node/core/transfers.py"
+VERSIONS = "src/trex_paxos/node/core/versions.py"
 VIEW = "trex_core/metadata/nodes/view.py"
-WRITING = "trex_core/node/writing.py"
+WRITING = "src/trex_paxos/node/core/writing.py"
 
 STAMPED = "node/simulation/test_stamps.py::test_"
 STORY = "node/simulation/test_leases_and_plans.py::test_"

@@ -2,9 +2,9 @@
 
 from tests.mutants.tree import one
 
-PROCESS, FRESHNESS = "trex_core/node/process.py", "trex_core/node/freshness.py"
-ASKING, HOLDING = "trex_core/node/asking.py", "trex_core/node/holding.py"
-READING, PACE = "trex_core/node/reading.py", "trex_core/node/read_pace.py"
+PROCESS, FRESHNESS = "src/trex_paxos/node/core/process.py", "src/trex_paxos/node/core/freshness.py"
+ASKING, HOLDING = "src/trex_paxos/node/core/asking.py", "src/trex_paxos/node/core/holding.py"
+READING, PACE = "src/trex_paxos/node/core/reading.py", "src/trex_paxos/node/core/read_pace.py"
 OF_VIEWS = "core/node/test_freshness.py::test_"
 OF_READS = "core/node/test_read_pace.py::test_"
 SIMULATED = "node/simulation/test_stale_views.py::test_"
@@ -46,7 +46,7 @@ MUTANTS = (
     one(
         "views-stale-over-http",
         "a node over HTTP is told that its view is stale",
-        "listeners/http_nodes/without_voters.py",
+        "src/trex_paxos/node/http/without_voters.py",
         "view.slot < ticket.peer_stamp",
         "False",
         "writes/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",

@@ -2,12 +2,12 @@
 
 from tests.mutants.tree import one
 
-MOVE = "dashboard/cli/move.py"
-READING = "dashboard/importers/etcd/reading.py"
-DIFFERENCE = "dashboard/importers/etcd/difference.py"
-TARGET = "dashboard/importers/etcd/target.py"
-WRITING = "dashboard/importers/etcd/writing.py"
-IDENTITY = "dashboard/importers/etcd/identity.py"
+MOVE = "src/trex_paxos/etcd/cli/move.py"
+READING = "src/trex_paxos/etcd/importer/reading.py"
+DIFFERENCE = "src/trex_paxos/etcd/importer/difference.py"
+TARGET = "src/trex_paxos/etcd/importer/target.py"
+WRITING = "src/trex_paxos/etcd/importer/writing.py"
+IDENTITY = "src/trex_paxos/etcd/importer/identity.py"
 TEST = "etcd/moving/test_moving.py::test_"
 
 MUTANTS = (

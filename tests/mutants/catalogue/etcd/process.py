@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-GUARD = "listeners/etcd/guard.py"
+GUARD = "src/trex_paxos/etcd/guard.py"
 RULE = "src/trex_paxos/runtime/http/guard.py"
 GOOD = "etcd/test_guard.py::test_a_certificate_counts_only_while_it_is_known_to_be_good"
 PAGES = "etcd/test_guard.py::test_web_pages_are_refused_and_any_authority_of_grpc_is_not"
@@ -19,7 +19,7 @@ MUTANTS = (
     one(
         "etcd-guard-lets-revoked-read-on",
         "a stream has nothing that was written after its certificate was revoked",
-        "listeners/etcd/wire/calls.py",
+        "src/trex_paxos/etcd/wire/calls.py",
         "if self.method.streaming and (error :=",
         "if False and (error :=",
         "etcd/wire/test_grpc.py::test_a_stream_gets_nothing_that_is_newer_than_its_revocation",

@@ -11,7 +11,7 @@ QUEUE = "test_locks_and_elections_need_their_whole_queue"
 
 
 def _of(name, rule, file, old, new, test):
-    path, node = f"listeners/etcd/{file}.py", f"etcd/test_readable.py::{test}"
+    path, node = f"src/trex_paxos/etcd/{file}.py", f"etcd/test_readable.py::{test}"
     return one(f"etcd-limit-{name}", rule, path, old, new, node)
 
 
@@ -171,7 +171,7 @@ MUTANTS = (
     _of(
         "both",
         "both limits hold",
-        "../writes/rights",
+        "../../../listeners/writes/rights",
         "if all(prefix",
         "if any(prefix",
         "test_two_limits_leave_what_both_allow",
@@ -187,7 +187,7 @@ MUTANTS = (
     one(
         "etcd-stream-refused-early",
         "a stream is refused only after its first request",
-        "listeners/etcd/wire/calls.py",
+        "src/trex_paxos/etcd/wire/calls.py",
         "not (method.streaming and visitor.is_grpc)",
         "True",
         "etcd/wire/test_grpc.py::test_a_stream_is_refused_only_after_its_first_request",

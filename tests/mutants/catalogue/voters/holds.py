@@ -2,7 +2,7 @@
 
 from tests.mutants.tree import one
 
-HOLDS = "voters/client/plans/holds.py"
+HOLDS = "src/trex_paxos/node/client/holds.py"
 TESTS = "voters/client/test_holds.py::test_"
 WAITS = TESTS + "a_hold_waits_for_a_node_that_may_read_by_its_lease"
 

@@ -12,9 +12,9 @@ from tests.stream_server import StreamServer
 from trex_paxos import read_cluster
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin.authority import read_authority
+from trex_paxos.etcd.guard import admitting
+from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.children.launcher import HttpSetup
-from trex_paxos.listeners.etcd.guard import admitting
-from trex_paxos.listeners.etcd.wire.port import serving
 from trex_paxos.listeners.http.service import guarded
 from trex_paxos.listeners.options import DEFAULT_OPTIONS
 from trex_paxos.runtime.credentials import Credentials

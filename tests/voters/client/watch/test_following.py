@@ -220,7 +220,7 @@ async def test_a_silent_port_is_left(ports, kind, monkeypatch):
 @both
 async def test_an_idle_watch_moves_on(ports, kind, monkeypatch):
     monkeypatch.setattr(events, "HEARTBEAT_S", 0.02)
-    monkeypatch.setattr("trex_paxos.listeners.etcd.watch.streams.PROGRESS_NOTIFY_S", 0.02)
+    monkeypatch.setattr("trex_paxos.etcd.watch.streams.PROGRESS_NOTIFY_S", 0.02)
     via, client = await ports.serve(kind), await ports.client()
     async with client.watch(ports.prefix, via=via, progress=True) as watch:
         slot = (await ports.admin.put("other", "")).slot

@@ -1,0 +1,1 @@
+"""What a listener reports about the nodes of stores."""

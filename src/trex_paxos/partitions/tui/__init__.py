@@ -1,0 +1,1 @@
+"""Groups of workers in the dashboard."""
