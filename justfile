@@ -74,7 +74,7 @@ fmt:
     .venv/bin/ruff check --fix-only --quiet .
     .venv/bin/ruff format .
 
-# every branch of trex_core, and of HTTP/2, is taken by its own tests alone; those that cannot be say why
+# every branch of trex_core, of the add-ons' core/, and of HTTP/2, is taken by its own tests alone; those that cannot be say why
 coverage:
     .venv/bin/coverage run -m pytest -q -p no:cacheprovider tests/core
     .venv/bin/coverage report

@@ -1,8 +1,7 @@
-"""Loading the add-ons: services (``service``) and etcd's endpoint (``etcd``).
+"""Loading the two add-ons that can be deleted: services (``service``) and etcd's API (``etcd``).
 
-An add-on imports the backbone, and the backbone never imports an add-on. The backbone loads a part
-of an add-on by name, when a user asks for the feature. So a process without a service has none of
-that code, and the backbone works if an add-on's folder is deleted.
+The backbone loads a part of these only when a user asks for the feature. So a process without a
+service has none of that code.
 """
 
 from __future__ import annotations

@@ -129,7 +129,7 @@ def source():
         package = Path(directory) / "trex_paxos"
         shutil.copytree(Path(trex_paxos.__file__).parent, package)  # it follows the links
         for add_on in FEATURES:
-            shutil.rmtree(package / add_on.replace(".", "/"))
+            shutil.rmtree(package / add_on)
         (Path(directory) / "sitecustomize.py").write_text(AT_EACH_START)
         yield Path(directory)
 
@@ -228,6 +228,8 @@ def test_a_missing_add_on_is_named(source):
     assert NO_SERVICES in run("trex-voter", *voter, "--service", "shop:Shop", code=1)
     assert NO_SERVICES in run("trex", "call", "book", "--room", "7", code=1)
     assert "no support for etcd's API" in run("trex", "dev", code=1)
+    move = ("config", "import", "--config", "new/cluster.toml", "--from-etcd", "unused")
+    assert "no support for etcd's API" in run("trex", *move, code=1)
 
 
 @pytest.mark.usefixtures("started")

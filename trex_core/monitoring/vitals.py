@@ -23,6 +23,9 @@ VITALS: Final = b"="
 
 Older versions ignore such lines.
 """
+REST_TIMES: Final = 20
+"""A thread that computes figures shares the GIL with the listener's loop, and so rests for this
+multiple of the time spent computing."""
 REPORT_S: Final = 0.25
 """Interval between the reports of a voter or a busy listener, in seconds."""
 SILENT_MS: Final = 1_000

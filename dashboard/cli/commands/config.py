@@ -414,6 +414,9 @@ def config_import(
         end(USAGE, "--from-etcd copies all keys of etcd. Leave out FILE and --skip-binary")
     if prune and keep_others:
         end(USAGE, "Give --prune or --keep-others, not both")
+    from trex_paxos.add_ons import require_add_on
+
+    require_add_on("etcd")
     from trex_paxos.etcd.cli.move import move
     from trex_paxos.etcd.importer.difference import Permits
     from trex_paxos.etcd.importer.source import EtcdAccess

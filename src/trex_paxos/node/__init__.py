@@ -1,23 +1,27 @@
 """The node of a user's data store on a ring, and a gateway to that store: :func:`open_node` and
 :func:`open_gateway`, and their ``_blocking`` variants for threads.
 
-A node needs both a client and a listener, so nodes have their own package. The state machine in
-``trex_paxos.node.core`` makes all decisions, and this package only carries out that machine's
-actions. Start reading with ``node.py``, then ``gateway.py``.
+The state machine in ``core`` makes all decisions, and the modules of this folder carry out that
+machine's actions. Start reading with ``node.py``, then ``gateway.py``.
 """
 
-from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.nodes.ranges import TokenRanges
-from trex_paxos.node.blocking import (
-    BlockingGateway,
-    BlockingNode,
-    open_gateway_blocking,
-    open_node_blocking,
-)
-from trex_paxos.node.gateway import Gateway, open_gateway
-from trex_paxos.node.node import Node, open_node
-from trex_paxos.node.peers import Peer, PeerRequest
-from trex_paxos.node.position import NotAcknowledged, NotCurrent
+from typing import TYPE_CHECKING
+
+from trex_paxos.lazy import lazily
+
+if TYPE_CHECKING:
+    from trex_paxos.core.metadata.commands import Member
+    from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+    from trex_paxos.node.blocking import (
+        BlockingGateway,
+        BlockingNode,
+        open_gateway_blocking,
+        open_node_blocking,
+    )
+    from trex_paxos.node.gateway import Gateway, open_gateway
+    from trex_paxos.node.node import Node, open_node
+    from trex_paxos.node.peers import Peer, PeerRequest
+    from trex_paxos.node.position import NotAcknowledged, NotCurrent
 
 __all__ = [
     "BlockingGateway",
@@ -35,3 +39,10 @@ __all__ = [
     "open_node",
     "open_node_blocking",
 ]
+
+if not TYPE_CHECKING:  # `trex --help` loads this package, and needs none of these
+    __getattr__ = lazily(
+        __name__,
+        __all__,
+        ("node.node", "node.gateway", "node.peers", "node.position", "node.blocking"),
+    )

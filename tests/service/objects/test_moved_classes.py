@@ -6,9 +6,10 @@ from tests.service.objects.holding import back_again, holder, holding
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.ring import Move, RingSettings, key_token
 from trex_paxos.core.metadata.rings.ring import built
-from trex_paxos.voters import Rows
+from trex_paxos.voters import Route, Rows
 
 RING = "trex_paxos.core.metadata.ring"
+GROUPS = "trex_paxos.core.metadata.partitions.view"
 MOVE = Move(1, 2, ("a",), ("b",))
 
 
@@ -19,6 +20,7 @@ MOVE = Move(1, 2, ("a",), ("b",))
         (MOVE, {"state_packages": (RING,)}, f"{RING}:Move"),
         (key_token, {"state_packages": (RING,)}, f"{RING}:key_token"),
         (Rows(1, (2,)), {"state_packages": ("trex_paxos",)}, "trex_paxos.voters.client.api:Rows"),
+        (Route("mail", "0", "a", None, 7), {"state_packages": (GROUPS,)}, f"{GROUPS}:Route"),
     ],
 )
 def test_a_public_value_keeps_its_released_name(value, settings, name):

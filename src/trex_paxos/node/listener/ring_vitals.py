@@ -20,15 +20,12 @@ from trex_paxos.core.metadata.rings import members_of, ring_name_of, ring_of, se
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.core.monitoring.vitals import REPORT_S, NodeVitals, RingVitals
+from trex_paxos.core.monitoring.vitals import REPORT_S, REST_TIMES, NodeVitals, RingVitals
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 
 NAMED_MAX: Final = 32
 """Maximum number of nodes of a ring, and of waits of its plans, that get a series of their own."""
-REST_TIMES: Final = 20
-"""The thread shares the GIL with the listener's loop, and so rests for this multiple of the time
-spent computing."""
 
 
 class RingFigures:

@@ -15,9 +15,8 @@ import anyio
 
 from trex_paxos.core.metadata.partitions.layout import PARTITIONS_MAX
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.core.monitoring.vitals import REPORT_S, GroupVitals
+from trex_paxos.core.monitoring.vitals import REPORT_S, REST_TIMES, GroupVitals
 from trex_paxos.listeners.listener import Listener
-from trex_paxos.node.listener.ring_vitals import REST_TIMES
 from trex_paxos.partitions.core.observer import GroupObserver, may_have_groups
 from trex_paxos.partitions.core.view import GroupInfo, PartitionState
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least

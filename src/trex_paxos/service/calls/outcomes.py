@@ -61,7 +61,11 @@ _SCALARS: Final = {
 _CONTAINERS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in (tuple, list, set, frozenset, dict)
 }
-_LOGGED_MODULES: Final = {"trex_paxos.core.request_errors": "trex_paxos.voters.driver.errors"}
+_LOGGED_MODULES: Final = {
+    "trex_paxos.core.request_errors": "trex_paxos.voters.driver.errors",
+    "trex_paxos.node.core.labels": "trex_paxos.core.node.labels",
+    "trex_paxos.node.core.stamps": "trex_paxos.core.node.stamps",
+}
 """The names that results give to modules with TRex's own errors: those of older voters."""
 
 

@@ -68,6 +68,7 @@ _MOVED: Final = (
     ("trex_paxos.core.metadata.rings.balanced", "trex_paxos.core.metadata.balanced", ""),
     ("trex_paxos.voters.client.base", "trex_paxos.voters.client.api", "Rows"),
     ("trex_paxos.core.request_errors", "trex_paxos.voters.driver.errors", ""),
+    ("trex_paxos.partitions.core.view", "trex_paxos.core.metadata.partitions.view", ""),
 )
 """TRex's own values that a state may hold, and that snapshots name by another module.
 
