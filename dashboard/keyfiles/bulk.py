@@ -50,8 +50,8 @@ from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX
 from trex_paxos.dashboard.fmt import not_text
 from trex_paxos.dashboard.importers.common import KEYS as IMPORTS_PREFIX
-from trex_paxos.dashboard.keyfiles import group_keys
 from trex_paxos.dashboard.keyfiles.formats import listed, quoted, toml_entry
+from trex_paxos.partitions.client import group_keys
 from trex_paxos.partitions.core.view import groups_among
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client import (
