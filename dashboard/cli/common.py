@@ -85,6 +85,15 @@ Deadline = Annotated[
         "--deadline", envvar="TREX_DEADLINE", min=0.001, help="Give up after this many seconds."
     ),
 ]
+RunDeadline = Annotated[
+    float | None,
+    typer.Option(
+        "--deadline",
+        envvar="TREX_RING_DEADLINE",
+        min=0,
+        help="Stop after this many seconds (default: no limit).",
+    ),
+]
 Local = Annotated[
     bool,
     typer.Option(

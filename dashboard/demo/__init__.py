@@ -1,4 +1,4 @@
 """``trex demo``: a local cluster under load, in which processes are killed.
 
-Start reading at ``scenario``. ``member`` and ``node`` are programs that the demo starts.
+Start reading at ``scenario``. ``member`` is a program that the demo starts.
 """

@@ -1,5 +1,4 @@
-"""Importing data from elsewhere: recorded clusters, replayed as commands, and a running etcd.
+"""Importing data from elsewhere: recorded clusters, replayed as commands.
 
-Start reading at ``machine_events`` or ``conftool`` for ``trex import``, and at ``etcd`` for ``trex
-config import --from-etcd``.
+Start reading at ``machine_events`` or ``conftool`` for ``trex import``.
 """

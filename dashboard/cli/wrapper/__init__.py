@@ -10,6 +10,5 @@ Start reading at ``front``, then ``keeper``. These processes take part::
 No signal to the job reaches the keeper, so the lock is held while any process of the command
 exists, stopped or running. If the front or the keeper is killed, the other ends the command.
 
-``trex partitions run`` has the same front. There the keeper (``partition_keeper``) is a worker of
-the group, and runs one command for each partition that the worker owns (``trees``).
+``trex partitions run`` has the same front, and its own keeper in ``partitions.cli``.
 """

@@ -2,7 +2,7 @@
 
 Start reading at ``rings``, which has the commands for the rings themselves. ``owner`` shows the
 owners of a key, ``steps`` takes the steps of plans (changes of a ring), ``run`` waits for plans to
-end, and ``holds`` holds a node out. ``progress`` has what ``steps`` and ``run`` share.
+end, and ``node.cli.holds`` holds a node out. ``progress`` has what ``steps`` and ``run`` share.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     USAGE,
     Call,
     Rows,
+    RunDeadline,
     end,
     on_cluster,
     outcome_text,
@@ -31,16 +32,6 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
 
 app = typer.Typer()
-
-RunDeadline = Annotated[
-    float | None,
-    typer.Option(
-        "--deadline",
-        envvar="TREX_RING_DEADLINE",
-        min=0,
-        help="Stop after this many seconds (default: no limit).",
-    ),
-]
 
 
 @app.command("run")

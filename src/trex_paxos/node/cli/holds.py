@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from trex_paxos.dashboard.cli.commands.members import RingName, check_ring
-from trex_paxos.dashboard.cli.commands.ring.run import RunDeadline
-from trex_paxos.dashboard.cli.common import NO_QUORUM, Call, Rows, end, on_cluster, say
+from trex_paxos.dashboard.cli.common import NO_QUORUM, Call, Rows, RunDeadline, end, on_cluster, say
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client

@@ -1,5 +1,5 @@
-"""A node of a user's data store as a state machine without I/O. ``metadata.nodes`` lists the cited
-rules.
+"""A node of a user's data store as a state machine without I/O. ``core.metadata.nodes`` lists the
+cited rules.
 
 The machine gets a *view* (the ring as of some slot), the time and the outcomes of earlier actions,
 and returns the next actions. Event loops, threads, the HTTP service and the simulation only carry

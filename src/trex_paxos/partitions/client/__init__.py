@@ -1,5 +1,4 @@
-"""Shared work: the client's side of groups of workers, whose rules are in
-``core.metadata.partitions``.
+"""Shared work: the client's side of groups of workers, whose rules are in ``partitions.core``.
 
 Start with ``groups`` and ``blocking``, which a program calls. ``worker`` keeps a worker in its
 group, on one lease after another. On each lease, ``owning`` takes and releases the worker's
