@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
-    from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.node.health.ring_verdict import RingVerdicts
 
 Row: TypeAlias = Mapping[str, object]
 PIPE_COLUMNS: Final = 1000

@@ -26,11 +26,9 @@ from trex_paxos.dashboard.health import (
     advice,
     certificates,
     feature_levels,
-    group_words,
     listener_faults,
     member_checks,
     member_troubles,
-    ring_words,
     rules,
     status_report,
     topics,
@@ -38,11 +36,13 @@ from trex_paxos.dashboard.health import (
 )
 from trex_paxos.dashboard.health.advice import findings
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Finding, Level
-from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Health, listed
 from trex_paxos.dashboard.health.topics import Facts
 from trex_paxos.dashboard.health.view import View
+from trex_paxos.node.health import ring_words
+from trex_paxos.node.health.ring_report import RingReport
 from trex_paxos.partitions.core.view import GroupInfo
+from trex_paxos.partitions.health import group_words
 from trex_paxos.voters.machines import how_to_start, machine_of_cluster
 from trex_paxos.voters.server.snapshot_writer import SKIPPED_MAX
 

@@ -53,8 +53,6 @@ from trex_paxos.dashboard.health.revoked import (
     missed_revocations,
     revoked_voters,
 )
-from trex_paxos.dashboard.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
-from trex_paxos.dashboard.health.ring_report import RingReport
 from trex_paxos.dashboard.health.rules import Silence
 from trex_paxos.dashboard.health.status_report import raise_if_untrusted, silence_of, why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
@@ -63,6 +61,8 @@ from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.listeners.source.receiver import Source, drop_from_environment
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.node.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
+from trex_paxos.node.health.ring_report import RingReport
 from trex_paxos.partitions.client.groups import read_groups
 from trex_paxos.partitions.core.view import GroupInfo
 from trex_paxos.runtime.aio.daemon_threads import call_aside

@@ -12,8 +12,8 @@ from trex_paxos.core.metadata.rings import members_of, settings_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.dashboard.health.member_troubles import CHECK, suspects
-from trex_paxos.dashboard.health.ring_verdict import RingJudge
 from trex_paxos.dashboard.tui.placement import pause_after
+from trex_paxos.node.health.ring_verdict import RingJudge
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 

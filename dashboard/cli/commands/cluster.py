@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.admin.successor import OldCluster, Witness
-    from trex_paxos.dashboard.health.ring_verdict import RingVerdicts
     from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.node.health.ring_verdict import RingVerdicts
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
 
@@ -431,7 +431,7 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.dashboard.health import status_report
     from trex_paxos.dashboard.health.revoked import revoked_voters
-    from trex_paxos.dashboard.health.ring_probe import VerdictReader
+    from trex_paxos.node.health.ring_probe import VerdictReader
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.runtime.credentials import Credentials
     from trex_paxos.voters.driver.driver import Driver

@@ -12,8 +12,9 @@ from tests.core.metadata.partitions.records import (
 )
 from tests.dashboard.health.evidence import evidence, said
 from trex_paxos.core.metadata.partitions.layout import Deaths, Mark, Trail, Troubles
-from trex_paxos.dashboard.health import doctor, group_words
+from trex_paxos.dashboard.health import doctor
 from trex_paxos.partitions.core.view import info_of
+from trex_paxos.partitions.health import group_words
 
 WELL = group("g", 2) | working("g", "-a b", "0", "1")
 HALF = group("g", 2) | working("g", "w", "0")

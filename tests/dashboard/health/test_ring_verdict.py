@@ -8,8 +8,8 @@ from tests.listeners.nodes import NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.rings import members_of, settings_in
-from trex_paxos.dashboard.health import ring_verdict
-from trex_paxos.dashboard.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
+from trex_paxos.node.health import ring_verdict
+from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 
 
 def store(zones, down=""):

@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.nodes.status import state_of_node, status_of
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
 from trex_paxos.core.metadata.plans import Plan, failure_key
 from trex_paxos.dashboard.fmt import age, one_line
-from trex_paxos.dashboard.health.ring_sentences import plan_title
+from trex_paxos.node.health.ring_sentences import plan_title
 from trex_paxos.voters.client.plans.view import RingView
 
 RETRIES: Final = "See its log, and remove the cause. It retries by itself."

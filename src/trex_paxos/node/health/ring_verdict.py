@@ -21,9 +21,9 @@ from trex_paxos.core.metadata.rings.ring import RingSettings, built
 from trex_paxos.core.metadata.rings.specs import RingSpecs
 from trex_paxos.dashboard.fmt import count, plural
 from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.ring_report import command
-from trex_paxos.dashboard.health.ring_sentences import NOT_FORMED
-from trex_paxos.dashboard.health.ring_words import CHECK, percent, subject_of
+from trex_paxos.node.health.ring_report import command
+from trex_paxos.node.health.ring_sentences import NOT_FORMED
+from trex_paxos.node.health.ring_words import CHECK, percent, subject_of
 
 RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
 """"unwritable" and "unreadable" mean that some keys cannot be written, or cannot be read."""

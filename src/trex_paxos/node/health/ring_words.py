@@ -17,9 +17,9 @@ from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
-from trex_paxos.dashboard.health import ring_sentences
 from trex_paxos.dashboard.health.finding import Finding, Level
-from trex_paxos.dashboard.health.ring_report import (
+from trex_paxos.node.health import ring_sentences
+from trex_paxos.node.health.ring_report import (
     RETRIES,
     RingReport,
     RingWait,

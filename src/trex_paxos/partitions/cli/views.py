@@ -8,7 +8,9 @@ from typing import Final
 
 from trex_paxos.dashboard.cli.common import Rows
 from trex_paxos.dashboard.fmt import age, count, plural
-from trex_paxos.dashboard.health.group_advice import (
+from trex_paxos.partitions.cli.advice import command_line
+from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.partitions.health.group_advice import (
     DEADLY_ADVICE,
     DEATHS_ADVICE,
     EVERYWHERE_ADVICE,
@@ -18,8 +20,6 @@ from trex_paxos.dashboard.health.group_advice import (
     deaths_words,
     takes_partitions,
 )
-from trex_paxos.partitions.cli.advice import command_line
-from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
 
 ROWS_MAX: Final = 30
 """A table of one group of workers has at most this many rows."""

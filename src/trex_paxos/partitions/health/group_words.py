@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
-from trex_paxos.dashboard.health import group_advice
 from trex_paxos.dashboard.health.finding import Finding, Level
 from trex_paxos.dashboard.health.topics import NAMES_SHOWN
 from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
+from trex_paxos.partitions.health import group_advice
 
 CHECK: Final = "partitions"
 CODE: Final = "group"

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.dashboard.health import group_words
 from trex_paxos.dashboard.health.view import GroupsJudged, View
 from trex_paxos.dashboard.tui.placement import pause_after
 from trex_paxos.partitions.core.observer import GroupObserver, may_have_groups
+from trex_paxos.partitions.health import group_words
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 LOOK_S: Final = 1.0

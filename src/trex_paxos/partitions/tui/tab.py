@@ -9,7 +9,6 @@ from textual.app import ComposeResult
 
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 from trex_paxos.dashboard.health.finding import SIGNS, Finding, Level
-from trex_paxos.dashboard.health.group_words import waited
 from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.widgets.columns import Column
@@ -17,6 +16,7 @@ from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.rows import Cell, RowTable, line_of
 from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo
+from trex_paxos.partitions.health.group_words import waited
 
 COLUMNS: Final = (
     Column("name", "group, partition", 20, grows=28, is_name=True),
