@@ -99,12 +99,8 @@ class VoterChange:
             self.waits_for = "Another change of the voters is under way, or this voter is behind"
             return None
         disks = {seat.id: seat.incarnation for seat in eras.now.seats}
-        if unknown := set(self._remove) - disks.keys():
-            why = f"Cannot remove {named(unknown)}, because the cluster has {named(disks)}"
-            requests.answer(self._request, error=Rejected("not_found", why))
-            return None
         for voter in self._remove:
-            del disks[voter]
+            disks.pop(voter, None)  # it may be gone: a caller repeats after OutcomeUnknown
         for voter in self._add:
             disks[voter] = fresh[voter].incarnation if voter in fresh else 0
         change = EraChange(eras.now.slot, tuple(Seat(*disk) for disk in sorted(disks.items())))

@@ -1,4 +1,4 @@
-"""A network that carries only some messages, and an operator's typing error."""
+"""A network that carries only some messages."""
 
 from tests.core.engine.group import serving
 from trex_paxos.core.wire.messages import Accept, Heartbeat
@@ -29,8 +29,8 @@ def test_a_voter_that_alone_cannot_hear_the_leader_says_so():
     assert "do not reach this voter" in group[2].status().why_no_leader
 
 
-def test_removing_an_unknown_voter_is_refused():
+def test_a_removal_whose_answer_was_lost_can_be_repeated():
     group = serving()
-    error = group.answer(2, group[2].change_voters(remove=[3, 9])).error
-    assert (error.reason, error.ran) == ("not_found", False)
-    assert group[1].status().voters == (1, 2, 3)
+    group.change(2, remove=[3])
+    group.change(2, remove=[3])
+    assert group[1].status().voters == (1, 2)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from tests.core.engine.simulation.host import Host
 from tests.core.engine.simulation.judge import Request
-from trex_paxos.engine import Rejected
 
 if TYPE_CHECKING:
     from tests.core.engine.simulation.world import World
@@ -22,8 +21,6 @@ class Change:
     remove: set[int]
     must_finish: bool = False
     """True if a disk is lost, or a request may still take effect."""
-    may_be_done: bool = False
-    """True if a repeated request was rejected, since its voter to remove is gone."""
     host: Host | None = None
     request: Request | None = None
 
@@ -85,20 +82,12 @@ class Admin:
                 change.must_finish = True
             elif not change.must_finish:
                 self.change = None  # if it runs after all, the voters are not as expected
-            elif isinstance(answer.error, Rejected):
-                change.may_be_done = True
         elif change.host.engine is None:
             change.request, change.must_finish = None, True
 
     def _ask(self, change: Change) -> None:
         host = self._world.hosts[self._world.random.choice(sorted(self.voters | change.add))]
-        if not host.is_awake:
-            return
-        goal, status = (self.voters - change.remove) | change.add, host.engine.status()
-        if change.may_be_done and status.is_voting and set(status.voters) == goal:
-            # A commit by the new voters shows that the old ones may be stopped.
-            change.host, change.request = host, self._world.request(host, "command")
-        else:
+        if host.is_awake:
             number = host.engine.change_voters(add=change.add, remove=change.remove)
             change.host, change.request = host, host.expect(number, Request("change"))
 

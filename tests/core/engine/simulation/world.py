@@ -71,7 +71,7 @@ class World:
             if host is self.absent:
                 continue
             if self.now == host.sleeps_until and host.is_awake:  # it may believe that it leads
-                self.request(host, "query")
+                self._request(host, "query")
             host.run()
             if self.now % 40 == 0 and host.is_awake:
                 host.check_status()
@@ -88,10 +88,10 @@ class World:
             return
         if self.chance(options.request_rate):
             kind = random.choice(("command", "query"))
-            self.request(host, kind, self._any_size(), fails=self.chance(0.05))
+            self._request(host, kind, self._any_size(), fails=self.chance(0.05))
         if self.chance(0.002):
             for _ in range(1200 if options.is_large else 30):
-                self.request(host, "command")
+                self._request(host, "command")
             if options.partition_rate:  # so the voter learns of its own commands by a snapshot
                 self._cut(set(product(IDS, [host.voter])))
         if self.chance(options.hand_over_rate):
@@ -105,7 +105,7 @@ class World:
             return COMMAND_BYTES_MAX + self.random.choice((-600_000, -50_000, 0, 1))
         return self.random.choice((NAME_BYTES, 20, 100))
 
-    def request(self, host: Host, kind: str, size: int = 0, *, fails: bool = False) -> Request:
+    def _request(self, host: Host, kind: str, size: int = 0, *, fails: bool = False) -> Request:
         mark = FAILS if fails else b"#"
         data = (mark + b"%07d" % next(self._names)).ljust(size)
         request = self.judge.called(kind, data)
@@ -203,7 +203,7 @@ class World:
         self._wait_for_answers()
         # The query goes first, so that a voter which was removed and added again has heard of it.
         for kind in ("query", "command"):
-            requests = [self.request(host, kind) for host in self._voters()]
+            requests = [self._request(host, kind) for host in self._voters()]
             self._wait_for_answers()
             assert not any(each.answer.error for each in requests), f"in the calm: {requests}"
 

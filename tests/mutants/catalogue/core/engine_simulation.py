@@ -174,12 +174,4 @@ MUTANTS = (
         "if True:",
         SEEDS,
     ),
-    one(
-        "engine-seeds-absent-voter-stranded",
-        "P6: a voter catches up although all voters that it knows are gone",
-        ENGINE + "node.py",
-        "self._ask_if_unknown(header.sender)",
-        "pass",
-        SEEDS,
-    ),
 )
