@@ -12,7 +12,7 @@ from tests.node.rings import KEY, KEYS, REFUSED_S, SOON_S, answers, error_of, id
 from tests.waiting import until_async
 from trex_paxos.core.metadata.nodes import faults
 from trex_paxos.node import NotAcknowledged, NotCurrent, work
-from trex_paxos.node.core import holding
+from trex_paxos.node.core import asking, holding
 from trex_paxos.node.core.fitness import STUCK
 from trex_paxos.node.core.machine import NodeMachine
 from trex_paxos.node.core.process import NodeProcess
@@ -76,11 +76,12 @@ def test_a_node_whose_listener_is_stuck_steps_down_and_comes_back(store, monkeyp
     monkeypatch.setattr(NodeProcess, "note_stream", quickly)
     monkeypatch.setattr(work, "STREAM_S", 0.1)
     monkeypatch.setattr(work, "SILENCE_S", 0.2)
+    monkeypatch.setattr(asking, "IDLE_MS_MIN", 10**12)  # no peer tells it that it is down
     a, b, c = store.serve("abc")
     lease = store.row(c).lease
     store.cut_off.add(c.name)
     store.settle()
-    soon(lambda: store.row(c).state == "down")
+    soon(lambda: store.row(c).state == c.status == "down")
     assert STUCK in store.report_on(c) and not answers(c, KEY)
     store.settle()
     assert ids(store.put(a, KEY, "missed")) == {a.name, b.name}

@@ -214,6 +214,34 @@ def test_stuck_nodes_step_down_until_writes_need_the_others():
     assert log.status("c") == "down"
 
 
+@pytest.mark.parametrize("is_needed", [False, True])
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_stuck_node_says_what_became_of_its_step_down(is_needed, is_answered):
+    log = StampLog()
+    process, old = stuck(log, "a"), log.view
+    step = process.until(PART, Send)
+    if is_needed:
+        log.expire("b")
+    if not is_answered:
+        stuck(log, "a").do(PART, step)
+        process.done(PART, step, Failed("no answer"))
+        process.sit_out(PART)
+    process.do(PART, step)
+    assert log.status("a") == ("current" if is_needed else "down")
+    if is_answered:
+        assert process.me.status_in(old, process.me.lease) == log.status("a")
+    process.do(PART, ReadRing())
+    assert process.me.status_in(old, process.me.lease) == log.status("a")
+
+
+def test_a_stuck_node_learns_from_the_voters_that_another_has_taken_it_out():
+    log = StampLog()
+    process, old = stuck(log, "a"), log.view
+    log.expire("a")
+    process.do(PART, process.next(PART, old))
+    assert process.me.status_in(old, process.me.lease) == "down"
+
+
 def test_a_stuck_node_without_stamps_goes_down_if_a_return_waits_for_it():
     log = StampLog(plain="a")
     log.expire("b")

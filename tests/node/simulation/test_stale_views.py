@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.node.simulation.disks import KEYS
-from tests.node.simulation.scenes import cut_off, store
+from tests.node.simulation.scenes import cut_off, hang, reach, release, status, store
 from tests.node.simulation.voters import TTL_MS
 from trex_paxos.node.core.asking import IDLE_MS_MIN
+from trex_paxos.node.core.fitness import STUCK_MS_MIN
 from trex_paxos.node.core.freshness import CATCH_UP_MS
 from trex_paxos.node.core.read_pace import PATIENCE_MS_MIN
 
@@ -29,6 +30,26 @@ def test_a_node_that_is_cut_off_learns_so_from_a_peer(is_idle):
         world.tasks.run(3 * IDLE_MS)
         assert world.seen["asked a peer"] == is_idle
         assert [shown(world.running[name]) for name in "abc"] == ["down", "current", "current"]
+
+
+def test_a_node_without_the_stream_says_at_once_that_it_has_stepped_down():
+    """It asks a peer in the same moment, which knows nothing of the step yet."""
+    with store() as world:
+        process = world.running["a"]
+        hang(world, "stream", "a")
+        world.run_until(lambda: status(world, "a") == "down", STUCK_MS_MIN + 2000)
+        world.tasks.run(20)
+        assert shown(process) == "down"
+        release(world, "stream")
+        reach(world, "a", "current")
+        assert shown(process) == "current"
+
+
+def test_the_nodes_that_are_needed_stay_current_if_none_has_the_stream():
+    with store() as world:
+        hang(world, "stream")
+        world.tasks.run(3 * STUCK_MS_MIN)
+        assert sorted(map(shown, world.running.values())) == ["current", "current", "down"]
 
 
 def test_all_nodes_stay_current_while_the_voters_are_away():

@@ -176,13 +176,17 @@ class Fitness(Part):
         left_ms = faults.PROBATION_MS - self._watch(slot, now_ms)
         return Wait(left_ms) if left_ms > 0 else Send(_deleting(view, row))
 
-    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002
+    def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:
         if isinstance(outcome, NodeRing):
             self.read = outcome
+            if me.row_in(outcome) is None:
+                me.down_slot = outcome.slot
         elif isinstance(outcome, Sent):
             self.unsettled, self.settled_slot = None, outcome.slot
             if not outcome.held:
                 self._back_off(me, now_ms)
+            elif isinstance(action, Send) and action.event == _EVENT:
+                me.down_slot = outcome.slot
 
 
 def _deleting(view: NodeRing, row: Member) -> Txn:

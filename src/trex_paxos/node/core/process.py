@@ -98,6 +98,10 @@ class NodeProcess(msgspec.Struct):
     """True if the node has asked to be taken off the lease, so other nodes may no longer wait for
     this node.
     """
+    down_slot: int = 0
+    """A slot at which, by the voters' own answer, the node was off its lease. A stuck view never
+    shows that.
+    """
     is_removed: bool = False
     stuck_ms: int = 0
     """For how long the node's listener has not followed the log, although the lease was renewed."""
@@ -148,11 +152,12 @@ class NodeProcess(msgspec.Struct):
 
     def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
         """The node's status, as reported to the user's program. A node that cannot catch up with a
-        peer's newer view of the ring is "down" (rule 16).
+        peer's newer view of the ring is "down" (rule 16). So is one that knows that it was taken
+        out of the writes after ``view`` (rule 14).
 
         ``sure_lease`` is the lease that the process surely holds by its own clock, or 0.
         """
-        row = self.row_in(view)
+        row = self.row_in(view) if view.slot >= self.down_slot else None
         serves = self.is_working if self.carries_stamps else self.is_awaited(view, sure_lease)
         if row is not None and serves and not self.freshness.is_stale(view.slot):
             return status_of(row)

@@ -5,6 +5,8 @@ from tests.mutants.tree import one
 PROCESS, FRESHNESS = "src/trex_paxos/node/core/process.py", "src/trex_paxos/node/core/freshness.py"
 ASKING, HOLDING = "src/trex_paxos/node/core/asking.py", "src/trex_paxos/node/core/holding.py"
 READING, PACE = "src/trex_paxos/node/core/reading.py", "src/trex_paxos/node/core/read_pace.py"
+FITNESS = "src/trex_paxos/node/core/fitness.py"
+OF_FAULTS = "core/node/test_taking_out.py::test_"
 OF_VIEWS = "core/node/test_freshness.py::test_"
 OF_READS = "core/node/test_read_pace.py::test_"
 SIMULATED = "node/simulation/test_stale_views.py::test_"
@@ -18,6 +20,22 @@ MUTANTS = (
         " and not self.freshness.is_stale(view.slot)",
         "",
         LEARNS,
+    ),
+    one(
+        "views-taken-out-is-current",
+        "a node that has stepped down is not current, whatever its view shows",
+        PROCESS,
+        " if view.slot >= self.down_slot else None",
+        "",
+        SIMULATED + "a_node_without_the_stream_says_at_once_that_it_has_stepped_down",
+    ),
+    one(
+        "views-taken-out-by-another",
+        "a stuck node believes the voters that it is down",
+        FITNESS,
+        "if me.row_in(outcome) is None:",
+        "if False:",
+        OF_FAULTS + "a_stuck_node_learns_from_the_voters_that_another_has_taken_it_out",
     ),
     one(
         "views-equal-stamp-is-stale",
