@@ -130,11 +130,6 @@ class StoreWriter:
         """As :attr:`Store.filled`."""
         return self._store.filled
 
-    @property
-    def backlog_slots(self) -> int:
-        """Slots added and not yet in a finished transaction."""
-        return self._pending_slots
-
     def add(self, batch: StoreBatch) -> None:
         """Queue an applied batch. A batch without slots only carries a new tip (the newest
         committed slot), which is written with the next slots, or within NOTE_S."""

@@ -540,9 +540,9 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
                 writer.add(feed.batch([feed.some(), feed.some()]))
                 await anyio.lowlevel.checkpoint()
             assert await writer.wait_for_capacity()
-            assert (writer.stored, writer.backlog_slots) == (0, feed.slot)
+            assert (writer.stored, writer._pending_slots) == (0, feed.slot)
         await stored_again(writer, feed.slot)
-        assert (writer.refusal, writer.backlog_slots) == (None, 0)
+        assert (writer.refusal, writer._pending_slots) == (None, 0)
         tasks.cancel_scope.cancel()
     assert rows(store, "SELECT count(*), max(slot) FROM commits") == [(feed.slot, feed.slot)]
     assert [record.message for record in caplog.records] == [
@@ -572,7 +572,7 @@ async def test_a_backlog_over_its_limit_becomes_one_snapshot(path, monkeypatch):
                         Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
                     )
                     resets += 1
-                assert writer.backlog_slots <= 50
+                assert writer._pending_slots <= 50
         finally:
             with_room()
         await stored_again(writer, feed.slot)
@@ -861,7 +861,7 @@ async def test_batches_grow_with_the_backlog(path, monkeypatch):
         for _ in range(900):
             writer.add(feed.batch([feed.command(ConfigPut("k", "v")), feed.noop()]))
         await writer.wait_stored(feed.slot)
-        assert writer.backlog_slots == 0
+        assert writer._pending_slots == 0
         tasks.cancel_scope.cancel()
     assert sum(sizes) == feed.slot == 1802
     assert len(sizes) <= 3
@@ -916,14 +916,14 @@ async def test_small_transactions_rest_but_not_while_somebody_waits(path, monkey
         for _ in range(3):
             writer.add(feed.batch([feed.noop()]))
             await anyio.lowlevel.checkpoint()
-        assert (writer.stored, writer.backlog_slots) == (2, 3)
+        assert (writer.stored, writer._pending_slots) == (2, 3)
         with anyio.fail_after(90):
             await writer.wait_stored(5)
         writer.add(
             feed.batch([feed.noop() for _ in range(trex_paxos.listeners.store.writer.COMMIT_SLOTS)])
         )
         with anyio.fail_after(90):
-            while writer.backlog_slots:
+            while writer._pending_slots:
                 await writer._moved.wait()
         tasks.cancel_scope.cancel()
 
@@ -985,7 +985,7 @@ async def test_a_jump_drops_what_was_not_stored_yet(path):
         writer.reset(Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata))
         await writer.wait_stored(feed.slot)
         assert writer.stored == jump[-1].slot
-        assert writer.backlog_slots == 0
+        assert writer._pending_slots == 0
         writer.add(feed.batch([feed.some()]))
         await writer.wait_stored(feed.slot)
         tasks.cancel_scope.cancel()
