@@ -28,7 +28,7 @@ test *args:
 test-slow *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal -m "slow and not full" {{args}}
 
-# the tests that the gate leaves out: long stories with real processes, and older releases
+# the tests that the gate leaves out: long stories, older releases, and most slow tests of the add-ons
 test-stories *args:
     #!/usr/bin/env bash
     set -e -- {{args}}
@@ -36,18 +36,21 @@ test-stories *args:
     if (($#)); then
         stories "$@"
     else
+        trap 'exit 130' INT
         # These voters fork the test's own process, which is slow once other stories have grown it.
-        stories tests/voters
+        code=0
+        stories tests/voters || code=$?
         stories --ignore tests/voters
+        exit $code
     fi
 
 # all three tiers together
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then the stories, the lowest versions of libraries and the other Pythons
-full:
-    .ci/run --full
+# the full run: the gate, then the stories, the lowest versions of libraries and the other Pythons; or one part
+full *part:
+    .ci/run --full {{part}}
 
 # run all tests, or the paths named, and record the times that decide their tiers
 times *args:
