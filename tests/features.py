@@ -1,5 +1,6 @@
 # ruff: noqa: E501 - the names of tests are long
-"""For each feature, a test with real processes that the gate runs however long it takes."""
+"""For each feature, a test with real processes that the gate runs however long it takes.
+Each add-on has just one."""
 
 # fmt: off
 FEATURES = {

@@ -49,22 +49,25 @@ def test_the_gate_has_a_test_of_each_feature(tier_of):
     assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in gate} == set()
 
 
-def test_the_gate_has_the_test_of_each_mutant(tier_of):
-    gate = in_gate(tier_of)
-    gate |= set(map(tiers.function_of, gate))
-    missing = {mutant.test for mutant in MUTANTS} - gate
-    assert {test for test in missing if not any(is_of(name, test) for name in gate)} == set()
+def test_the_gate_has_the_test_of_each_mutant_of_the_backbone(tier_of):
+    """For a test of an add-on, the full run is enough."""
+    of_add_ons = {name for name in tier_of if name.startswith(tiers.ADD_ONS)}
+    run = in_gate(tier_of) | {name for name in of_add_ons if tier_of[name] == "full"}
+    run |= set(map(tiers.function_of, run))
+    missing = {mutant.test for mutant in MUTANTS} - run
+    assert {test for test in missing if not any(is_of(name, test) for name in run)} == set()
 
 
 def test_the_gate_has_the_simulations_and_one_upgrade_from_the_last_release(tier_of):
     gate = in_gate(tier_of)
     for beginning in tiers.ALWAYS_IN_GATE:
         assert any(name.startswith(beginning) for name in gate), beginning
-    assert {tier for name, tier in tier_of.items() if "simulation/" in name} <= {
-        "quick",
-        "slow",
-        "long",
-    }
+    whole = (
+        "tests/simulation/",
+        "tests/voters/server/test_voter.py",
+        "tests/voters/storage/test_journal",
+    )
+    assert [name for name in tier_of if name.startswith(whole) and tier_of[name] == "full"] == []
     (upgrade,) = (name for name in gate if "test_rolling_upgrade.py" in name)
     assert upgrade.endswith(f"[{LAST}]")
 
@@ -79,10 +82,24 @@ def test_no_test_is_marked_as_slow_by_hand():
     assert marked == [], "remove the marker, and run `just times` for these files"
 
 
-def test_the_time_decides_the_tier():
-    times = (0.0, tiers.QUICK_S_MAX, tiers.SLOW_S_MAX, tiers.SLOW_S_MAX + 1)
-    found = [tiers.tier_of("tests/test_some.py::test_one", seconds) for seconds in times]
-    assert found == ["quick", "quick", "slow", "full"]
+def test_each_path_of_an_add_on_has_tests():
+    files = [str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")]
+    for beginning in tiers.ADD_ONS:
+        assert any(name.startswith(beginning) for name in files), beginning
+
+
+@pytest.mark.parametrize(
+    ("test", "expected"),
+    [
+        ("test_some.py::test_one", ["quick", "quick", "slow", "full"]),
+        ("voters/server/test_voter.py::test_one", ["quick", "quick", "slow", "slow"]),
+        ("node/test_some.py::test_one", ["quick", "quick", "full", "full"]),
+        (FEATURES["nodes of a store"], ["quick", "quick", "quick", "slow"]),
+    ],
+)
+def test_risk_and_time_decide_the_tier(test, expected):
+    times = (0.0, tiers.QUICK_S_MAX, tiers.SLOW_S_MAX, tiers.FEATURE_S_MAX + 1)
+    assert [tiers.tier_of(f"tests/{test}", seconds) for seconds in times] == expected
 
 
 def test_a_record_adds_up_cases_shares_fixtures_and_keeps_the_tests_that_did_not_run(tmp_path):

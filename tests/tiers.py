@@ -1,4 +1,4 @@
-"""The tiers of the tests, which follow from their measured times in ``times.txt``.
+"""The tiers of the tests, which follow from risk, and from the measured times in ``times.txt``.
 
 ======  ====================  ======================================================
 tier    marker                runs in
@@ -35,19 +35,60 @@ SLOW_S_MAX = 2.0
 TIME_LIMIT_FACTOR = 5
 """A test may take this many times its recorded time, even if the usual limit is lower."""
 ALWAYS_IN_GATE = (
+    # A fault here loses data, gives a wrong answer, or breaks what was released.
     "tests/simulation/",
-    "tests/core/engine/test_simulation.py::",
-    "tests/node/simulation/",
-    "tests/node/test_simulation.py::",
-    "tests/partitions/simulation/",
+    "tests/voters/server/test_voter.py::",
+    "tests/voters/storage/test_journal",
+    "tests/e2e/faults/test_linear.py::test_voters_that_come_and_go",
     "tests/e2e/operations/test_rolling_upgrade.py::",
     "tests/e2e/test_backbone_alone.py::",
     "tests/test_released.py::",
+    # A short simulation of each add-on.
+    "tests/node/test_simulation.py::test_the_histories_repeat",
+    "tests/partitions/simulation/test_scenes.py::test_seeds",
+    "tests/service/test_moves_model.py::test_no_state_has_two_servers",
+    "tests/etcd/watch/test_watch_model.py::",
+    # The lists that choose tests.
     "tests/test_tiers.py::",
     "tests/test_mutants.py::test_every_edit_fits",
 )
 """The beginnings of the names of tests that the gate runs however long they take. The gate also
-runs the test of each mutant and of each feature."""
+runs the test of each feature, and each test of the backbone that a mutant names."""
+ADD_ONS = (
+    # Stores
+    "tests/node/",
+    "tests/dashboard/tui/test_members_nodes.py",
+    "tests/e2e/ring_store/",
+    "tests/voters/client/test_holds.py",
+    "tests/writes/test_may_stop.py",
+    "tests/writes/test_nodes.py",
+    "tests/writes/test_stamped_nodes.py",
+    # Workers
+    "tests/partitions/",
+    "tests/dashboard/cli/test_partitions.py",
+    "tests/listeners/http/test_partitions.py",
+    # Services
+    "tests/service/",
+    "tests/dashboard/cli/test_call.py",
+    "tests/dashboard/cli/test_groups.py",
+    "tests/dashboard/cli/test_rehearse.py",
+    "tests/dashboard/cli/test_shards.py",
+    "tests/dashboard/tui/test_service_tab.py",
+    "tests/listeners/service/",
+    "tests/testing/test_determinism.py",
+    "tests/testing/test_ported_classes.py",
+    "tests/testing/test_services.py",
+    "tests/testing/test_sharded.py",
+    "tests/voters/client/test_proxies.py",
+    "tests/voters/server/test_service_",
+    "tests/voters/shards/",
+    "tests/writes/test_calls.py",
+    # etcd's API
+    "tests/etcd/",
+    "tests/dashboard/importers/test_etcd_roles.py",
+)
+"""The same for the tests of the add-ons. Their code is frozen, so a change seldom breaks it: the
+gate has only their quick tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
 
 
 def function_of(node_id: str) -> str:
@@ -78,9 +119,11 @@ def tier_of(function: str, seconds: float) -> str:
         return "quick" if seconds <= FEATURE_S_MAX else "slow"
     if seconds <= QUICK_S_MAX:
         return "quick"
-    if seconds <= SLOW_S_MAX or function.startswith(ALWAYS_IN_GATE):
+    if function.startswith(ALWAYS_IN_GATE):
         return "slow"
-    return "slow" if function in functions_of_mutants() else "full"
+    if function.startswith(ADD_ONS):
+        return "full"
+    return "slow" if seconds <= SLOW_S_MAX or function in functions_of_mutants() else "full"
 
 
 def mark_tiers(items: Iterable[pytest.Item]) -> None:
