@@ -98,7 +98,7 @@ from trex_paxos.dashboard.cli.__main__ import app
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.testing import open_cluster_blocking
-import trex_paxos.etcd.cli.move, trex_paxos.dashboard.dev.run, trex_paxos.dashboard.tui.main
+import trex_paxos.dashboard.dev.run, trex_paxos.dashboard.tui.main
 
 async def show_the_service_tab(folder):
     dash = DashApp(lambda: open_replay(Path(sys.argv[1]), directory=folder, speed=0, at_ms=5000))

@@ -12,7 +12,10 @@ PACKAGES = {
     "older_rules": ("trex_core/metadata/partitions", "trex_paxos.core.metadata.partitions"),
     "older_workers": ("voters/client/partitions", "trex_paxos.voters.client.partitions"),
 }
-MOVED = {"voters.client.plan_steps import now_ms": "voters.driver.connection_state import now_ms"}
+MOVED = {
+    "voters.client.plan_steps import now_ms": "voters.driver.connection_state import now_ms",
+    "voters.driver.errors": "core.request_errors",
+}
 """What the older workers import from today's client under another name."""
 
 
