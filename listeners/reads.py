@@ -20,7 +20,6 @@ from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ids_in
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.replica import ListenerReplica
-from trex_paxos.listeners.source.network import Explained
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
 from trex_paxos.partitions.core.view import Route, route_of, why_no_route
 
@@ -225,7 +224,7 @@ class MemoryReads(ABC):
         """The serial numbers of the revoked certificates, as of slot :attr:`applied`."""
         replica = self._readable_replica()
         replica.check()
-        return replica.revoked()
+        return replica.access.revoked()
 
     @property
     def applied(self) -> int:
@@ -260,7 +259,7 @@ class MemoryReads(ABC):
     def status(self) -> ListenerStatus:
         """The listener's current position and condition, also after a failure."""
         follower = self._own_replica()
-        source, storage = follower.source, follower.storage
+        storage = follower.storage
         refusal = storage.writer.refusal if storage is not None else None
         age_ms = follower.age_ms()
         applied = follower.view.applied  # after the age, which must not be of a newer slot
@@ -276,9 +275,9 @@ class MemoryReads(ABC):
             dict(sorted(dict(follower.counters).items())),
             follower.listeners_counted,
             None if refusal is None else str(refusal),
-            source.way if isinstance(source, Explained) else "",
+            follower.network.way,
             storage.writer.filled if storage is not None else None,
-            follower.trouble or None,
+            follower.catching_up.trouble or None,
             follower.machine,
             follower.differences.since or None,
             age_s=None if age_ms < 0 else age_ms / 1000,

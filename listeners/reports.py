@@ -8,6 +8,7 @@ import random
 
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.monitoring.certificates import Standing
+from trex_paxos.core.stream.listener_faults import names_too_few
 from trex_paxos.core.stream.roster import Reporter
 from trex_paxos.core.wire.messages import ListenerReport
 from trex_paxos.listeners.following.logs import log
@@ -96,9 +97,9 @@ class Reports:
         """
         replica = self._replica
         seen, self._seen_slot = self._seen_slot, replica.state.slot
-        if replica.probed_slot > seen or replica.has_nodes_without_stamps(self._name):
+        if replica.nodes.probed_slot > seen or replica.nodes.has_nodes_without_stamps(self._name):
             return True
-        return replica.planned_slot > seen and not self._is_node()
+        return replica.nodes.planned_slot > seen and not self._is_node()
 
     def moved(self, *, plans_changed: bool) -> None:
         """Report early if somebody may wait for the report, or if the member of this listener's
@@ -126,7 +127,9 @@ class Reports:
         self._schedule()
 
     def _check_file(self) -> None:
-        has_old_file = self._replica.has_old_file
+        # A replica that is not ready may still be reading about the voters of the past.
+        voters, is_ready = self._replica.network.voters, self._replica.ready.is_set()
+        has_old_file = is_ready and names_too_few(voters.cluster.voters, voters.seats)
         if has_old_file and not self._has_old_file:
             log(
                 logging.WARNING,
@@ -150,7 +153,7 @@ class Reports:
         replica = self._replica
         counters, kept, storage = replica.counters, replica.kept, replica.storage
         now_ms = replica.now_ms()
-        own, keys = replica.certificate(), replica.stream_keys()
+        own, keys = replica.network.certificate(), replica.network.stream_keys()
         replica.source.report(
             ListenerReport(
                 name=self._name,
@@ -169,8 +172,8 @@ class Reports:
                 leaving=leaving,
                 helps=replica.source.helps,
                 level_known=LEVEL,
-                lost=replica.is_lost,
-                lacks_keys=replica.lacks_keys,
+                lost=replica.catching_up.is_lost,
+                lacks_keys=replica.catching_up.lacks_keys,
                 differs_since=replica.differences.since,
                 is_uncompared=replica.differences.is_uncompared,
                 service_level_known=replica.service.service_level_known if replica.service else 0,

@@ -192,7 +192,7 @@ class Ears:
         self.open = True
 
     def keep(self, data: bytes) -> bool:
-        """The seam of ``listeners.source.receiver``."""
+        """The seam of ``listeners.source.loss``."""
         del data
         return self.open
 

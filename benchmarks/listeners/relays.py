@@ -27,7 +27,7 @@ import anyio
 import anyio.to_thread
 
 import trex_paxos.core.stream.roster
-import trex_paxos.listeners.source.receiver
+import trex_paxos.listeners.source.forwarding
 from tests.credentials import folder
 from tests.listeners.carrier import Carrier, source_of
 from tests.listeners.workload import put
@@ -64,7 +64,7 @@ class Watched:
 
 def follow(config: ClusterConfig, keys: Path, room: int, count: int, talk: Connection) -> None:
     """Run some listeners. Reports when all have an upstream and, on request, what they saw."""
-    trex_paxos.listeners.source.receiver.FOLLOWERS_MAX = room  # type: ignore[misc]
+    trex_paxos.listeners.source.forwarding.FOLLOWERS_MAX = room  # type: ignore[misc]
     trex_paxos.core.stream.roster.REPORT_MS_MIN = 200  # type: ignore[misc] # the tree grows by reports
 
     async def main() -> None:

@@ -56,7 +56,7 @@ from trex_paxos.core.wire.frames import decode_stream
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, CatchupRequest, StreamRun
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import Listener, open_listener
-from trex_paxos.listeners.source import receiver
+from trex_paxos.listeners.source import verifier
 from trex_paxos.listeners.source.catchup import CatchupConnection
 from trex_paxos.listeners.source.receiver import Sockets
 from trex_paxos.runtime.aio.loop_thread import loop_options
@@ -153,8 +153,8 @@ class Fleet:
         """Remember the results of pure functions that all listeners call with the same bytes."""
         for module, name in (
             (crypto, "crypto_sign_open"),
-            (receiver, "decode_stream"),
-            (receiver, "values_good"),
+            (verifier, "decode_stream"),
+            (verifier, "values_good"),
             (roster, "is_address"),
         ):
             patch.object(module, name, lru_cache(4096)(getattr(module, name))).start()
@@ -202,7 +202,7 @@ class Fleet:
                 for number in range(count if "start_s" in order else 0):
                     group.start_soon(self._listen, number, random.random() * order["start_s"])
                 for each in self._listeners if "hang_up" in order else ():
-                    archives = each._replica._catching_up.archives  # noqa: SLF001 - not public
+                    archives = each._replica.network.archives  # noqa: SLF001 - not public
                     assert isinstance(archives, CatchupConnection)
                     await archives.hang_up()
                 talk.send(self._tell(count))

@@ -29,7 +29,7 @@ class Rows:
     async def view(self) -> NodeRing:
         """The ring with all that the client has written."""
         await self._listener.wait_applied(self._client.slot, SOON_S)
-        return replica_of(self._listener).node_ring(RING)
+        return replica_of(self._listener).nodes.node_ring(RING)
 
     async def add(self, names: Sequence[str]) -> None:
         """Put ``names`` into the ring as current nodes."""

@@ -57,8 +57,9 @@ from trex_paxos.dashboard.health.rules import Silence
 from trex_paxos.dashboard.health.status_report import raise_if_untrusted, silence_of, why_silent
 from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
+from trex_paxos.listeners.source.loss import drop_from_environment
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
-from trex_paxos.listeners.source.receiver import Source, drop_from_environment
+from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.node.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report

@@ -58,7 +58,7 @@ from trex_paxos.dashboard.tui.recording import (
 )
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
-from trex_paxos.listeners.source.receiver import Keep
+from trex_paxos.listeners.source.loss import Keep
 from trex_paxos.listeners.store.schema import describe_value
 from trex_paxos.runtime.credentials import TlsFault
 from trex_paxos.runtime.process import product_version

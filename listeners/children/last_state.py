@@ -34,7 +34,7 @@ class StateSender:
         if not child_waits:
             self._sent_slot = 0  # the next child begins with nothing
             return
-        has_voters = replica.view.confirmed and not replica.trouble
+        has_voters = replica.view.confirmed and not replica.catching_up.trouble
         if has_voters or is_catching_up or slot == self._sent_slot or not child.takes_reports:
             return
         if snapshot := replica.capture():

@@ -171,7 +171,7 @@ class Ports:
                 child_waits = int(http or 0) == EtcdState.STARTS
                 last_state.send_if_needed(self._service, child_waits=child_waits)
                 rings, groups = self._rings.newest, self._groups.newest
-                own = listener.vitals(replica_of(listener).certificate().until_s)
+                own = listener.vitals(replica_of(listener).network.certificate().until_s)
                 vitals = replace(own, etcd=etcd, rings=rings, groups=groups)
                 self._service.report(encode_vitals(vitals))
             await sleep_at_least(REPORT_S)

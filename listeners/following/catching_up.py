@@ -1,4 +1,4 @@
-"""A listener's requests for the slots that the stream did not bring."""
+"""A listener's requests for what the stream did not bring: slots, and their confirmation."""
 
 from __future__ import annotations
 
@@ -6,16 +6,54 @@ import asyncio
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import Callable
+from contextlib import (
+    suppress,
+)
+from functools import partial
 from typing import Final
 
-from trex_paxos.core.stream.freshness import OLD_MS, Confirmation, ListenerFreshness
-from trex_paxos.core.stream.learner import CatchupFrom
-from trex_paxos.core.wire.messages import SnapshotOffer
+import anyio
+import msgspec
+
+from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.core.snapshot import Snapshot, SnapshotError, decode_snapshot
+from trex_paxos.core.stream.freshness import (
+    OLD_MS,
+    STALE_MS,
+    Confirmation,
+)
+from trex_paxos.core.stream.learner import (
+    CatchupFrom,
+    CatchupIn,
+    HelperFailed,
+    LearnerEvent,
+)
+from trex_paxos.core.wire.messages import (
+    SNAPSHOT_SLOTS,
+    VOTER_ID_MAX,
+    AskOther,
+    CatchupEntries,
+    SnapshotOffer,
+)
+from trex_paxos.listeners.changes import difference
+from trex_paxos.listeners.following.learning import Learning
 from trex_paxos.listeners.following.logs import log
-from trex_paxos.listeners.source.detours import Answered, Detours
-from trex_paxos.listeners.source.network import Archives
-from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.listeners.following.machine_check import MachineCheck
+from trex_paxos.listeners.following.progress import Readiness
+from trex_paxos.listeners.machines import (
+    metadata_in,
+)
+from trex_paxos.listeners.read_barrier import ReadBarrier
+from trex_paxos.listeners.source.catchup import CatchupError
+from trex_paxos.listeners.source.detours import Detours
+from trex_paxos.listeners.source.network import (
+    Archives,
+)
+from trex_paxos.listeners.source.open_network import OpenNetwork
+from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.portable import clock_ms
 
 NO_MAJORITY: Final = (
@@ -25,21 +63,64 @@ NO_MAJORITY: Final = (
 BEHIND: Final = (
     "The listener is catching up. If that does not end, check the load and the disk of this machine"
 )
+SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
+"""A listener that is this many slots behind, or has no slot yet, starts from the newest
+snapshot.
+"""
+LEADER_S: Final = 0.2
+"""How long a new listener listens for a leader before asking a majority how far the log goes, in
+seconds.
+"""
+
+
+class Jump(msgspec.Struct, frozen=True):
+    """A snapshot downloaded, verified and decoded by the catch-up task."""
+
+    snapshot: Snapshot
+    state: MetadataState
+    base: MetadataState
+    """The state from which ``changes`` was computed."""
+    changes: tuple[Change, ...]
+    helper: int
+    """The voter or listener that was to be asked. Another node may have offered the snapshot."""
+    skips: bool
+    """True if the snapshot replaces slots that could also have been fetched."""
+    service: str
+    """The name of the snapshot's machine if that is a service; else ""."""
+
+
+def jump_to(
+    snapshot: Snapshot, base: MetadataState, machine: str, *, helper: int = 0, skips: bool = False
+) -> Jump:
+    """Decode the state in a ``snapshot`` of the cluster's ``machine``. That takes long."""
+    state, service = metadata_in(snapshot.machine, machine)
+    return Jump(snapshot, state, base, difference(base, state), helper, skips, service)
 
 
 class CatchingUp:
-    """Takes requests from the main loop to the catch-up task, and knows why they fail.
-
-    ``voters`` returns the known voters.
-    """
+    """Asks for slots and confirmations, and knows why that fails. ``may_skip`` returns True if a
+    snapshot may replace slots that could be fetched."""
 
     def __init__(
-        self, archives: Archives, voters: Callable[[], Voters], freshness: ListenerFreshness
+        self,
+        network: OpenNetwork,
+        learning: Learning,
+        machine: MachineCheck,
+        workers: Workers,
+        may_skip: Callable[[], bool],
+        now_ms: Callable[[], int],
     ) -> None:
-        self.archives: Final = archives
-        self.detours: Final = Detours(archives, voters)
-        self._voters = voters
-        self._freshness = freshness
+        self.detours: Final = Detours(network)
+        self.arrived: Final[deque[LearnerEvent | Jump]] = deque()
+        """The results, which only the replica's main loop may apply."""
+        self._network = network
+        self._freshness = network.freshness
+        self._learning = learning
+        self._machine = machine
+        self._workers = workers
+        self._may_skip = may_skip
+        self._now_ms = now_ms
+        self._answered_without_age = asyncio.Event()
         self._wanted: CatchupFrom | None = None
         self._wanted_event = asyncio.Event()
         self._logged_trouble: tuple[Confirmation | None, bool, bool] | None = None
@@ -51,26 +132,89 @@ class CatchingUp:
         self._wanted = wanted
         self._wanted_event.set()
 
-    async def next_wanted(self) -> CatchupFrom:
-        """Wait for a request made by :meth:`want`, and take that request."""
-        await self._wanted_event.wait()
-        self._wanted_event.clear()
-        wanted, self._wanted = self._wanted, None
-        assert wanted is not None
-        return wanted
+    async def run(self) -> None:
+        """Run the learner's catch-up requests one at a time, and give the learner a result for
+        each.
+        """
+        while True:
+            await self._wanted_event.wait()
+            self._wanted_event.clear()
+            wanted, self._wanted = self._wanted, None
+            assert wanted is not None
+            try:
+                event = await self._fetch(wanted.helper, wanted.first)
+            except (CatchupError, SnapshotError) as error:
+                self._network.counters["catchup_failed"] += 1
+                log(
+                    logging.INFO,
+                    "listener.catchup.failed",
+                    helper=wanted.helper,
+                    first=wanted.first,
+                    reason=str(error),
+                )
+                event = HelperFailed(wanted.helper, self._now_ms())
+            self.arrived.append(event)
+            self._network.stream.wake()
+            self._log_trouble(self._learning.state.slot)
 
-    async def ask(self, helper: int, first: int, *, skip: bool) -> Answered:
-        """Ask ``helper`` (a voter or another listener) for the slots from ``first``. With ``skip``,
-        ask for a newer snapshot instead. Without ``skip``, a snapshot is taken only if no other
-        voter's log has the slots, because a snapshot loses the individual changes. Returns the
-        answer and its sender, which may be another node. Raises :class:`CatchupError` if no answer
-        comes."""
+    async def _fetch(self, helper: int, first: int) -> LearnerEvent | Jump:
+        skip = (
+            self._network.newest is not None
+            and helper <= VOTER_ID_MAX
+            and (first == 1 or self._learning.state.tip - first >= SKIPPED_SLOTS)
+            and self._may_skip()
+        )
+        asked_ms = clock_ms()
         found = await self.detours.ask(helper, first, skip=skip)
-        if isinstance(found.answer, SnapshotOffer) and not skip:
+        if isinstance(found.answer, SnapshotOffer) and not skip:  # it loses the single changes
             found = await self.detours.from_a_log(found, first)
-        return found
+        archives, sender, answer = found
+        match answer:
+            case AskOther():
+                return CatchupIn(helper, answer, self._now_ms())
+            case CatchupEntries():
+                return self._on_entries(helper, sender, answer, asked_ms)
+            case SnapshotOffer():
+                if answer.machine:
+                    self._machine.hear(answer.machine)
+                data = await self._download(archives, sender, answer)
+                return await self._prepare_jump(helper, answer, data, skips=skip)
 
-    async def download(self, archives: Archives, sender: int, offer: SnapshotOffer) -> bytes:
+    def _on_entries(
+        self, helper: int, sender: int, answer: CatchupEntries, asked_ms: int
+    ) -> LearnerEvent:
+        """The learner's event for the entries that ``sender`` gave. ``helper`` is the voter or
+        listener that the learner wanted to ask. The event reports a failure if this replica may not
+        apply slots yet, because the cluster's state machine is not confirmed."""
+        if answer.machine and answer.tip.slot and sender <= VOTER_ID_MAX:
+            self._machine.hear(answer.machine)
+        if not self._machine.may_apply:
+            return HelperFailed(helper, self._now_ms())
+        if sender <= VOTER_ID_MAX or answer.values:  # else that listener may be cut off too
+            self.detours.heard_s = time.monotonic()
+        if sender > VOTER_ID_MAX:  # only a voter is trusted to tell the age
+            return CatchupIn(helper, answer, self._now_ms())
+        is_stale = self._freshness.hear_answer(sender, answer.tip.slot, answer.age_ms, asked_ms)
+        if answer.age_ms is None and self._freshness.is_stream_stale(asked_ms):
+            self._answered_without_age.set()
+        return CatchupIn(helper, answer, self._now_ms(), is_stale)
+
+    async def _prepare_jump(
+        self, helper: int, offer: SnapshotOffer, data: bytes, *, skips: bool
+    ) -> Jump:
+        """Decode a snapshot in a thread, so that the main loop only has to swap the state. Raises
+        :class:`SnapshotError` if ``data`` is damaged or does not match ``offer``."""
+        snapshot, machine = await self._workers.run(decode_snapshot, data), self._machine
+        if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
+            raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")
+        decode = partial(jump_to, helper=helper, skips=skips)
+        jump = await self._workers.run(decode, snapshot, machine.current().state, machine.followed)
+        if machine.service is not None:
+            machine.hear(jump.service)
+            await self._workers.run(machine.service.prepare_restore, snapshot.machine)
+        return jump
+
+    async def _download(self, archives: Archives, sender: int, offer: SnapshotOffer) -> bytes:
         """Download the snapshot that ``sender`` has offered through the client ``archives``, and
         return its bytes. Raises :class:`CatchupError` if the download fails."""
         log(
@@ -81,10 +225,32 @@ class CatchingUp:
             size_bytes=offer.size_bytes,
         )
         # A snapshot has the same bytes at every voter, so the others can continue a download.
-        ids = self._voters().ids
+        ids = self._network.voters.ids
         at = ids.index(sender) if sender in ids else 0
-        order = (*ids[at:], *ids[:at]) if archives is self.archives else (sender,)
+        order = (*ids[at:], *ids[:at]) if archives is self._network.archives else (sender,)
         return await archives.snapshot(offer, order)
+
+    async def ask_majority(self, barrier: ReadBarrier, readiness: Readiness) -> None:
+        """Find ``readiness.slot`` by a read barrier, unless a leader is heard first. Later, ask a
+        majority whenever polls cannot confirm the state, because the voters are of 0.5.0 or older.
+        """
+        with suppress(anyio.ClosedResourceError):
+            with readiness.asking:
+                await anyio.sleep(LEADER_S)
+                readiness.require(await self._confirm_by(barrier))
+            while True:
+                await self._answered_without_age.wait()
+                with anyio.move_on_after(STALE_MS / 1000):
+                    await self._confirm_by(barrier)
+                self._answered_without_age.clear()
+
+    async def _confirm_by(self, barrier: ReadBarrier) -> int:
+        """Have a majority confirm the state. Returns the confirmed slot."""
+        asked_ms = clock_ms()
+        slot = await barrier.passed()
+        self._freshness.hear_answer(voter=0, slot=slot, age_ms=0, asked_ms=asked_ms)
+        self._network.stream.wake()
+        return slot
 
     def heard_ms(self) -> int:
         """Milliseconds since a voter was last heard from; -1 if none ever was."""
@@ -113,7 +279,7 @@ class CatchingUp:
         """True if the cause of :attr:`trouble` is a voter's key that keys.toml lacks."""
         return bool(self.trouble) and self.detours.lacks_keys
 
-    def log_trouble(self, applied: int) -> None:
+    def _log_trouble(self, applied: int) -> None:
         """Log :attr:`trouble` once the copy is old, or at once if keys are missing."""
         now_ms = clock_ms()
         if self._freshness.has_source(now_ms) and not self.lacks_keys:

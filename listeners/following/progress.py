@@ -15,7 +15,7 @@ class Readiness:
     than its parent did."""
 
     def __init__(self, least_slot: int) -> None:
-        self._least_slot = least_slot
+        self.least_slot: Final = least_slot
         self.slot: int | None = None
         """A slot that includes every write acknowledged before the start. Only a leader or a
         majority can name such a slot, because any other voter may lag."""
@@ -29,7 +29,7 @@ class Readiness:
         """Note that ``slot`` includes every write acknowledged before the start. The lowest such
         slot is kept, because a lost leader's proposals may never be committed.
         """
-        slot = max(slot, self._least_slot)
+        slot = max(slot, self.least_slot)
         self.slot = slot if self.slot is None else min(self.slot, slot)
         self.asking.cancel()
 

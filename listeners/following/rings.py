@@ -9,17 +9,26 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import (
+    contextmanager,
+    suppress,
+)
 from typing import Final
 
 from anyio.lowlevel import checkpoint
 
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.nodes.view import NodeRing
+from trex_paxos.core.metadata.nodes.view import KeptViews, NodeRing, concerns_nodes
+from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, KeptPlans, Plan, probe_key
+from trex_paxos.core.metadata.rings import ring_name_of
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.changes import Reset, SlotChanges
+from trex_paxos.listeners.following.built_rings import BuiltRings
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 
 STEPS_MAX: Final = 3
 """Steps of work on a ring between two turns of the event loop. A small change takes two."""
+PROBE_SUFFIX: Final = probe_key("").removeprefix(FETCHED_PREFIX)
 
 
 class UsedRings:
@@ -101,3 +110,63 @@ class UsedRings:
         with suppress(Exception):  # the view's user gets the error. The listener must go on
             await call_aside(lambda: outcome.ring)
         self._futures[view.name] = outcome
+
+
+class NodeViews:
+    """The plans and nodes of a replica's state. ``machine`` returns the replica's state machine,
+    and ``state`` the state that any thread may read."""
+
+    def __init__(
+        self,
+        machine: Callable[[], MetadataMachine],
+        state: Callable[[], MetadataState],
+        built: BuiltRings,
+    ) -> None:
+        self._machine = machine
+        self._state = state
+        self._built = built
+        self._plans = KeptPlans()
+        self._views = KeptViews()
+        self._views.jump(state())
+        self.used_rings: Final = UsedRings(machine, self.node_ring)
+        self.planned_slot = 0
+        """The last slot that may have changed a plan."""
+        self.probed_slot = 0
+        """The last slot that may have written a probe, which asks nodes to show that they run."""
+
+    def follow(self, state: MetadataState, step: SlotChanges | Reset) -> bool:
+        """Note the ``step`` that has led to ``state``, before other threads can read that state.
+        Returns True if the step concerns a plan, or the nodes of a store."""
+        if isinstance(step, Reset):
+            self._views.jump(state)
+            if has_nodes := bool(state.nodes or self._state().nodes):
+                self.planned_slot = self.probed_slot = state.slot
+            return has_nodes
+        changes = list(filter(concerns_nodes, step.changes))
+        if not changes:
+            return False
+        self._views.follow(state, changes)
+        for change in changes:
+            if change.key.startswith(PLAN_PREFIX):
+                self.planned_slot = state.slot
+            elif change.new is not None and change.key.endswith(PROBE_SUFFIX):
+                self.probed_slot = state.slot
+        has_member = any(change.kind == "member" for change in changes)
+        return self.planned_slot == state.slot or has_member or bool(state.nodes)
+
+    def node_ring(self, name: str) -> NodeRing:
+        """A ring with its nodes and their plans. Raises ``KeyError`` for an unknown name."""
+        state, machine = self._state(), self._machine()
+        ring = machine.ring_named(name)
+        self._built.keep(machine.state, name, ring)  # readers need not build a second copy
+        return self._views.of(state, name, ring, self.plans)
+
+    @property
+    def plans(self) -> tuple[Plan, ...]:
+        """The changes of all rings that are under way."""
+        return self._plans.of(self._state())
+
+    def has_nodes_without_stamps(self, member: str) -> bool:
+        """True if the ring of ``member`` has live nodes whose programs send no stamps (the version
+        of the sender's view of the ring) with their requests and answers."""
+        return self._views.has_nodes_without_stamps(ring_name_of(self._state().rings, member))

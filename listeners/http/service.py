@@ -78,7 +78,7 @@ async def guarded(
     is_plain = callers.is_plain(sock)
     guard = RecordingGuard(
         setup.cluster.cluster_id_bytes,
-        lambda: replica.revoked() if replica.ready.is_set() else None,
+        lambda: replica.access.revoked() if replica.ready.is_set() else None,
         setup.site.host,
         is_local=tls is None and not is_plain,
         tokens=tokens,
@@ -86,12 +86,12 @@ async def guarded(
         origins=setup.site.origins,
         users=users,
         authorities=tls.authorities if tls else None,
-        ceiling=Ceiling(setup.ceiling, replica.cluster_id, replica.outside_rules)
+        ceiling=Ceiling(setup.ceiling, replica.cluster_id, replica.access.outside_rules)
         if setup.ceiling
         else None,
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
-        ruled=tls.admit_by(replica.outside_rules) if tls else None,
+        ruled=tls.admit_by(replica.access.outside_rules) if tls else None,
     )
     async with serving(with_age(Guarded(either, guard, watch.ready), age_at), sock, tls):
         yield

@@ -50,7 +50,7 @@ class Watch:
 
     async def _has_state(self, wait_s: float) -> None:
         """As :meth:`ready`, but a state that no voter has confirmed is enough."""
-        slot = max(1, replica_of(self.listener).least_slot)
+        slot = max(1, replica_of(self.listener).readiness.least_slot)
         try:
             await self.listener.wait_applied(slot, min(wait_s, READY_S))
         except DeadlineError:

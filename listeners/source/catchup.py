@@ -334,7 +334,7 @@ class CatchupClient(CatchupConnection):
 
     def by_files(self) -> CatchupClient:
         """A client that trusts the voters of the cluster file and keys.toml, as a new listener
-        would. See :class:`trex_paxos.listeners.source.network.Rereading`."""
+        would. It is closed with this client."""
         if self._by_files is None:
             trust = Trust(self._cluster, self._credentials, self._counters)
             client = CatchupClient(

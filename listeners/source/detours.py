@@ -14,14 +14,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, AskOther, CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.source.catchup import CatchupAnswer, CatchupError, KeysError
-from trex_paxos.listeners.source.network import Archives, Newest, Rereading
-from trex_paxos.listeners.source.voter_set import Voters
+from trex_paxos.listeners.source.network import Archives
+from trex_paxos.listeners.source.open_network import OpenNetwork
 
 AVOIDED_S: Final = 30.0
 """Seconds after a failure during which a voter's log is not tried in place of a snapshot. In a busy
@@ -37,11 +36,10 @@ class Answered(NamedTuple):
 
 
 class Detours:
-    """The catch-up requests of one listener. ``voters`` returns the known voters."""
+    """The catch-up requests of one listener."""
 
-    def __init__(self, archives: Archives, voters: Callable[[], Voters]) -> None:
-        self._archives = archives
-        self._voters = voters
+    def __init__(self, network: OpenNetwork) -> None:
+        self._network = network
         self.heard_s = -math.inf
         """When the listener last heard from a voter, on the monotonic clock. Set by the caller."""
         self.tip = 0
@@ -66,7 +64,7 @@ class Detours:
                     self._taken = found
                     return found
         try:
-            found = await self._ask(self._archives, helper, first, skip=skip)
+            found = await self._ask(self._network.archives, helper, first, skip=skip)
         except CatchupError:
             if from_files := await self._by_files(first):
                 return from_files
@@ -78,11 +76,11 @@ class Detours:
     async def from_a_log(self, offered: Answered, first: int) -> Answered:
         """The entries from ``first``, if another voter's log has them; otherwise ``offered``, the
         answer in which one voter offered a snapshot."""
-        for voter in self._voters().ids:
+        for voter in self._network.voters.ids:
             failed_s = self._failures[voter][0] if voter in self._failures else -math.inf
             if voter != offered.helper and time.monotonic() - failed_s > AVOIDED_S:
                 with suppress(CatchupError):
-                    found = await self._ask(self._archives, voter, first)
+                    found = await self._ask(self._network.archives, voter, first)
                     if _has_entries(found):
                         self._taken = found
                         return found
@@ -91,7 +89,7 @@ class Detours:
     async def _ask(
         self, archives: Archives, helper: int, first: int, *, skip: bool = False
     ) -> Answered:
-        ask = archives.newest if skip and isinstance(archives, Newest) else archives.entries
+        ask = self._network.newest if skip and self._network.newest else archives.entries
         try:
             answer = await ask(helper, first)
         except CatchupError as error:
@@ -114,8 +112,8 @@ class Detours:
         a different voter at each call. An answer without new entries or a snapshot does not count,
         because a voter that was removed may still run. Returns the answer; None if nobody was asked
         or no answer counts."""
-        errors, voters = self._errors(), self._voters()
-        if not errors or not isinstance(self._archives, Rereading):
+        errors, voters = self._errors(), self._network.voters
+        if not errors or self._network.by_files is None:
             return None
         others = [
             voter
@@ -127,7 +125,7 @@ class Detours:
         voter = others[self._turn % len(others)]
         self._turn += 1
         with suppress(CatchupError):
-            found = await self._ask(self._archives.by_files(), voter, first)
+            found = await self._ask(self._network.by_files(), voter, first)
             if _has_entries(found) or isinstance(found.answer, SnapshotOffer):
                 self._taken = found
                 return found
@@ -139,7 +137,7 @@ class Detours:
         """
         failures = self._failures.copy()  # other threads read the status
         errors = {voter: error for voter, (at_s, error) in failures.items() if at_s > self.heard_s}
-        return errors if errors.keys() >= set(self._voters().ids) else {}
+        return errors if errors.keys() >= set(self._network.voters.ids) else {}
 
     @property
     def lacks_keys(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, TypeAlias
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.errors import BaseTrexError
@@ -18,9 +18,8 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     StreamMessage,
 )
-from trex_paxos.listeners.source.catchup import CatchupAnswer, CatchupConnection
+from trex_paxos.listeners.source.catchup import CatchupAnswer
 from trex_paxos.listeners.source.relay import Revoked
-from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.net.sockets import AddressError
 
 Heard: TypeAlias = tuple[int, StreamMessage]
@@ -134,66 +133,4 @@ class Network(Protocol):
     async def help(self, revoked: Revoked) -> None:
         """Serve other listeners until cancelled, except those whose certificates' serials
         ``revoked`` returns. An implementation may serve none."""
-        ...
-
-
-@runtime_checkable
-class Explained(Protocol):
-    """A stream that can describe how it is received."""
-
-    @property
-    def way(self) -> str:
-        """How the stream reaches this listener now, and why, as text for users."""
-        ...
-
-
-@runtime_checkable
-class Newest(Protocol):
-    """Archives that can provide the newest state instead of the entries that led to that state."""
-
-    async def newest(self, voter: int, first: int) -> CatchupAnswer:
-        """Ask ``voter`` for the newest snapshot beyond slot ``first``, or for entries from
-        ``first`` if the voter has no such snapshot."""
-        ...
-
-
-@runtime_checkable
-class Rereading(Protocol):
-    """Archives that can also be asked the way a new listener would ask, knowing only the cluster
-    file and keys.toml.
-    """
-
-    def by_files(self) -> Archives:
-        """A second catch-up client, which asks the voters that the cluster file names, and checks
-        their signatures by the public keys in keys.toml. It is closed with this client."""
-        ...
-
-
-@runtime_checkable
-class Signed(Protocol):
-    """A network that verifies voters' signatures, and so needs to know the voters."""
-
-    def use(self, voters: Voters) -> None:
-        """Receive from, ask and trust ``voters`` from the next slot on. Called on the listener's
-        loop, after the methods of :class:`Network`, whenever the log changes the voters."""
-        ...
-
-
-@runtime_checkable
-class Asked(Protocol):
-    """A network that offers separate connections to voters, besides the connection for catch-up."""
-
-    def conversation(self, counters: Counter[str], revoked: Revoked) -> CatchupConnection:
-        """Create a separate connection to voters, which connects at the first request."""
-        ...
-
-
-@runtime_checkable
-class Remembering(Protocol):
-    """A network that offers a second catch-up client, for history."""
-
-    def past(self, counters: Counter[str], revoked: Revoked) -> Archives:
-        """Create the client for history. Archives give this client's requests the lowest priority,
-        serve entries however old they are, and offer the oldest snapshot instead of the newest.
-        Called after the methods of :class:`Network`."""
         ...

@@ -94,15 +94,16 @@ class Trust:
         self._failures = TokenBucket(FAILURES_PER_S, FAILURES_PER_S)
         self._forged = 0.0  # recent forgeries and unchecked datagrams
         self._forged_s = 0.0
-        self.proof: Final = Proof(self._verify, self._count)
+        self.proof: Final = Proof(self._verify, self.count)
         self.cache: Final = RepairCache(
-            self._count,
+            self.count,
             cluster.stream.repair_bytes_per_s_max,
             slots_max=REPAIR_CACHE_SLOTS_MAX,
             bytes_max=REPAIR_CACHE_BYTES_MAX,
         )
 
-    def _count(self, name: str) -> None:
+    def count(self, name: str) -> None:
+        """Count an event of the listener."""
         self._counters[name] += 1
 
     def use(self, voters: Voters) -> None:

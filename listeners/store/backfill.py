@@ -33,8 +33,7 @@ from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot,
 from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.machines import metadata_in
-from trex_paxos.listeners.source.catchup import CatchupError
-from trex_paxos.listeners.source.network import Archives, Newest
+from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
 from trex_paxos.listeners.store.history import Bridge
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
@@ -105,7 +104,7 @@ class Backfill:
         self,
         cluster_id: bytes,
         writer: StoreWriter,
-        archives: Archives,
+        archives: CatchupClient,
         voters: Callable[[], Sequence[int]],
         directory: Path,
     ) -> None:
@@ -190,7 +189,7 @@ class Backfill:
     async def _nearer(self, past: Stored) -> Stored:
         """The state from which to replay the log: that of a later snapshot if no history up to that
         snapshot is wanted, and else ``past``."""
-        if self._writer.wanted_from > past.slot + 1 and isinstance(self._archives, Newest):
+        if self._writer.wanted_from > past.slot + 1:
             voters = self._voters()
             voter = voters[self._turn % len(voters)]
             # on failure, the backfill only takes longer

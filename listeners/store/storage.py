@@ -13,6 +13,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.monitoring.vitals import StoreVitals
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.listeners.machines import followed_by
+from trex_paxos.listeners.source.open_network import OpenNetwork
 from trex_paxos.listeners.sql.queries import Queries, SqlUnavailableError
 from trex_paxos.listeners.store.backfill import Backfill
 from trex_paxos.listeners.store.database import Store, StoreBatch
@@ -28,12 +29,17 @@ class Storage:
     ``tip`` returns the newest slot that is known to be committed.
     """
 
-    def __init__(self, store: Store, tip: Callable[[], int]) -> None:
+    def __init__(self, store: Store, tip: Callable[[], int], network: OpenNetwork) -> None:
         self.store: Final = store
         self.writer: Final = StoreWriter(store)
         self.queries: Final = Queries(store.connect, tip=tip)
         self.backfill: Backfill | None = None
         """Adds the history of skipped slots; None if this listener does not backfill."""
+        if store.fills and (past := network.past()) is not None:
+            cluster_id = network.voters.cluster.cluster_id_bytes
+            self.backfill = Backfill(
+                cluster_id, self.writer, past, lambda: network.voters.ids, store.path.parent
+            )
         self._tip: Final = tip
         self._slots: list[AppliedSlot] = []
         store.relieve = self.queries.relieve

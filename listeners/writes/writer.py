@@ -96,7 +96,7 @@ class FolderWriter:
         holder = self.holder
         if holder is None:
             return EtcdState.BAD_CREDENTIALS if self._trouble else EtcdState.ONLY_READS
-        if time.time() >= holder.not_after_s or holder.serial in self._replica.revoked():
+        if time.time() >= holder.not_after_s or holder.serial in self._replica.access.revoked():
             return EtcdState.BAD_CREDENTIALS
         driver = self._user.driver
         if (grant_held_by(driver) if driver else holder.grant).role in ("reader", "listener"):
@@ -106,7 +106,7 @@ class FolderWriter:
     def _look_for_leader(self) -> None:
         driver = self._user.driver  # reading the state makes the driver stay with the leader
         misses = driver is not None and driver.state is not ConnectionState.CONNECTED
-        is_led = time.monotonic() - self._replica.led_s < 2 * LOOK_S
+        is_led = time.monotonic() - self._replica.news.led_s < 2 * LOOK_S
         self._missed = self._missed + 1 if misses and is_led else 0
 
     def stop(self) -> None:
@@ -158,7 +158,7 @@ class FolderWriter:
         user = self._user
         async with open_driver(self._cluster, self._folder) as user.driver:
             also_try(user.driver, lambda: self._replica.seats)
-            vouch_with(user.driver, self._replica.stream_keys)
+            vouch_with(user.driver, self._replica.network.stream_keys)
             self._replaced.set()
             replaced = self._replaced = anyio.Event()
             task_status.started()

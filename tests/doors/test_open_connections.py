@@ -48,7 +48,7 @@ class Connections:
         self.links, self.readers = {}, {}
         machine = await stack.enter_async_context(open_listener(site.config, folder, name="web-1"))
         await machine.barrier(PATIENT_S)
-        await until_async(replica_of(machine).source._fanout._path)
+        await until_async(replica_of(machine).source.forwarding.fanout._path)
         port = relay_port(machine)
         own, gate = Credentials(folder, site.id), site.source.trust.gate
         feed = await site.source._following._ask(Upstream(0, HOST, port), frozenset)

@@ -60,7 +60,7 @@ async def test_a_child_is_not_ready_below_its_listener():
             replica_for(voters.cluster, own, name="child", handover=handover) as replica,
             (child := Listener("child", None, replica)).running(),
         ):
-            await voters.until(lambda: replica.ready_slot is not None, DEADLINE_S)
+            await voters.until(lambda: replica.readiness.slot is not None, DEADLINE_S)
             await child.wait_applied(voters.append(put("a", "1")), DEADLINE_S)
             assert not child.ready
             voters.append(put("a", "2"))

@@ -56,9 +56,9 @@ async def store(cluster, web, reads):
 @contextmanager
 def stuck(web, store):
     """A block in which the listener of ``web`` keeps the view that it has now."""
-    view = replica_of(web.listener).node_ring(store.stores.name)
+    view = replica_of(web.listener).nodes.node_ring(store.stores.name)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica_of(web.listener), "node_ring", lambda _name: view)
+        patch.setattr(replica_of(web.listener).nodes, "node_ring", lambda _name: view)
         yield
 
 

@@ -39,7 +39,7 @@ def admitting(
     replica = replica_of(listener)
     guard = RecordingGuard(
         replica.cluster_id,
-        lambda: replica.revoked() if replica.ready.is_set() else None,
+        lambda: replica.access.revoked() if replica.ready.is_set() else None,
         host,
         is_local,
         hosts=hosts,
@@ -48,7 +48,7 @@ def admitting(
         authorities=authorities,
         is_plain=is_plain,
         needs_certificate=needs_certificate,
-        ruled=tls.admit_by(replica.outside_rules) if tls else None,
+        ruled=tls.admit_by(replica.access.outside_rules) if tls else None,
     )
 
     def admit(visitor: CallerInfo) -> Grant | None:

@@ -95,7 +95,7 @@ async def open_gateway(
         await listener.wait_ready(deadline_s)
         listener.plans_of(ring)  # raises for an unknown name
         known = ring if ring in listener.rings else ""
-        await replica_of(listener).used_rings.build(known)
+        await replica_of(listener).nodes.used_rings.build(known)
         position = RingPosition(listener, known, confirms_reads=confirm_reads)
         if position.view.layout.ring.members and not position.view.nodes:
             raise Rejected(

@@ -213,7 +213,7 @@ async def open_node(
             carries_stamps=carries_stamps,
             confirms_reads=confirm_reads,
         )
-        await replica_of(listener).used_rings.build(ring_name_of(listener.state.rings, name))
+        await replica_of(listener).nodes.used_rings.build(ring_name_of(listener.state.rings, name))
         position = NodePosition(listener, me)
         machine = NodeMachine(me, hold, ttl_ms, deletes=delete is not None)
         lease = NodeLease(client, position, machine.holding, ttl_ms)

@@ -69,7 +69,7 @@ class RingPosition:
         ring = self._ring
         if ring is None:
             ring = ring_name_of(self._replica.state.rings, self.name)
-        return self._replica.node_ring(ring)
+        return self._replica.nodes.node_ring(ring)
 
     @contextmanager
     def following(self) -> Iterator[None]:
@@ -77,7 +77,7 @@ class RingPosition:
         self.view = self._newest_view()
         self._replica.join(self, counts=False)
         try:
-            with self._replica.used_rings.using(self.view.name):
+            with self._replica.nodes.used_rings.using(self.view.name):
                 yield
         finally:
             self._replica.leave(self)

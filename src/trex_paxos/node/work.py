@@ -269,7 +269,7 @@ class NodeWork:
     async def _is_following(self) -> bool:
         replica = replica_of(self._position.listener)
         behind_s = replica.lateness.ms(replica.now_ms()) / 1000
-        if replica.is_building or max(time.monotonic() - replica.led_s, behind_s) < SILENCE_S:
+        if replica.is_building or max(time.monotonic() - replica.news.led_s, behind_s) < SILENCE_S:
             return True
         with suppress(DeadlineError, TrexError):
             await self._catch_up(STREAM_S)

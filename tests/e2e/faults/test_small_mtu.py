@@ -19,7 +19,7 @@ from tests.e2e.harness import Ledger, all_config, config_of, missing, put, write
 from tests.e2e.operations.test_changing_voters import Changing
 from tests.network import ip, make_interface, own_network
 from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.source.receiver import drop_share
+from trex_paxos.listeners.source.loss import drop_share
 from trex_paxos.voters.driver.driver import open_driver
 
 pytestmark = pytest.mark.e2e

@@ -20,7 +20,7 @@ from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import Follow
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners import ListenerOptions
-from trex_paxos.listeners.source import receiver
+from trex_paxos.listeners.source import forwarding
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.runtime.net.fanout import AskedOtherError, open_feed
@@ -123,7 +123,7 @@ async def named_by_archive(cluster, *, has_rules):
 async def test_a_renewal_interrupts_no_client_and_no_feed(cluster, monkeypatch, caplog):
     """The archive and the relay are full. The listener ``own`` has a certificate of the cluster, so
     only the renewal of its relay makes that listener connect again."""
-    monkeypatch.setattr(receiver, "FOLLOWERS_MAX", 2)
+    monkeypatch.setattr(forwarding, "FOLLOWERS_MAX", 2)
     caplog.set_level(logging.INFO, "trex")
     agents = relay, leaf = Agent(cluster, ISSUER, "relay"), Agent(cluster, ISSUER, "leaf")
     async with one_place_left(cluster), AsyncExitStack() as stack:

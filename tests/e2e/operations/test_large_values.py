@@ -15,7 +15,8 @@ from trex_paxos.core.metadata.commands import KEY_BYTES_MAX
 from trex_paxos.core.wire.messages import StreamRun, StreamTip
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import open_listener
-from trex_paxos.listeners.source.receiver import Source, drop_share
+from trex_paxos.listeners.source.loss import drop_share
+from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.upstream import Upstream, UpstreamChoice
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.runtime.credentials import Credentials
@@ -95,8 +96,8 @@ async def test_64_kib_come_by_multicast_by_unicast_and_through_an_older_relay(
         async with Driver(config_of(cluster), cluster.credentials(), DEADLINE_S).opened() as driver:
             with source_of(cluster, "multicast") as source:
                 await comes_by_stream(driver, source)
-                await hear(source, lambda _: bool(source.addresses))
-                (relay,) = source.addresses.values()
+                await hear(source, lambda _: bool(source.forwarding.addresses))
+                (relay,) = source.forwarding.addresses.values()
             for way in ("voter 1", "listener at"):
                 with source_of(cluster, "unicast") as source:
                     async with anyio.create_task_group() as tasks:

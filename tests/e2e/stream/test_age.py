@@ -62,7 +62,9 @@ async def test_a_listener_leaves_a_voter_that_is_cut_off():
 async def test_polls_go_on_to_the_next_voter():
     async with open_cluster(3) as cluster:
         listener, client = await cluster.listener(), await cluster.client()
-        await cluster.cut_off(await until_async(lambda: listener._replica._freshness.polled_voter))
+        await cluster.cut_off(
+            await until_async(lambda: listener._replica.network.freshness.polled_voter)
+        )
         await client.put("after", "the cut")
         await until_async(lambda: "after" in listener.state.config)
 

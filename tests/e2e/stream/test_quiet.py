@@ -68,7 +68,7 @@ async def until(listener, holds):
 def rests(listener):
     replica = replica_of(listener)
     is_slow = replica._learning.state.pause_ms == LEADER_PAUSE_MS_MAX
-    return is_slow and replica.source.is_quiet and listener.counters["reports_sent"] > 1
+    return is_slow and replica.source.quiet.is_quiet and listener.counters["reports_sent"] > 1
 
 
 def follow_only(monkeypatch, relay):
@@ -161,4 +161,4 @@ async def test_a_quiet_listener_follows_a_new_leader_and_listens_to_all_without_
             assert quiet.status.stream == "multicast"
             for voter in set(cluster.voter_ids) - {leader}:
                 cluster.voter(voter).kill()
-            await until(quiet, lambda: not replica.source.is_quiet)
+            await until(quiet, lambda: not replica.source.quiet.is_quiet)

@@ -17,12 +17,14 @@ from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
 from trex_paxos.etcd.rpc import Proto
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.changes import ChangeLog, Reset, SlotChanges, Subscription, Window
+from trex_paxos.listeners.following.news import ClusterNews
 
 
 class Script:
     """What an endpoint uses of a listener and of its replica."""
 
-    name, cluster_id, machine, led_s = "scripted", b"scripted", METADATA, 0.0
+    name, cluster_id, machine = "scripted", b"scripted", METADATA
+    news = ClusterNews()
 
     def __init__(self) -> None:
         self.state, self.applied = EMPTY, 0

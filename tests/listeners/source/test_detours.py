@@ -118,14 +118,12 @@ async def test_the_voters_of_the_file_are_asked_only_when_all_known_ones_have_fa
     asked = []
 
     class Silent:
-        def by_files(self):
-            return self
-
         async def entries(self, voter, _first):
             asked.append(voter)
             raise CatchupError(voter, "it does not answer")
 
-    detours = Detours(Silent(), lambda: SimpleNamespace(ids=(4, 5), listed=(1,)))
+    voters = SimpleNamespace(ids=(4, 5), listed=(1,))
+    detours = Detours(SimpleNamespace(archives=Silent(), by_files=Silent, voters=voters))
     for voter in 4, 5:
         with pytest.raises(CatchupError):
             await detours.ask(voter, 1, skip=False)
@@ -186,18 +184,18 @@ async def test_lost_listeners_do_not_take_each_other_for_voters(backbone):
         await backbone.until(lambda: bool(replica._learning.state.helpers))
         backbone.down, backbone.leader = {1, 2, 3}, 6
         await backbone.until(lambda: one.status.trouble is not None)
-        heard_s = replica._catching_up.detours.heard_s
-        answered, entries = [], replica._catching_up.archives.entries
+        heard_s = replica.catching_up.detours.heard_s
+        answered, entries = [], replica.network.archives.entries
 
         async def noted(helper, first):
             answer = await entries(helper, first)
             answered.append(helper)
             return answer
 
-        replica._catching_up.archives.entries = noted
+        replica.network.archives.entries = noted
         await backbone.until(lambda: bool(answered))
         assert answered[0] > VOTER_ID_MAX
-        assert replica._catching_up.detours.heard_s == heard_s and one.status.trouble is not None
+        assert replica.catching_up.detours.heard_s == heard_s and one.status.trouble is not None
 
 
 # --- the log in place of a snapshot ---------------------------------------------------------------

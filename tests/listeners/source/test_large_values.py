@@ -95,7 +95,7 @@ async def test_parts_of_a_delivered_slot_are_forgotten(backbone):
     with source_on(backbone) as source:
         await give(backbone, source, backbone.parts(SLOT)[1:])
         source.done(SLOT)
-        assert source._joiner.parts == 0
+        assert source._verifier.joiner.parts == 0
 
 
 async def test_a_listener_repairs_only_the_parts_that_another_lacks(backbone):

@@ -20,6 +20,7 @@ import trex_paxos.listeners.source.catchup
 import trex_paxos.listeners.source.multicast
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.trust
+import trex_paxos.listeners.source.verifier
 from tests.credentials import held
 from tests.listeners.backbone import BALLOT, DIGEST, Backbone, make_cluster
 from tests.network import ip, make_interface, own_network
@@ -46,15 +47,11 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.dashboard.admin.ports import PORTS_FIRST, PORTS_LAST
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
+from trex_paxos.listeners.source.loss import DROP_VARIABLE, drop_from_environment, drop_share
 from trex_paxos.listeners.source.network import NotYetSourceError
-from trex_paxos.listeners.source.receiver import (
-    DROP_VARIABLE,
-    TIPS_TRIED_MAX,
-    Source,
-    drop_from_environment,
-    drop_share,
-)
+from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.trust import FAILURES_PER_S, Trust
+from trex_paxos.listeners.source.verifier import TIPS_TRIED_MAX
 from trex_paxos.runtime.net.sockets import send_on
 
 DEADLINE_S = 90
@@ -172,7 +169,7 @@ async def test_a_report_on_the_streams_port_is_dropped(heard):
 
 
 async def test_a_flood_of_reports_is_dropped_unread_and_requests_get_through(backbone, monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "REPORTS_HEARD_PER_S", 20)
+    monkeypatch.setattr(trex_paxos.listeners.source.verifier, "REPORTS_HEARD_PER_S", 20)
     source = Source(backbone.cluster, held(backbone.cluster), Counter())
     other = Source(backbone.cluster, held(backbone.cluster), Counter())
     for _ in range(300):
@@ -380,7 +377,7 @@ async def test_a_flood_of_forged_runs_cannot_choose_which_tips_are_looked_at(
     could come before: by the place among them, or by the slot that a tip claims."""
     backbone, source = heard
     draw = random.Random(7)
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "random", draw)
+    monkeypatch.setattr(trex_paxos.listeners.source.verifier, "random", draw)
     monkeypatch.setattr(trex_paxos.listeners.source.trust, "random", draw)
     now_s = 1000.0
     monkeypatch.setattr(

@@ -41,7 +41,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
-from trex_paxos.listeners.source.receiver import drop_share
+from trex_paxos.listeners.source.loss import drop_share
 from trex_paxos.listeners.source.relay import Relay, answer_to
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.net.fanout import Fanout, open_feed
@@ -545,7 +545,7 @@ async def test_a_voter_whose_certificate_was_revoked_is_not_asked(backbone):
         last = backbone.append(put(REVOKED_KEY, f'["{serial}"]'))
         backbone.stream(last, last)
         await listener.wait_applied(last, DEADLINE_S)
-        archives = listener._replica._catching_up.archives
+        archives = listener._replica.network.archives
         assert isinstance(await archives.entries(1, 1), CatchupEntries)
         with pytest.raises(CatchupError, match="'voter-2' was revoked"):
             await archives.entries(2, 1)

@@ -13,6 +13,7 @@ import tests.listeners.backbone
 import trex_paxos.core.stream.learner
 import trex_paxos.core.stream.roster
 import trex_paxos.listeners.source.echo
+import trex_paxos.listeners.source.forwarding
 import trex_paxos.listeners.source.mode
 import trex_paxos.listeners.source.receiver
 import trex_paxos.listeners.source.unicast
@@ -232,7 +233,7 @@ class Tree:
 
 @pytest.fixture
 async def tree(monkeypatch):
-    monkeypatch.setattr(trex_paxos.listeners.source.receiver, "FOLLOWERS_MAX", 2)
+    monkeypatch.setattr(trex_paxos.listeners.source.forwarding, "FOLLOWERS_MAX", 2)
     monkeypatch.setattr(trex_paxos.listeners.source.upstream, "PAUSE_S", 0.1)
     monkeypatch.setattr(trex_paxos.core.stream.roster, "REPORT_MS_MIN", 50)
     async with carrying(followers_max=1) as backbone, AsyncExitStack() as stack:
@@ -277,13 +278,13 @@ async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     monkeypatch.setattr(source, "wait", waits)
     await until(tree.backbone, lambda: len(source._inbox) == 10)
     before, heard, passed_on = held.applied, held.counters["carried"], []
-    carry = source._fanout.carry
+    carry = source.forwarding.fanout.carry
 
     def carries(datagrams, *, own):
         passed_on.extend(datagrams)
         carry(datagrams, own=own)
 
-    monkeypatch.setattr(source._fanout, "carry", carries)
+    monkeypatch.setattr(source.forwarding.fanout, "carry", carries)
     for _ in range(20):
         last = write(tree.backbone)
         await tree.all_apply(last)
@@ -291,7 +292,7 @@ async def test_a_relay_that_is_held_up_holds_up_nobody_else(tree, monkeypatch):
     assert len(passed_on) >= held.counters["carried"] - heard > 0
     assert held.applied <= before + 10
     assert held.counters["dropped_inbox_full"]
-    assert source._fanout.followers, "nobody left it for that"
+    assert source.forwarding.fanout.followers, "nobody left it for that"
     released.set()
     await held.wait_applied(last, DEADLINE_S)
 

@@ -264,7 +264,7 @@ async def test_who_was_removed_is_not_believed_and_a_new_disk_has_a_new_key(back
 async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_path):
     async with following(backbone, directory=tmp_path / "one") as listener:
         await listener.wait_ready(DEADLINE_S)
-        voters, eras = listener._replica._voters, listener._replica._eras
+        voters, eras = listener._replica.network.voters, listener._replica._eras
         value = era_value(EraChange(0, (backbone.seat(6),)), NOOP)
         chain = chain_run(backbone.chains[-1], backbone.tip + 1, (value,))[-1]
         slot = backbone.tip + 1
@@ -276,7 +276,7 @@ async def test_forged_changes_that_nobody_proves_change_nothing(backbone, tmp_pa
             backbone.send(forged, sender=signer)
             await backbone.until(lambda n=signer: listener.counters["dropped_signature"] > (n == 1))
         assert listener._replica.source.trust.proof.waits(forged)
-        assert (listener._replica._voters, listener._replica._eras) == (voters, eras)
+        assert (listener._replica.network.voters, listener._replica._eras) == (voters, eras)
         assert listener._replica.source.trust.voters == voters
         last = write(backbone, "real")
         await listener.wait_stored(last, DEADLINE_S)
@@ -322,7 +322,7 @@ async def test_it_asks_at_the_address_in_its_file_when_the_one_in_the_log_is_wro
         backbone.append(msgspec.msgpack.decode(value, type=Value))
         backbone.stream(backbone.tip, backbone.tip)
         await listener.wait_applied(backbone.tip, DEADLINE_S)
-        assert listener._replica._voters.archives(1)[0] == ("127.0.0.1", 1)
+        assert listener._replica.network.voters.archives(1)[0] == ("127.0.0.1", 1)
         backbone.repairs = False
         await listener.wait_applied(backbone.append(put("key", "found")), DEADLINE_S)
 

@@ -21,8 +21,8 @@ from trex_paxos.listeners import (
     SqlDeadlineError,
     Subscription,
     open_listener,
-    replica,
 )
+from trex_paxos.listeners.following import catching_up
 from trex_paxos.listeners.sql.queries import SqlInvalidError
 
 DEADLINE_S = 60
@@ -110,7 +110,7 @@ async def test_without_a_store_or_history_nothing_is_filled(voters, tmp_path):
 
 
 async def test_who_is_far_behind_skips_and_keeps_its_history(voters, tmp_path, monkeypatch):
-    monkeypatch.setattr(replica, "SKIPPED_SLOTS", 200)
+    monkeypatch.setattr(catching_up, "SKIPPED_SLOTS", 200)
     voters.tells_history = True
     log, voters.snapshot = voters.log, None
     del log[50:], voters.chains[51:]
@@ -147,7 +147,7 @@ async def test_who_resumes_while_a_snapshot_is_fetched_gets_every_change(voters)
     voters.tells_history = True
     fetching, go_on = anyio.Event(), anyio.Event()
     async with following(voters) as one:
-        archives = one._replica._catching_up.archives
+        archives = one._replica.network.archives
         fetch = archives.snapshot
 
         async def slowly(*what):

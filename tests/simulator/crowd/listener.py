@@ -230,7 +230,7 @@ class Listener:
             elif isinstance(answer, int):
                 self._cached_from = answer + 1
                 self.learn(learner.Installed(answer, self.crowd.chains[answer], self.now_ms))
-            else:  # as ``ListenerReplica._on_entries``
+            else:  # as ``CatchingUp._on_entries``
                 is_stale = helper <= VOTER_ID_MAX and self.freshness.hear_answer(
                     helper, answer.tip.slot, answer.age_ms, asked_ms
                 )

@@ -125,12 +125,12 @@ class Keyspace:
     @property
     def has_leader(self) -> bool:
         """True if there was a sign of a leader in the last LEADERLESS_S seconds."""
-        return time.monotonic() - max(self._replica.led_s, self._answered_s) < LEADERLESS_S
+        return time.monotonic() - max(self._replica.news.led_s, self._answered_s) < LEADERLESS_S
 
     @property
     def is_stalled(self) -> bool:
         """True if there is a leader, but the leader commits none of its proposals."""
-        return self.has_leader and self._replica.commit_wait_ms > STALL_MS
+        return self.has_leader and self._replica.news.commit_wait_ms > STALL_MS
 
     def may_have_leader(self) -> bool:
         """True if a leader was heard recently (:attr:`has_leader`), or the endpoint is too new to

@@ -63,7 +63,7 @@ async def refilling(history: KeyHistory, follower: ListenerReplica) -> AsyncIter
                 await archives.aclose()
 
     async with anyio.create_task_group() as tasks:
-        if (archives := follower.past()) is not None:
+        if (archives := follower.network.past()) is not None:
             history.refilled.clear()
             tasks.start_soon(refill, archives)
         yield
@@ -74,7 +74,8 @@ class _Refill:
     def __init__(self, history: KeyHistory, follower: ListenerReplica, archives: Archives) -> None:
         self._history, self._follower, self._archives = history, follower, archives
         self._last = history.missing
-        self._voters = deque(random.sample(follower.voters, len(follower.voters)))
+        voters = follower.network.voters.ids
+        self._voters = deque(random.sample(voters, len(voters)))
         machine = MetadataOnly(EMPTY, follower.machine)
         self._past = MachineReplica[MetadataMachine](machine, chain_start(follower.cluster_id))
         self._found: deque[Revision] = deque()

@@ -64,7 +64,7 @@ class NodeCaller:
         ring = ring_name_of(self.listener.state.rings, self.name)
         prefix, _ = ring_needs(self.listener, OfRing(ring=ring))
         self._access.need(prefix, f"the whole ring of {self.name!r}")
-        return replica_of(self.listener).node_ring(ring)
+        return replica_of(self.listener).nodes.node_ring(ring)
 
     def new_process(self, *, carries_stamps: bool) -> NodeProcess:
         """A new ``NodeProcess`` (the state of the process that runs this node), without a lease

@@ -59,7 +59,7 @@ def nodes_asked(listener: Listener, name: str, key: str, access: ReadAccess) -> 
     ring = OfRing(ring=name)
     access.need(*ring_needs(listener, ring))
     owners = ring_asked(listener, ring).replicas(key)
-    view = replica_of(listener).node_ring(ring.name)
+    view = replica_of(listener).nodes.node_ring(ring.name)
     if not all(view.members[owner].node for owner in owners):
         why = (
             f"The members of the ring {name!r} are not nodes of a store, so it is not known "

@@ -12,7 +12,7 @@ MUTANTS = (
         "etcd-guard-admits-revoked",
         "an endpoint refuses a revoked certificate",
         GUARD,
-        "replica.revoked() if",
+        "replica.access.revoked() if",
         "frozenset() if",
         "etcd/test_guard.py::test_a_revoked_certificate_is_refused",
     ),

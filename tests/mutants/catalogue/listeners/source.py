@@ -10,6 +10,7 @@ RELAY = "listeners/source/relay.py"
 TRUST = "listeners/source/trust.py"
 UNICAST = "listeners/source/unicast.py"
 UPSTREAM = "listeners/source/upstream.py"
+VERIFIER = "listeners/source/verifier.py"
 VOTER_SET = "listeners/source/voter_set.py"
 
 MUTANTS = (
@@ -48,15 +49,15 @@ MUTANTS = (
     one(
         "listener-passes-as-a-voter",
         "what a listener multicasts is a repair or nothing",
-        RECEIVER,
+        VERIFIER,
         "        if whole.sender == 0 and not (from_listener or again):\n",
-        "        if is_repair and whole.sender == 0 and not message:\n",
+        "        if origin == REPAIR and whole.sender == 0 and not message:\n",
         "listeners/source/test_relay.py::test_what_a_listener_multicasts_is_a_repair_or_nothing",
     ),
     one(
         "newest-claims-are-looked-at",
         "which tips of a flood are looked at is drawn: a forger would claim the highest",
-        RECEIVER,
+        VERIFIER,
         "        if len(runs) > TIPS_TRIED_MAX:\n",
         "        if not runs:\n",
         "listeners/source/test_receiver.py::test_a_flood_of_forged_runs_cannot_choose_which_tips_are_looked_at",
@@ -64,7 +65,7 @@ MUTANTS = (
     one(
         "heartbeat-is-taken-twice",
         "a heartbeat is taken once, and none that is older",
-        RECEIVER,
+        VERIFIER,
         "        if boot == newest.boot and (second < newest.second or message.words in newest.words):\n",
         "        if boot == newest.boot and second < newest.second:\n",
         "listeners/source/test_receiver.py::test_a_heartbeat_is_taken_once_and_none_that_is_older",
@@ -72,7 +73,7 @@ MUTANTS = (
     one(
         "new-disk-counts-as-a-replay",
         "the boots of different disks are not compared",
-        RECEIVER,
+        VERIFIER,
         "        disk = (sender, message.digest.incarnation)\n",
         "        disk = (sender, 0)\n",
         "listeners/source/test_receiver.py::test_the_heartbeats_of_a_new_disk_are_no_replays_of_the_old_one",
@@ -80,15 +81,15 @@ MUTANTS = (
     one(
         "heartbeat-of-anybody",
         "a heartbeat is signed by the voter it tells of",
-        RECEIVER,
-        "        if message.signer != sender or not self.trust.words(sender, signed, message.words):\n",
+        VERIFIER,
+        "        if message.signer != sender or not self._trust.words(sender, signed, message.words):\n",
         "        if message.signer != sender:\n",
         "listeners/source/test_receiver.py::test_what_a_heartbeat_tells_beside_its_tip_is_signed_too",
     ),
     one(
         "unknown-voter-is-not-heard",
         "what a voter multicasts that is not known yet waits for its proof",
-        RECEIVER,
+        VERIFIER,
         "            if not isinstance(message, StreamRun | StreamPart):\n                raise",
         "            if message:\n                raise",
         "listeners/source/test_voter_set.py::test_what_an_unknown_voter_signed_waits_until_another_proves_it",
@@ -97,8 +98,8 @@ MUTANTS = (
         "held-up-relay-holds-up-others",
         "a relay carries on what it hears, however far behind it is itself",
         RECEIVER,
-        "        if self._fanout.followers:\n            self._fanout.carry(self._sealed(datagrams), own=False)\n",
-        "        if self._fanout.followers and taken:\n            self._fanout.carry(self._sealed(datagrams), own=False)\n",
+        "        self.forwarding.send_down(CARRIED, datagrams)\n",
+        "        if taken:\n            self.forwarding.send_down(CARRIED, datagrams)\n",
         "listeners/source/test_unicast.py::test_a_relay_that_is_held_up_holds_up_nobody_else",
     ),
     one(
@@ -283,7 +284,7 @@ MUTANTS = (
     one(
         "parts-unchecked",
         "a part is checked before it is joined",
-        RECEIVER,
+        VERIFIER,
         "                and well_formed(message)\n",
         "",
         "listeners/source/test_large_values.py::test_a_part_that_no_voter_sends_is_dropped",
@@ -292,15 +293,15 @@ MUTANTS = (
         "parts-held-are-not-named",
         "a request names the parts that are here",
         RECEIVER,
-        "self._joiner.narrowed(wanted)",
-        "replace(wanted, held=())",
+        "self._verifier.joiner.narrowed(wanted)",
+        "__import__('msgspec').structs.replace(wanted, held=())",
         "listeners/source/test_large_values.py::test_a_listener_repairs_only_the_parts_that_another_lacks",
     ),
     one(
         "parts-suppressed-by-others",
         "a request for other parts suppresses none",
-        RECEIVER,
-        "self._joiner.is_served_by(message)",
+        VERIFIER,
+        "self.joiner.is_served_by(message)",
         "True",
         "listeners/source/test_large_values.py::test_a_request_for_other_parts_does_not_suppress_ones_own",
     ),

@@ -1,0 +1,56 @@
+"""Who may connect, according to a replica's state: revocations, and rules for other authorities."""
+
+from __future__ import annotations
+
+import logging
+
+from trex_paxos.core.access import RESERVED_PREFIX, REVOKED_KEY, revoked_in
+from trex_paxos.core.access.outside import NO_RULES, OutsideRules, rule_keys_in
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.changes import Reset, SlotChanges
+from trex_paxos.listeners.following.logs import log
+from trex_paxos.runtime.net.gate import Gate
+
+
+class Access:
+    """The revocations and rules of a state that changes."""
+
+    def __init__(self, cluster_id: bytes, state: MetadataState) -> None:
+        self._cluster_id = cluster_id
+        self._revoked: frozenset[str] = frozenset()
+        self._rules = NO_RULES
+        self._are_rules_old = True
+        self._read_revoked(state)
+
+    def follow(self, state: MetadataState, step: SlotChanges | Reset) -> None:
+        """Note the ``step`` that has led to ``state``."""
+        for change in step.changes:
+            if change.key == REVOKED_KEY:
+                self._read_revoked(state)
+            elif change.key.startswith(RESERVED_PREFIX):
+                self._are_rules_old = True
+
+    def revoked(self) -> frozenset[str]:
+        """The serial numbers of the revoked certificates."""
+        return self._revoked
+
+    def _read_revoked(self, state: MetadataState) -> None:
+        """Read the revocation list. If the list is unreadable, the previous list stays in force."""
+        try:
+            self._revoked = revoked_in(state.config.get(REVOKED_KEY))
+        except ConfigError as error:
+            log(logging.ERROR, "listener.revocation.unreadable", why=str(error))
+
+    def outside_rules(self) -> OutsideRules:
+        """The rules for other authorities. There are none until the replica is ready, because an
+        old state may have a rule that was removed, or lack a shut-out."""
+        return self._rules
+
+    def use_rules(self, state: MetadataState, gate: Gate | None) -> None:
+        """Put the rules of a ready replica's ``state`` in force, also at the ``gate``."""
+        if self._are_rules_old and (keys := rule_keys_in(state)) != self._rules.keys:
+            self._rules = OutsideRules(keys, self._cluster_id)
+            if gate is not None:
+                gate.use(self._rules)
+        self._are_rules_old = False
