@@ -143,6 +143,16 @@ def test_any_other_disk_is_refused(name, fields, why):
         disk_of(log, name, "unknown")
 
 
+def test_a_node_with_too_many_tokens_is_not_renamed(monkeypatch):
+    log = StampLog()
+    log.expire("b")
+    log.ask("replace", "b", successor="d")
+    assert disk_of(log, "d", log.label("b")) == "disk-b"
+    monkeypatch.setattr(labels, "RENAMED_TOKENS_MAX", 0)
+    with pytest.raises(UnknownDataError, match="cannot be renamed"):
+        disk_of(log, "d", log.label("b"))
+
+
 def test_only_a_new_node_may_take_over_the_disk_of_one_that_is_down():
     log = StampLog("abcd")
     label = log.label("a")

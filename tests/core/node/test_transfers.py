@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.core.node.processes import Process, StampLog, answer_to
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import steps
-from trex_paxos.core.metadata.plans import probe_key
+from trex_paxos.core.metadata.plans import fetched_key, probe_key
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.node.core.actions import (
     AskApplied,
@@ -74,6 +74,20 @@ def test_a_node_whose_copies_are_gone_again_does_not_report_them():
     process.label = ""
     process.until(PART)
     assert log.status("a") == "returning"
+
+
+def test_a_node_is_woken_by_its_own_report_and_while_it_copies():
+    log = StampLog("abcd")
+    log.begin("leave", "a")
+    process, before = Process.live(log, "d"), log.view
+
+    def is_woken_by_report_of(name):
+        config = {**before.config, fetched_key(before.started, name): "reported"}
+        return process.machine.is_woken(before, replace(before, config=config))
+
+    assert is_woken_by_report_of("d") and not is_woken_by_report_of("c")
+    process.until(PART, Copy)
+    assert is_woken_by_report_of("c")
 
 
 def test_a_node_without_a_source_says_so():
