@@ -32,7 +32,7 @@ class Script:
         self.kept = ChangeLog(0, 1 << 20, 1 << 30)
         self.ready = asyncio.Event()
         self.ready.set()
-        self._replica = self
+        self._replica = self.network = self
 
     def changes(self) -> Subscription:
         return Subscription(Window(self.kept), 0, kind=None, prefix="", progress=False)
