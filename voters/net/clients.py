@@ -23,7 +23,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -282,7 +282,7 @@ class ClientConnection(FrameConnection):
         super().connection_lost(exc)
         self.server.gate.forget(self.end_with_rights)
         self.server.batcher.gone(self)
-        self.server.on_gone(self)
+        self.server.hooks.on_gone(self)
 
     def reply(self, message: ClientReply) -> None:
         """Queue a reply, to be sent at the server's next flush at the latest. Does nothing if the
@@ -345,8 +345,30 @@ class ClientConnection(FrameConnection):
         return was_paused or (self.unfinished > 0 and self.since >= since_s)
 
 
+class VoterHooks(NamedTuple):
+    """What a :class:`ClientServer` tells its voter, and asks of it."""
+
+    on_input: Callable[[], None]
+    """Called when there are requests to handle."""
+    on_alone: Callable[[], None]
+    """Called instead of ``on_input`` for commands of the only writing client."""
+    on_gone: Callable[[ClientConnection], None]
+    """Called with each client whose connection has ended."""
+    voters: Callable[[], tuple[int, ...]]
+    """Returns the voters that have a seat now. Their certificates may write."""
+    leads: Callable[[], bool]
+    """Returns whether this voter leads."""
+    read_rules: Callable[[], None]
+    """Gives the server's gate the rules of the newest applied slot."""
+    divert: Callable[[ClientConnection, ClientRequest], bool | None] | None
+    """May keep a request back, to ``enqueue`` the request later. Returns None if the request is
+    not kept, and False if too many requests are waiting."""
+
+
 class ClientServer(FrameServer):
-    """The server for client connections. ``on_input`` is called when a request has arrived."""
+    """The server for the clients of the voter ``entry``. ``names`` returns the names that a command
+    would change, for checking a client's rights. ``count`` increments a named counter.
+    """
 
     def __init__(
         self,
@@ -355,7 +377,8 @@ class ClientServer(FrameServer):
         credentials: Credentials,
         names: Names,
         count: Count,
-        on_input: Callable[[], None],
+        machine: MachineCheck,
+        hooks: VoterHooks,
     ) -> None:
         self.too_early = 0
         """Number of consecutive clients that could not connect because, by this machine's clock,
@@ -399,47 +422,20 @@ class ClientServer(FrameServer):
         self._entry = entry
         self._credentials = credentials
         self._names = names
-        self._on_input = on_input
-        self.on_alone = on_input
-        """Called instead of ``on_input`` for commands of the only writing client."""
-        self.on_gone: Callable[[ClientConnection], None] = lambda _client: None
-        """Called with each client whose connection has ended."""
-        self.voters: Callable[[], tuple[int, ...]] = tuple
-        """Returns the voters that have a seat now. Their certificates may write."""
-        self.leads: Callable[[], bool] = lambda: False
-        """Returns whether this voter leads."""
-        self.read_rules: Callable[[], None] = lambda: None
-        """Gives :attr:`gate` the rules of the newest applied slot."""
-        self.divert: Callable[[ClientConnection, ClientRequest], bool | None] | None = None
-        """A hook that may keep a request back, to :meth:`enqueue` the request later. The hook
-        returns None if the request is not kept, and False if too many requests are waiting.
-        """
-        self.machine = MachineCheck()
+        self._queue: QueueingAcceptor | None = None
+        self.hooks: Final = hooks
+        self.machine: Final = machine
         """The check that the voter runs the cluster's state machine."""
         self._revoked_before: frozenset[str] = frozenset()
         self._last_refusal = ""
         """Why the last certificate was refused, if one was since the last sweep."""
 
-    @classmethod
-    async def open(
-        cls,
-        identity: Identity,
-        entry: VoterEntry,
-        credentials: Credentials,
-        names: Names,
-        count: Count,
-        on_input: Callable[[], None],
-    ) -> ClientServer:
-        """Return a server that listens on the client port of the voter ``entry``. ``names`` returns
-        the names that a command would change, for checking a client's rights. ``count`` increments
-        a named counter, and ``on_input`` is called when there are requests to handle. If the port
-        cannot be bound, raises ``StartError`` naming the port and the port's key in the cluster
-        file.
+    async def bind(self) -> None:
+        """Listen on the client port. If the port cannot be bound, raises ``StartError`` naming the
+        port and the port's key in the cluster file.
         """
-        self = cls(identity, entry, credentials, names, count, on_input)
-        key = f"voters: client_port of voter {entry.id}"
-        await self.listen(entry.bind_host, entry.client_port, key)
-        return self
+        key = f"voters: client_port of voter {self._entry.id}"
+        await self.listen(self._entry.bind_host, self._entry.client_port, key)
 
     def connection(self) -> FrameConnection:
         """Create the protocol for a new client."""
@@ -463,7 +459,7 @@ class ClientServer(FrameServer):
 
     def is_crowded(self) -> bool:
         """True if many clients wait to connect, or have just connected."""
-        return self.loop.time() < self._queue.crowded_s + CROWDED_S
+        return self._queue is not None and self.loop.time() < self._queue.crowded_s + CROWDED_S
 
     def refused(self, error: ssl.SSLError, address: str) -> None:
         """Count clients whose certificate is not valid yet, and note the reason for the log."""
@@ -481,7 +477,7 @@ class ClientServer(FrameServer):
         return self.gate.identify(session)
 
     def _context_now(self) -> ssl.SSLContext:
-        self.read_rules()  # an admin may have changed the rules a moment ago
+        self.hooks.read_rules()  # an admin may have changed the rules a moment ago
         return self.gate.server()
 
     def admit(self, connection: FrameConnection) -> None:
@@ -498,7 +494,7 @@ class ClientServer(FrameServer):
             client.turn_away(request_id)
             return
         why = self._last_refusal = client.holder.refusal
-        reason = RefusalReason.UNAUTHORIZED if self.leads() else RefusalReason.NO_QUORUM
+        reason = RefusalReason.UNAUTHORIZED if self.hooks.leads() else RefusalReason.NO_QUORUM
         client.reply(Refusal(request_id, reason, 0, why))
         client.flush()
         client.dismiss("denied")
@@ -595,7 +591,8 @@ class ClientServer(FrameServer):
             self._turn_away(client, requests[0].id)
             return
         grant, commands, arrived = client.holder.grant, 0, len(requests)
-        voters = self.voters() if grant.role == "voter" else ()
+        voters = self.hooks.voters() if grant.role == "voter" else ()
+        divert = self.hooks.divert
         may_stray = self.machine.name == OWN_MACHINE and not client.compares_machines
         if client in self.guests:
             requests = self._of_guest(client, requests)
@@ -609,14 +606,14 @@ class ClientServer(FrameServer):
             if (may_stray or type(request) is not Submit) and self._is_misdirected(client, request):
                 continue
             if type(request) is not Submit:
-                is_queued = self.divert(client, request) if self.divert else None
+                is_queued = divert(client, request) if divert else None
                 if is_queued is None:
                     is_queued = self._inbox_for(request).add(client, request, bytes_of(request))
             elif (size := len(request.command)) <= COMMAND_BYTES_MAX or size <= self._limit(
                 request
             ):
                 submit = request if request.caller is None else self._proven(client, request)
-                is_queued = self.divert(client, submit) if self.divert else None
+                is_queued = divert(client, submit) if divert else None
                 if is_queued is None:
                     is_queued = self.submits.add(client, submit, size)
                     commands += is_queued
@@ -630,9 +627,9 @@ class ClientServer(FrameServer):
         if commands:
             self.batcher.came(client, time.monotonic())
         if commands == arrived and self.batcher.is_alone(client):
-            self.on_alone()
+            self.hooks.on_alone()
         elif commands < arrived or not self._batch_is_open():
-            self._on_input()
+            self.hooks.on_input()
 
     def unread(self, since_s: float) -> set[ClientConnection]:
         """The clients for which :meth:`ClientConnection.may_have_unread` is true."""
@@ -727,7 +724,7 @@ class ClientServer(FrameServer):
 
     def _close_batch(self) -> None:
         self._batch_timer = None
-        self._on_input()
+        self.hooks.on_input()
 
     def _taken(self) -> None:
         self.batcher.taken(some_left=bool(self.submits))

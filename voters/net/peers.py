@@ -107,7 +107,7 @@ async def _peer_socket(me: VoterEntry) -> socket.socket:
 
 async def check_sockets(cluster: ClusterConfig, voter: int) -> None:
     """Check that a voter's sockets can be opened, and close them again. Raises :class:`StartError`
-    as :meth:`Transport.open` does."""
+    as :meth:`Transport.bind` does."""
     me = cluster.voter(voter)
     (await _peer_socket(me)).close()
     group, _ = await open_group_if_possible(cluster)
@@ -122,8 +122,10 @@ async def check_sockets(cluster: ClusterConfig, voter: int) -> None:
 
 
 class Transport:
-    """All sockets of a voter except the sockets for clients. Create an instance with
-    :meth:`open`.
+    """All sockets of a voter except the sockets for clients. Call :meth:`bind` first.
+
+    ``on_messages`` is called when there are peer messages to drain, and ``on_input`` for anything
+    else. ``on_ended`` is called with each voter whose process has exited.
     """
 
     def __init__(
@@ -186,32 +188,16 @@ class Transport:
         self.publish: Final = self._stream.publish
         """:meth:`StreamSockets.publish`, bound directly because every commit calls it."""
 
-    @classmethod
-    async def open(
-        cls,
-        identity: Identity,
-        cluster: ClusterConfig,
-        seats: AddressBook,
-        credentials: Credentials,
-        count: Count,
-        on_input: Callable[[], None],
-        on_ended: Callable[[int], None] = lambda _voter: None,
-        on_messages: Callable[[], None] | None = None,
-    ) -> Transport:
-        """Bind all sockets. ``on_input`` is called whenever there is something to drain; for peer
-        messages, ``on_messages`` is called instead, if given. ``on_ended`` is called with each
-        voter whose process has exited. Raises :class:`StartError` naming the port and the port's
-        key in the cluster file, or :class:`NotYetStartError` if a host name, an address or an
-        interface is missing now.
+    async def bind(self) -> None:
+        """Bind all sockets. Raises :class:`StartError` naming the port and the port's key in the
+        cluster file, or :class:`NotYetStartError` if a host name, an address or an interface is
+        missing now.
         """
-        on_messages = on_messages or on_input
-        self = cls(identity, cluster, seats, credentials, count, on_input, on_ended, on_messages)
         try:
             await self._open()
         except BaseException:
             await self.aclose()
             raise
-        return self
 
     async def _open(self) -> None:
         me = self._me

@@ -9,7 +9,6 @@ from collections.abc import Callable
 
 from trex_paxos.core.access import Holder, why_no_stream
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_keys_in
-from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     Answer,
@@ -21,30 +20,30 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.voters.logs import log
+from trex_paxos.voters.server.replica import Replica
 
 
 class RuleCheck:
-    """Passes the rules in the metadata to ``gate`` and to ``tell_archive`` after each change.
-    ``state`` returns the applied metadata, or None with a ``Machine`` of the user's."""
+    """Passes the rules in the metadata to ``gate`` and to ``tell_archive`` after each change."""
 
     def __init__(
         self,
         voter: int,
         cluster_id: bytes,
-        state: Callable[[], MetadataState | None],
+        replica: Replica,
         gate: Gate,
         tell_archive: Callable[[RuleKeys], None],
     ) -> None:
         self._voter = voter
         self._cluster_id = cluster_id
-        self._state = state
+        self._replica = replica
         self._gate = gate
         self._tell_archive = tell_archive
 
     def run(self) -> None:
         """Read the rules of the newest applied slot, and enforce any change."""
-        state = self._state()
-        if state is None or (keys := rule_keys_in(state)) == self._gate.rules.keys:
+        metadata = self._replica.metadata
+        if metadata is None or (keys := rule_keys_in(metadata.state)) == self._gate.rules.keys:
             return
         rules = OutsideRules(keys, self._cluster_id)
         self._gate.use(rules)

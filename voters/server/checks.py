@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_text, voter_name
 from trex_paxos.core.addresses import with_port
@@ -22,7 +22,6 @@ from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.server.admin.revocations import RevocationFile
-from trex_paxos.voters.server.admission import RuleCheck
 
 TOO_EARLY_MAX: Final = 3
 """If this many clients in a row have a certificate that is not valid yet, the voter assumes that
@@ -198,13 +197,3 @@ class DiskCheck:
             free_bytes_min=self._free_bytes_min,
         )
         return DiskRoom(has_room)
-
-
-class Checks(NamedTuple):
-    """All checks of a running voter."""
-
-    seat: SeatCheck
-    credentials: CredentialCheck
-    revocations: RevocationCheck
-    rules: RuleCheck
-    disk: DiskCheck

@@ -38,9 +38,7 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
 )
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer, Inbox
-from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
-from trex_paxos.voters.server.admin.handover import HandOvers
-from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.admin.administration import Administration
 from trex_paxos.voters.server.admission import KeyGiver
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.leadership import Leadership, Reply, answer_query
@@ -79,9 +77,7 @@ class RequestDispatcher:
         clients: ClientServer,
         replica: Replica,
         *,
-        handovers: HandOvers,
-        reconfiguration: Reconfiguration,
-        levels: LevelRaiser,
+        admin: Administration,
         listener_pages: ListenerPages,
         listener_waits: ListenerWaits,
         status: Callable[[ClientConnection, StatusRequest], Status],
@@ -101,9 +97,9 @@ class RequestDispatcher:
         self._snapshots_due: tuple[int, int] | None = None
         """How many of ``snapshot_requests`` wait for which slot to be applied."""
         self._replica = replica
-        self._handovers = handovers
-        self._reconfiguration = reconfiguration
-        self._levels = levels
+        self._handovers = admin.handovers
+        self._reconfiguration = admin.reconfiguration
+        self._levels = admin.levels
         self._listener_pages = listener_pages
         self._listener_waits = listener_waits
         self._status = status

@@ -380,10 +380,6 @@ async def open_voter(
             election_ticks_min=timing.election_ticks_min,
             election_ticks_max=timing.election_ticks_max,
         )
-        voter = Voter(
-            cluster, config, state, journal, replica, snapshots, snapshot_slot, held, check, results
-        )
-        await voter.bind()
         setup = ArchiveSetup(
             cluster,
             voter_id,
@@ -393,7 +389,23 @@ async def open_voter(
             str(held.folder),
             site,
         )
-        voter.start(_archive(setup), scope.cancel)
+        archive = _archive(setup)
+        sockets.callback(archive.pair.close)
+        voter = Voter(
+            cluster,
+            config,
+            state,
+            journal,
+            replica,
+            snapshots,
+            snapshot_slot,
+            held,
+            check,
+            results,
+            archive,
+        )
+        await voter.bind()
+        voter.start(archive, scope.cancel)
         log(
             logging.INFO,
             "voter.ready",

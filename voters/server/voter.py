@@ -15,8 +15,8 @@ the votes. Then, in this order:
    request. What would take too long is left to later turns (see ``sliced``).
 
 This module has the order of these steps. The state of each job is in a separate part: ``loop``
-(when to take a turn, applying), ``leadership`` (state that exists only while this voter leads),
-``requests`` (requests other than commands), ``admin``, ``publisher`` (the stream) and ``checks``.
+(when to take a turn, applying, the periodic work), ``leadership`` (state that exists only while
+this voter leads), ``requests`` (requests other than commands), ``admin`` and ``publisher``.
 
 This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
 journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
@@ -41,10 +41,10 @@ from trex_paxos.core.cluster import ClusterConfig, address_mark
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata.commands import what_changes
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.metadata.state import MetadataState, StateError
+from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
-from trex_paxos.core.monitoring.vitals import REPORT_S, encode_vitals
+from trex_paxos.core.monitoring.vitals import REPORT_S
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
@@ -73,12 +73,10 @@ from trex_paxos.core.wire.messages import (
     Accept,
     Accepted,
     ChainReport,
-    ClientReply,
     Heartbeat,
     PeerMessage,
     Refusal,
     RefusalReason,
-    RevokeRequest,
     Status,
     StatusRequest,
 )
@@ -89,7 +87,7 @@ from trex_paxos.voters.config import ResultsDifferError, VoterFailedError
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
 from trex_paxos.voters.net.catchup import VoterCatchup
-from trex_paxos.voters.net.clients import ClientConnection, ClientServer
+from trex_paxos.voters.net.clients import ClientConnection, ClientServer, VoterHooks
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import Transport
 from trex_paxos.voters.own_clients import OwnClients
@@ -100,17 +98,12 @@ from trex_paxos.voters.server.admin.revocations import RevocationFile
 from trex_paxos.voters.server.admission import KeyGiver, RuleCheck
 from trex_paxos.voters.server.archive_process import ArchiveChild
 from trex_paxos.voters.server.callers import Caller
-from trex_paxos.voters.server.checks import (
-    Checks,
-    CredentialCheck,
-    DiskCheck,
-    RevocationCheck,
-    SeatCheck,
-)
+from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, RevocationCheck, SeatCheck
 from trex_paxos.voters.server.leadership import STEP_BYTES_MAX, TOO_MANY_READS, Leadership
 from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
+from trex_paxos.voters.server.loop.periodic import PeriodicWork
 from trex_paxos.voters.server.loop.role_log import RoleLog
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler
 from trex_paxos.voters.server.loop.waiters import TurnWaiters
@@ -156,6 +149,7 @@ class Voter(OwnClients):
         credentials: Credentials,
         machine: MachineCheck,
         results: ReplayCheck | None,
+        archive: ArchiveChild,
     ) -> None:
         super().__init__(cluster, credentials.folder, replica.machine)
         self._credentials = credentials
@@ -165,10 +159,10 @@ class Voter(OwnClients):
         self.state: State = state
         """The state of ``_gate``. It is no property, because a turn reads it very often."""
         self.replica: Final = replica
-        self._signer = Signer(
+        signer = Signer(
             credentials.keys.signing, cluster.cluster_id_bytes, config.voter, address_mark(cluster)
         )
-        me = seat_of(cluster.voter(config.voter), config.incarnation, self._signer.public)
+        me = seat_of(cluster.voter(config.voter), config.incarnation, signer.public)
         self._seats = AddressBook(cluster, me, state.eras, machine)
         self._report = StatusReporter(
             cluster, config, state, journal, replica, credentials, self._seats, snapshot_slot
@@ -224,57 +218,43 @@ class Voter(OwnClients):
         self._tasks: list[asyncio.Task[None]] = []
         self._ports = AsyncExitStack()
         """Closes the ports that :meth:`bind` has opened, even if binding a later port failed."""
-
-    # --- start and stop ---------------------------------------------------------------------
-
-    async def bind(self) -> None:
-        """Bind all ports. If one cannot be bound, raises ``StartError``, which names the port and
-        the port's configuration key.
-        """
-        await self._bind_peers()
-        self._prepare_stream()
-        await self._bind_clients()
-        self._revocation_file = None
-        if not isinstance(self.replica.machine, MetadataMachine):
-            directory = self._applying.snapshots.directory.parent
-            self._revocation_file = RevocationFile(self._me, directory, self._transport)
-
-    async def _bind_peers(self) -> None:
         self._catchup = VoterCatchup(
-            self._seats,
-            self.identity,
-            self._credentials,
-            self._applying.snapshots,
-            self.inject,
-            self.install,
+            self._seats, self.identity, credentials, snapshots, self.inject, self.install
         )
-        self._transport = await Transport.open(
+        self._transport = self._make_transport()
+        self._batcher = AcceptBatcher(self._send)
+        self._publisher, self._stream = self._make_stream(signer)
+        self._clients = self._make_clients()
+        self._revocations, self._rules = self._make_rights(archive)
+        self._key_giver = KeyGiver(credentials, self._clients.gate, self._enforce_rights)
+        self._requests = self._make_requests()
+        self._periodic = self._make_periodic(archive)
+
+    def _make_transport(self) -> Transport:
+        return Transport(
             self.identity,
             self.cluster,
             self._seats,
             self._credentials,
             self.count,
-            self._turns.schedule,
-            lambda voter: self.inject(Ended(voter)),
-            self._turn_now,
+            on_input=self._turns.schedule,
+            on_ended=lambda voter: self.inject(Ended(voter)),
+            on_messages=self._turn_now,
         )
-        self._ports.push_async_callback(self._transport.aclose)
-        self._batcher = AcceptBatcher(self._send)
 
-    def _prepare_stream(self) -> None:
-        stream = self.cluster.stream
-        self._publisher = Publisher(
+    def _make_stream(self, signer: Signer) -> tuple[Publisher, StreamScheduler]:
+        publisher = Publisher(
             self._transport.publish,
             self.count,
-            stream.repair_bytes_per_s_max,
-            stream.burst_datagrams,
-            self._signer,
+            self.cluster.stream.repair_bytes_per_s_max,
+            self.cluster.stream.burst_datagrams,
+            signer,
             self._me,
         )
-        self._publisher.reset(self.state.fixed, self.state.chain)
-        self._stream = StreamScheduler(
+        publisher.reset(self.state.fixed, self.state.chain)
+        return publisher, StreamScheduler(
             self.config,
-            self._publisher,
+            publisher,
             self._transport,
             self._roster,
             self._applied_waits,
@@ -282,59 +262,92 @@ class Voter(OwnClients):
             self._turns.schedule,
         )
 
-    async def _bind_clients(self) -> None:
+    def _make_clients(self) -> ClientServer:
         entry = self.cluster.voter(self._me)
         # The voter cannot know which keys the commands of a user's state machine change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
-        self._clients = await ClientServer.open(
-            self.identity, entry, self._credentials, names, self.count, self._turns.schedule
-        )
-        self._ports.push_async_callback(self._clients.aclose)
-        self._ports.callback(self._clients.flush)
-        self._clients.on_alone = self._on_alone
-        self._clients.on_gone = self._forget
-        self._clients.machine = self._seats.machine
-        self._clients.voters = lambda: voters_now(self.config, self.state)
-        self._clients.leads = lambda: self._leadership is not None
-        self._key_giver = KeyGiver(self._credentials, self._clients.gate, self._enforce_rights)
+        divert = None
         if service := self.replica.service:
-            long_calls = load_add_on("service.voter").LongCalls
-            self._clients.divert = long_calls(self._clients, service, self._turns.schedule).take
-        self._requests = RequestDispatcher(
+            divert = load_add_on("service.voter").LongCalls(service, self._turns.schedule).take
+        hooks = VoterHooks(
+            on_input=self._turns.schedule,
+            on_alone=self._on_alone,
+            on_gone=self._forget,
+            voters=lambda: voters_now(self.config, self.state),
+            leads=lambda: self._leadership is not None,
+            read_rules=lambda: self._rules.run(),  # noqa: PLW0108 - made after the server
+            divert=divert,
+        )
+        return ClientServer(
+            self.identity, entry, self._credentials, names, self.count, self._seats.machine, hooks
+        )
+
+    def _make_rights(self, archive: ArchiveChild) -> tuple[RevocationCheck, RuleCheck]:
+        me, credentials, clients = self._me, self._credentials, self._clients
+        file = None
+        if not isinstance(self.replica.machine, MetadataMachine):
+            file = RevocationFile(me, self._applying.snapshots.directory.parent, self._transport)
+        parts = clients, self._transport, archive, self._catchup
+        rules = RuleCheck(me, credentials.cluster_id, self.replica, clients.gate, archive.use_rules)
+        return RevocationCheck(me, credentials, parts, file), rules
+
+    def _make_requests(self) -> RequestDispatcher:
+        return RequestDispatcher(
             self._clients,
             self.replica,
-            handovers=self._admin.handovers,
-            reconfiguration=self._admin.reconfiguration,
-            levels=self._admin.levels,
+            admin=self._admin,
             listener_pages=self._listener_pages,
             listener_waits=self._applied_waits,
             status=self._status_for,
             refuse=self._refuse,
             fold=self._fold_now,
-            revoke=self._revoke,
+            revoke=self._revocations.answer,
             keys=self._key_giver,
         )
+
+    def _make_periodic(self, archive: ArchiveChild) -> PeriodicWork:
+        return PeriodicWork(
+            admin=self._admin,
+            applying=self._applying,
+            archive=archive,
+            clients=self._clients,
+            credentials=self._credentials,
+            listener_pages=self._listener_pages,
+            replica=self.replica,
+            report=self._report,
+            roster=self._roster,
+            seats=self._seats,
+            stream=self._stream,
+            transport=self._transport,
+            seat_check=SeatCheck(self.config, self.state, self._seats, self._clients),
+            credential_check=CredentialCheck(self._me, self._credentials, self._clients),
+            disk_check=DiskCheck(self._me, self.cluster.journal.free_bytes_min),
+            enforce_rights=self._enforce_rights,
+            fold_now=self._fold_now,
+            fold_later=self._events.append,
+        )
+
+    # --- start and stop ---------------------------------------------------------------------
+
+    async def bind(self) -> None:
+        """Bind all ports. If one cannot be bound, raises ``StartError``, which names the port and
+        the port's configuration key.
+        """
+        for port in (self._transport, self._clients):
+            await port.bind()
+            self._ports.push_async_callback(port.aclose)
+        self._ports.callback(self._clients.flush)
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
         """Start taking part in the cluster, and run ``archive`` alongside. If the voter has to stop
         itself, ``failure`` is set and ``on_failure`` is called.
         """
+        assert archive is self._periodic.archive, "only that archive gets the revocations"
         self._on_failure = on_failure
         if self._applying.results is not None:
             self._applying.results.files.flush()  # the results of the replay
         self._transport.use_pair(archive.pair)
-        self._archive = archive
-        me, credentials, clients = self._me, self._credentials, self._clients
-        parts = clients, self._transport, archive, self._catchup
-        self._checks = Checks(
-            SeatCheck(self.config, self.state, self._seats, clients),
-            CredentialCheck(me, credentials, clients),
-            RevocationCheck(me, credentials, parts, self._revocation_file),
-            RuleCheck(me, credentials.cluster_id, self._metadata, clients.gate, archive.use_rules),
-            DiskCheck(me, self.cluster.journal.free_bytes_min),
-        )
-        clients.read_rules = self._checks.rules.run
-        self._update_archive()
+        self._periodic.update_archive()
         self._run_aside(archive.run())
         self._enforce_rights()  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
@@ -366,8 +379,7 @@ class Voter(OwnClients):
         saves = is_clean and self._applying.results is not None
         if saves:
             await self._apply_rest(until_s)
-        if self._turns.has_started:
-            self._stream.close()
+        self._stream.close()
         self._applying.stop()
         for task in self._tasks:
             task.cancel()
@@ -517,7 +529,7 @@ class Voter(OwnClients):
         # then wakes just as this loop releases the GIL.
         self._write()
         if turns.checks.begins(now_s):
-            self._each_second()
+            self._periodic.each_second(self.state, self._leadership, now_s)
         if self._waiters.waiting:
             self._waiters.wake()
         if self._events:
@@ -622,7 +634,7 @@ class Voter(OwnClients):
             self._stream.role_changed()  # so that a tip goes out soon
         self._stream.publish(self.state, self._leadership, now_s, self.replica.level)
         if self._turns.report.begins(now_s):
-            self._report_vitals(now_s)
+            self._periodic.report_vitals(self.state, now_s, revoked=self._revocations.is_revoked)
 
     async def until(self, holds: Callable[[], bool], deadline_s: float) -> None:
         """Wait until ``holds()`` is true. ``holds`` is called now and after each turn. Raises
@@ -879,8 +891,12 @@ class Voter(OwnClients):
 
     # --- administration ---------------------------------------------------------------------
 
-    def _revoke(self, request: RevokeRequest) -> ClientReply:
-        return self._checks.revocations.answer(request)
+    def _enforce_rights(self) -> frozenset[str]:
+        """Enforce the revocations, and the rules for other authorities, of the newest applied slot.
+        Returns the revoked serials."""
+        self._revocations.run(self.replica.machine)
+        self._rules.run()
+        return self._clients.revoked
 
     def _change_voters(self) -> None:
         """Take the next steps for the requested changes of the voters."""
@@ -908,22 +924,7 @@ class Voter(OwnClients):
         except TimeoutError:
             return False
 
-    # --- periodic work ----------------------------------------------------------------------
-
-    def _report_vitals(self, now_s: float) -> None:
-        """Send the voter's current figures to the archive process, if that process serves metrics
-        and health.
-        """
-        if self._archive.monitors:
-            vitals = self._report.vitals(
-                self.state,
-                now_s,
-                clients=len(self._clients.connections),
-                listeners=self._roster.expected(int(now_s * 1000)),
-                read_replicas=self._roster.read_replicas,
-                revoked=self._checks.revocations.is_revoked,
-            )
-            self._archive.report(encode_vitals(vitals))
+    # --- reports ----------------------------------------------------------------------------
 
     def _send_to_all(self, report: ChainReport) -> None:
         """Send the periodic report to the other voters, with some of the records of which clients'
@@ -937,79 +938,6 @@ class Voter(OwnClients):
         """Record the hash of the state after ``slot``, and tell the other voters."""
         self.replica.hashes.add_state(slot, hashed.value, hashed.basis)
         self._guarded(lambda: self._applying.divergence.tell(self.state))
-
-    def _each_second(self) -> None:
-        self._report.certificates.sum_up(self._roster, int(self._turns.now_s * 1000), wall_ms())
-        self._compare_states()
-        self._checks.seat.run(self.state)
-        self._check_credentials()
-        self._update_archive()
-        self._transport.sweep()
-        self._clients.sweep()
-        self._report.overload = self._clients.overload.latest
-        self._archive.pair.confirm(self._report.age.confirmed)
-        self._report.is_archive_down = self._archive.is_down
-        self._listener_pages.each_second(self._report.age.confirmed)
-        self._stream.note_down_ports(self._turns.now_s)
-        self._stream.note_faults(self._turns.now_s, self.replica.level)
-        self._report.measure()
-        if disk_changed := self._checks.disk.run(self.state, self._report.free_bytes):
-            self._events.append(disk_changed)
-        self._tasks = [task for task in self._tasks if not task.done()]
-        if self._leadership is not None:
-            self._each_second_as_leader(self._leadership)
-
-    def _compare_states(self) -> None:
-        """Exchange hashes with the other voters. A leader whose state differs from the majority's
-        hands over, so that clients get no answers from that state."""
-        divergence, now_s = self._applying.divergence, self._turns.now_s
-        divergence.tell(self.state)
-        self._applying.hasher.each_second()
-        self._stream.note_differing(now_s)
-        if yielding := self._admin.handovers.yield_to(self.state, now_s, divergence.outvoted_by()):
-            self._fold_now(yielding)
-
-    def _check_credentials(self) -> None:
-        """Load renewed and revoked certificates. A leader to which no new client can connect
-        resigns, because all writes must go through the leader.
-        """
-        self._checks.credentials.reload()
-        why = self._checks.credentials.why_unreachable()
-        handovers = self._admin.handovers
-        if why and (resignation := handovers.resign(self.state, self._loop.time(), why)):
-            self._fold_now(resignation)
-        self._transport.use(self._credentials.keys)
-        self._enforce_rights()
-
-    def _enforce_rights(self) -> frozenset[str]:
-        """Enforce the revocations, and the rules for other authorities, of the newest applied slot.
-        Returns the revoked serials."""
-        self._checks.revocations.run(self.replica.machine)
-        self._checks.rules.run()
-        return self._clients.revoked
-
-    def _metadata(self) -> MetadataState | None:
-        machine = self.replica.metadata
-        return None if machine is None else machine.state
-
-    def _each_second_as_leader(self, leadership: Leadership) -> None:
-        leadership.each_second()
-        if leadership.leases is not None:
-            self._report.leases_delayed(self._turns.now_s, *leadership.leases.take_delays())
-        reconfiguration = self._admin.reconfiguration
-        if moved := reconfiguration.move(self.state, self._loop.time(), self.replica.level):
-            self._events.append(moved)
-
-    def _update_archive(self) -> None:
-        """Give the archive process the other archives' addresses, and the machine's name."""
-        self._archive.name_machine(self._seats.machine.name_of_data)
-        where = self._seats.where
-        self._archive.use_archives(
-            {
-                peer: tuple((seat.host, seat.archive_port) for seat in where(peer))
-                for peer in self._seats.peers
-            }
-        )
 
     def _status_for(self, client: ClientConnection, request: StatusRequest) -> Status:
         self._report.certificates.client_asked(client, request, wall_ms())

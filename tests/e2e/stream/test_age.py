@@ -49,7 +49,7 @@ async def test_a_listener_leaves_a_voter_that_is_cut_off():
         voter = await until_async(lambda: feeding_voter(listener))
         await cluster.cut_off(voter)
         # The cut leaves the archives connected, and they would pass the other voters on.
-        archive = cluster._group.running[voter]._archive
+        archive = cluster._group.running[voter]._periodic.archive
         archive.use_archives({})
         archive.use_archives = lambda _: None
         await client.put("after", "the cut")

@@ -149,7 +149,7 @@ async def test_a_killed_archive_and_a_killed_voter_are_heard_again(tmp_path):
         async with following(here, 1, 2) as (one, two):
             await one.until_heard(1, 2, 3)
             for voter in (2, 3):
-                os.kill(here.running[voter]._archive._process.pid, signal.SIGKILL)
+                os.kill(here.running[voter]._periodic.archive._process.pid, signal.SIGKILL)
             await one.until_heard(1, 2, 3)
             await two.until_heard(1, 2, 3)
             await here.stop(3)

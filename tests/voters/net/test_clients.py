@@ -13,12 +13,13 @@ from contextlib import AsyncExitStack
 import pytest
 
 from tests.credentials import folder, issue, papers
+from tests.voters.client_server import client_server
 from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, PRIVATE_FILE
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
-from trex_paxos.core.metadata.commands import ConfigPut, encode_command, what_changes
+from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.wire.frames import (
     Channel,
     FrameBuffer,
@@ -46,7 +47,7 @@ from trex_paxos.dashboard.admin import authority
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import clients as gateway
 from trex_paxos.voters.net import frame_server
-from trex_paxos.voters.net.clients import REQUEST_BODY_BYTES_MAX, ClientServer
+from trex_paxos.voters.net.clients import REQUEST_BODY_BYTES_MAX
 from trex_paxos.voters.net.frame_server import IDLE_S_MIN, STRANGER_S_MAX
 
 pytestmark = pytest.mark.anyio
@@ -132,15 +133,15 @@ async def desk():
         cluster = stack.enter_context(some_cluster())
         held = Desk(cluster)
         held.stack = stack
-        held.gateway = await ClientServer.open(
+        held.gateway = client_server(
             Identity(cluster.cluster_id_bytes, 1, 5, 6),
             cluster.voter(1),
             papers(cluster, "voter-1"),
-            what_changes,
             held.count,
             held.changed.set,
         )
         stack.push_async_callback(held.gateway.aclose)
+        await held.gateway.bind()
         admit = held.gateway.admit
         held.gateway.admit = lambda connection: (admit(connection), held.changed.set())
         yield held
@@ -613,14 +614,11 @@ async def test_a_port_in_use_is_named_with_its_key():
         taken.bind(("127.0.0.1", port))
         taken.listen()
         with pytest.raises(StartError, match=rf"client_port of voter 2 = {port}: .*in use"):
-            await ClientServer.open(
+            await client_server(
                 Identity(bytes(16)),
                 cluster.voter(2),
                 papers(cluster, "voter-2"),
-                what_changes,
-                lambda _: None,
-                lambda: None,
-            )
+            ).bind()
 
 
 async def test_the_first_clients_of_a_large_batch_are_answered_before_its_end(desk, monkeypatch):

@@ -32,14 +32,17 @@ async def test_a_voter_repairs_nothing_for_listeners_of_a_copy_and_does_not_list
     with some_cluster() as cluster, socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
         me, who = Identity(cluster.cluster_id_bytes, 1, 1, 1), Identity(cluster.cluster_id_bytes)
-        transport = await Transport.open(
+        transport = Transport(
             me,
             cluster,
             AddressBook(cluster, seat_of(cluster.voter(1), 1), None),
             papers(cluster, "voter-1"),
             lambda name: counted.update([name]),
             on_input,
+            lambda _voter: None,
+            on_input,
         )
+        await transport.bind()
         report = ListenerReport("a", 1, 1, 1, 1, 0, True, 0, 0, 0, 0, 1, "1", stream_epochs=(1,))
         own = address_mark(cluster)
         try:

@@ -113,7 +113,7 @@ async def peers():
             peer = Peer()
             peer.voter = voter
             identity = Identity(cluster.cluster_id_bytes, voter, 100 + voter, voter)
-            peer.transport = await Transport.open(
+            peer.transport = Transport(
                 identity,
                 cluster,
                 AddressBook(cluster, seat_of(cluster.voter(voter), 100 + voter, bytes(32)), eras),
@@ -121,8 +121,10 @@ async def peers():
                 peer.count,
                 peer.on_input,
                 lambda other: peer.count(f"ended {other}"),
+                peer.on_input,
             )
             stack.push_async_callback(peer.transport.aclose)
+            await peer.transport.bind()
             return peer
 
         opened.cluster = cluster

@@ -140,7 +140,7 @@ async def test_a_running_voter_reports_calls_size_and_read_replicas():
         await till.note("a" * 50_000)
         await cluster.replica()
         reports = []
-        voter._archive.monitors, voter._archive.report = True, reports.append
+        voter._periodic.archive.monitors, voter._periodic.archive.report = True, reports.append
         with anyio.fail_after(SOON_S):
             while True:
                 await anyio.sleep(REPORT_S)

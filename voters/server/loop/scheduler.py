@@ -83,11 +83,6 @@ class TurnScheduler:
         self.is_tick_due = True
         return now_s
 
-    @property
-    def has_started(self) -> bool:
-        """True if there has been a tick."""
-        return self._tick_timer is not None
-
     def stop(self) -> None:
         """End the ticks."""
         if self._tick_timer is not None:

@@ -18,7 +18,7 @@ import msgspec
 from trex_paxos.core.wire.messages import ClientRequest, Query, Submit
 from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
 from trex_paxos.service.machine import ServiceMachine
-from trex_paxos.voters.net.clients import ClientConnection, ClientServer, Inbox, bytes_of
+from trex_paxos.voters.net.clients import ClientConnection, Inbox, bytes_of
 from trex_paxos.voters.server.sliced.applier import without_collections
 
 BATCH_BYTES: Final = 16 << 10
@@ -28,15 +28,12 @@ _Waiting: TypeAlias = tuple[ClientConnection, Query | Submit]
 
 
 class LongCalls:
-    """Has a thread decode the requests of ``clients`` that ``machine`` would be slow to decode.
+    """Has a thread decode the requests that ``machine`` would be slow to decode.
 
     ``wake`` is called after decoded requests have been passed on to the voter.
     """
 
-    def __init__(
-        self, clients: ClientServer, machine: ServiceMachine, wake: Callable[[], None]
-    ) -> None:
-        self._clients = clients
+    def __init__(self, machine: ServiceMachine, wake: Callable[[], None]) -> None:
         self._machine = machine
         self._wake = wake
         self._inbox: Inbox[Query | Submit] = Inbox()
@@ -97,6 +94,6 @@ class LongCalls:
                 if not self._commands[client]:
                     del self._commands[client]
             if client.open:
-                self._clients.enqueue(client, request)
+                client.server.enqueue(client, request)
         self._wake()
         self._read_next()

@@ -64,7 +64,7 @@ MUTANTS = (
         "who-went-away-still-waits",
         "a client that goes away leaves nothing behind at the leader",
         CLIENTS,
-        "        self.server.on_gone(self)\n",
+        "        self.server.hooks.on_gone(self)\n",
         "",
         "voters/server/test_watches.py::test_nothing_is_left_of_who_gives_up_or_goes_away",
         dies_of="ExceptionGroup",
