@@ -45,7 +45,7 @@ LEFT_OUT = {
         "the program has given it to the voter": "cluster config service_class",
         "the client from connect() does that": "hand_over",
     },
-    "BlockingClient": {ASYNCHRONOUS: "driver"},
+    "BlockingClient": {ASYNCHRONOUS: "driver", INTERNAL: "registered(_on_event)"},
     "BlockingDriver": {
         INTERNAL: "behind change_seats lose opened",
         "`driver.client` has this plain value": "cluster deadline_s eras round_trip_s uncertain",

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -22,49 +20,7 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
-    from trex_paxos.voters.client.registration import Registration
-
-UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
-
-
-def _seconds(text: str, option: str) -> float:
-    from trex_paxos.voters.client.holding.holder import SECONDS_MAX
-
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
-    if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
-        end(USAGE, f"{option}: {text!r} is no usable time. Give one such as 30s, 2m or 1h")
-    return seconds
-
-
-def holding_options(
-    *, url: str | None, command: str | None, grace: str | None, linger: str | None
-) -> dict[str, Any]:
-    """The arguments of ``client.registered`` for these flags. Ends the command if one is wrong."""
-    if url is None and command is None and grace is None:
-        if linger is not None:
-            end(USAGE, "--linger needs --check, --check-command or --grace. Add one of them")
-        return {}
-    from trex_paxos.voters.client.holding.checks import check_of_url, run_command
-
-    options: dict[str, Any] = {}
-    if command is not None:
-        if url is not None:
-            end(USAGE, "A member has one check. Omit --check or --check-command")
-        if not command.strip():
-            end(USAGE, "--check-command is empty, so it would always pass. Give a command")
-        options["check"] = partial(run_command, command)
-    if url is not None:
-        try:
-            options["check"] = check_of_url(url)
-        except ValueError as error:
-            end(USAGE, f"--check: {error}. For a command, use --check-command")
-    if grace is not None:
-        options["grace_s"] = _seconds(grace, "--grace")
-        if not options["grace_s"]:
-            end(USAGE, "--grace must be above 0. For no grace time, omit it")
-    if linger is not None:
-        options["linger_s"] = _seconds(linger, "--linger")
-    return options
+    from trex_paxos.voters.client.registration import MemberEvent, Registration
 
 
 async def _show_joins(call: Call, kept: Registration) -> None:
@@ -96,20 +52,17 @@ async def keep_member(
     import anyio
 
     from trex_paxos.core.request_errors import Fenced, TrexError, Unauthorized
-    from trex_paxos.runtime.logs import event_of, fields_of
     from trex_paxos.voters.client.leases import LOG
 
-    class Reasons(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            event, why = event_of(record), fields_of(record).get("why")
-            is_refused = kept is not None and isinstance(kept.error, Unauthorized)
-            is_last = is_refused and not outlasts_refusal  # the command's error will say why
-            if event in ("client.member.lost", "client.member.check_passed"):
-                say(f"trex: {why}")
-            elif event == "client.member.check_failed":
-                say(f"trex: the check fails: {why}")
-            elif event == "client.member.waiting" and not is_last:
-                say(f"Waiting to join: {why}")
+    def show(event: MemberEvent, why: str) -> None:
+        is_refused = kept is not None and isinstance(kept.error, Unauthorized)
+        is_last = is_refused and not outlasts_refusal  # the command's error will say why
+        if event in ("client.member.lost", "client.member.check_passed"):
+            say(f"trex: {why}")
+        elif event == "client.member.check_failed":
+            say(f"trex: the check fails: {why}")
+        elif event == "client.member.waiting" and not is_last:
+            say(f"Waiting to join: {why}")
 
     outlasts_refusal = "check" in fields or "grace_s" in fields
     kept: Registration | None = None
@@ -118,7 +71,7 @@ async def keep_member(
     async def stay() -> None:
         nonlocal kept, failure
         try:
-            async with client.registered(member, ttl_ms=ttl_ms, **fields) as kept:
+            async with client.registered(member, ttl_ms=ttl_ms, _on_event=show, **fields) as kept:
                 with staying:
                     await after_join()
                     await _show_joins(call, kept)
@@ -129,8 +82,8 @@ async def keep_member(
     ends = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
         ends.append(signal.SIGHUP)
-    staying, reasons = anyio.CancelScope(), Reasons(logging.WARNING)
-    LOG.addHandler(reasons)
+    staying, silence = anyio.CancelScope(), logging.NullHandler()
+    LOG.addHandler(silence)  # without a handler, Python would print each event a second time
     try:
         with anyio.open_signal_receiver(*ends) as signals:
             async with anyio.create_task_group() as group:
@@ -141,7 +94,7 @@ async def keep_member(
                     await anext(signals)  # a second signal ends the wait for the voters
                 group.cancel_scope.cancel()
     finally:
-        LOG.removeHandler(reasons)
+        LOG.removeHandler(silence)
     if isinstance(failure, Fenced):
         raise typer.Exit(REFUSED)  # the reason has been printed
     if type(failure) is ValueError:

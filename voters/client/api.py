@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from trex_paxos.partitions.client.groups import Partitions
     from trex_paxos.voters.client.plans.api import Plans
     from trex_paxos.voters.client.recipes import Barrier, Counter
-    from trex_paxos.voters.client.registration import Callback, Registration
+    from trex_paxos.voters.client.registration import Callback, OnEvent, Registration
     from trex_paxos.voters.client.rings import Rings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import PrefixWatch
@@ -144,6 +144,7 @@ class Client(BaseClient):
         grace_s: float | None = None,
         linger_s: float = LINGER_S,
         wait: bool = True,
+        _on_event: OnEvent | None = None,  # for TRex's own commands
     ) -> AbstractAsyncContextManager[Registration]:
         """Keep ``member`` registered during the block: join on a lease, join again whenever the
         lease is lost, and leave at the end. A member that another client removes stays out. The
@@ -167,20 +168,14 @@ class Client(BaseClient):
           has failed, or it was drained. Silent voters are no loss. ``on_lost`` is called again if
           it raises, and the member is down until it has returned.
         """
-        # Not imported at the top: the module loads the rules of nodes and plans, which would slow
+        # Not imported at the top: the modules load the rules of nodes and plans, which would slow
         # every command's start.
-        from trex_paxos.voters.client.registration import registered
+        from trex_paxos.voters.client.holding import checks, holder, plain
+        from trex_paxos.voters.client.holding.options import Options
 
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
         encoded(join, encode_command, decode_command)
-        if check is None and grace_s is None:
-            if not wait or linger_s != LINGER_S:
-                raise ValueError("wait and linger_s need check or grace_s. Give one of those too")
-            return registered(self, self._keeper, join, ttl_ms, deadline_s, on_joined, on_lost)
-
-        from trex_paxos.voters.client.holding import checks, holder
-
-        options = holder.Options(
+        options = Options(
             join=join,
             ttl_ms=ttl_ms,
             checker=None if check is None else checks.Checker(check),
@@ -190,8 +185,10 @@ class Client(BaseClient):
             deadline_s=deadline_s,
             on_joined=on_joined,
             on_lost=on_lost,
+            on_event=_on_event,
         )
-        return holder.registered(self, self._keeper, options)
+        registered = plain.registered if options.is_plain else holder.registered
+        return registered(self, self._keeper, options)
 
     @property
     def rings(self) -> Rings:

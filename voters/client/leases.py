@@ -38,6 +38,8 @@ DRIFT: Final = 1 / 6
 """The margin is this fraction of the time to live, and at least the cluster's ``lease_drift_ms``.
 chrony may slew a clock by a twelfth, and may slow the holder's clock while speeding up the
 leader's."""
+EXPIRY_S: Final = 2.0
+"""Seconds that the leader may need, beyond the lease's time to live, to end a lease."""
 SLEPT_S: Final = 1.0
 """Longest wait between checks for expiry, in seconds. The event loop's clock stops while the
 machine sleeps, so a longer timer would notice an expiry late."""

@@ -18,7 +18,8 @@ from trex_paxos.dashboard.cli.common import (
     on_cluster,
     say,
 )
-from trex_paxos.dashboard.cli.keep_member import holding_options, keep_member
+from trex_paxos.dashboard.cli.holding_options import holding_options
+from trex_paxos.dashboard.cli.keep_member import keep_member
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client

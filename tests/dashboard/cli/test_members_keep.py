@@ -49,7 +49,9 @@ def test_it_ends_with_1_when_an_operator_removes_the_member(trex_client):
         assert (member.address, member.lease) == ("a:1", first["lease"])
         trex_client.leave(ID)
         assert child.wait(SOON_S) == 1
-        assert child.stderr.read().startswith(f"trex: member {ID!r} was removed, so it does not")
+        assert (
+            child.stderr.read() == f"trex: member {ID!r} was removed, so it does not join again\n"
+        )
 
 
 def test_bad_options_and_an_id_in_use_are_refused(trex_client):

@@ -57,6 +57,8 @@ async def shown_as(client, why):
 async def test_member_follows_its_check_and_rests(here, opened, grace_s):
     app, cleared = Application(), anyio.Event()
     options = KEPT | {"grace_s": grace_s, "check": app.check, "on_lost": lambda _: cleared.wait()}
+    reasons = {}
+    options["_on_event"] = reasons.setdefault
     async with opened(here) as client:
         async with client.registered(ID, **options) as kept:
             await app.rounds(5)
@@ -73,6 +75,9 @@ async def test_member_follows_its_check_and_rests(here, opened, grace_s):
             assert await client.member(ID) == failing, "on_lost has not returned"
             cleared.set()
             await shown_as(client, "up")
+            assert reasons["client.member.check_failed"].startswith("OSError: error")
+            assert reasons["client.member.check_passed"] == "the check passes"
+            assert reasons["client.member.lost"] == f"member {ID!r} is failing"
             await kept.unlist()
             await shown_as(client, "stopped")
         assert (kept.losses, kept.error) == (1, None)

@@ -26,7 +26,7 @@ from trex_paxos.voters import (
     Unauthorized,
     connect,
 )
-from trex_paxos.voters.client import registration
+from trex_paxos.voters.client.holding import plain
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio
@@ -65,7 +65,7 @@ def signal_of_wait(client, monkeypatch):
 @pytest.fixture
 def clock(monkeypatch):
     held = HeldClock(monkeypatch)
-    monkeypatch.setattr(registration, "clock_s", lambda: held.now_s)
+    monkeypatch.setattr(plain, "clock_s", lambda: held.now_s)
     return held
 
 
@@ -137,7 +137,7 @@ async def test_a_member_that_was_removed_stays_out(here):
 
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_a_member_without_a_lease_keeps_a_stalled_process_out(here, monkeypatch, has_left):
-    monkeypatch.setattr(registration.Registrar, "_watch", lambda *_: anyio.sleep_forever())
+    monkeypatch.setattr(plain.Registrar, "_watch", lambda *_: anyio.sleep_forever())
     async with (
         client_of(here) as admin,
         client_of(here) as client,
@@ -187,7 +187,7 @@ async def test_a_restart_waits_for_the_lease_of_the_earlier_process(here, monkey
 
 
 async def test_the_id_of_another_is_never_taken(here, monkeypatch):
-    monkeypatch.setattr(registration, "EXPIRY_S", -LONG_MS / 1000)
+    monkeypatch.setattr(plain, "EXPIRY_S", -LONG_MS / 1000)
     async with client_of(here) as client, client.registered(ID, ttl_ms=LONG_MS) as first:
         await client.join("for-good")
         for member, why in ((ID, "of another process"), ("for-good", "without a lease")):
@@ -223,8 +223,8 @@ async def test_a_member_that_changes_hands_during_the_move_is_left_alone(here, m
             return await grant(*given, **more)
 
         monkeypatch.setattr(client, "grant", late)
-        taken = registration._taken
-        monkeypatch.setattr(registration, "_taken", lambda found: waits.set() or taken(found))
+        taken = plain._taken
+        monkeypatch.setattr(plain, "_taken", lambda found: waits.set() or taken(found))
         clock.now_s += LONG_MS / 1000
         with anyio.fail_after(SOON_S):
             while not (waits.is_set() or (kept.losses and kept.joined)):
@@ -235,7 +235,7 @@ async def test_a_member_that_changes_hands_during_the_move_is_left_alone(here, m
 @pytest.mark.parametrize("kind", [LeaseGrant, Txn])
 @pytest.mark.parametrize("is_applied", [False, True])
 async def test_it_joins_again_through_failures(here, monkeypatch, caplog, kind, is_applied):
-    monkeypatch.setattr(registration, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(plain, "PAUSE_S_MIN", 0.001)
     async with limited(here) as client, client_of(here) as admin:
         execute, failures = client.execute, [3]
 
@@ -258,7 +258,7 @@ async def test_it_joins_again_through_failures(here, monkeypatch, caplog, kind, 
 
 
 async def test_a_first_join_of_unknown_outcome_leaves_no_member(here, monkeypatch):
-    monkeypatch.setattr(registration, "RELEASE_S", SOON_S)
+    monkeypatch.setattr(plain, "RELEASE_S", SOON_S)
     async with client_of(here) as client:
         txn = client.txn
 
@@ -301,7 +301,7 @@ async def test_a_refused_certificate_is_reported_to_a_program_that_waits(here, m
 
 @pytest.mark.parametrize("opened", [client_of, limited])
 async def test_no_member_is_left_behind_wherever_it_is_cancelled(here, monkeypatch, opened):
-    monkeypatch.setattr(registration, "RELEASE_S", SOON_S)
+    monkeypatch.setattr(plain, "RELEASE_S", SOON_S)
     async with opened(here) as client:
         steps = {"left": 0}
 
@@ -350,7 +350,7 @@ async def test_bad_input_is_refused_and_an_error_in_the_block_leaves(here):
 
 
 async def test_a_joining_member_whose_callback_fails_shows_that_and_tries_again(here, monkeypatch):
-    monkeypatch.setattr(registration, "AGAIN_S_MAX", 0.01)
+    monkeypatch.setattr(plain, "AGAIN_S_MAX", 0.01)
     is_mended, has_fetched = False, anyio.Event()
 
     def fetch(_kept):

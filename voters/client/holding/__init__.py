@@ -1,1 +1,4 @@
-"""Holds a member that has a check or a grace time: `checks`, `decisions`, and the `holder`."""
+"""Keeps the member of ``Client.registered``, in one of two forms that differ in what a loss is.
+
+``holder`` is for a member with a check or a grace time, and ``plain`` for any other.
+"""

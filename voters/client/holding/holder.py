@@ -6,73 +6,37 @@ is lost only when the voters say so: while they are silent, nobody can tell that
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 import anyio
 from msgspec.structs import replace
 
-from trex_paxos.core.metadata.commands import Member, MemberJoin, Reason
+from trex_paxos.core.metadata.commands import Member, Reason
 from trex_paxos.core.metadata.members.marks import Marks
 from trex_paxos.core.metadata.nodes.status import why_taken
 from trex_paxos.core.request_errors import Fenced, Rejected, TrexError, Unauthorized
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.own_task import in_own_task
-from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import when
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.holding import checks, decisions
 from trex_paxos.voters.client.holding.decisions import STOPPED, Health, holder_of
-from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
+from trex_paxos.voters.client.holding.options import Options
+from trex_paxos.voters.client.holding.pauses import OUTAGE_S_MAX, PAUSE_S_MAX, PAUSE_S_MIN, pause
+from trex_paxos.voters.client.leases import EXPIRY_S, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
-from trex_paxos.voters.client.marked import check_room
-from trex_paxos.voters.client.registration import (
-    EXPIRY_S,
-    OUTAGE_S_MAX,
-    PAUSE_S_MAX,
-    PAUSE_S_MIN,
-    Callback,
-    Registration,
-    call_back,
-    pause,
-)
+from trex_paxos.voters.client.registration import Registration, call_back
 from trex_paxos.voters.driver.connection_state import clock_s
 
 # ruff: noqa: SLF001 - a registration's private parts are for its holder
 
-SECONDS_MAX: Final = 10**9
 STATUS_S: Final = 0.5
 """For how long a first join waits for the version of a voter outside the majority."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """The arguments of :meth:`Client.registered`. Raises ``ValueError`` for a wrong one."""
-
-    join: MemberJoin
-    ttl_ms: int
-    checker: checks.Checker | None
-    grace_s: float | None
-    linger_s: float
-    wait: bool
-    deadline_s: float | None
-    on_joined: Callback | None
-    on_lost: Callback | None
-
-    def __post_init__(self) -> None:
-        if self.grace_s is not None and not 0 < self.grace_s < SECONDS_MAX:
-            raise ValueError(f"grace_s must be a number of seconds above 0, not {self.grace_s}")
-        if not 0 <= self.linger_s < SECONDS_MAX:
-            raise ValueError(f"linger_s must be a number of seconds, not {self.linger_s}")
-        if self.join.state != "up":
-            raise ValueError("a member with a check or a grace time sets its own state. Omit state")
-        check_room(self.join.attributes)
 
 
 class Holder:
@@ -80,8 +44,10 @@ class Holder:
 
     def __init__(self, client: BaseClient, keeper: LeaseKeeper, options: Options) -> None:
         keeper.check_renewable(options.ttl_ms)
-        self.registration: Final = Registration(options.join.id)
-        self.registration._unlist = self.unlist
+        self.registration: Final = Registration(
+            options.join.id, _on_event=options.on_event, _unlist=self.unlist
+        )
+        self._report = self.registration._report
         self.has_joined: Final = anyio.Event()
         self._client = client
         self._keeper = keeper
@@ -126,13 +92,10 @@ class Holder:
             if (health.down, bool(health.error)) != (before.down, bool(before.error)):
                 self._wake.set()
                 if health.error:
-                    self._log("client.member.check_failed", health.error)
+                    self._report("client.member.check_failed", health.error)
                 elif before.error:
-                    self._log("client.member.check_passed", "the check passes")
+                    self._report("client.member.check_passed", "the check passes")
             await anyio.sleep_until(next_s)
-
-    def _log(self, event: str, why: object) -> None:
-        log_event(LOG, logging.WARNING, event, {"member": self._id, "why": str(why)})
 
     @property
     def _awaits_on_lost(self) -> bool:
@@ -144,7 +107,7 @@ class Holder:
             self._tasks.start_soon(self._tell_losses)
         registration.losses += 1
         registration._set(registration._held, registration.error)
-        self._log("client.member.lost", why)
+        self._report("client.member.lost", why)
 
     async def _tell_losses(self) -> None:
         """Call ``on_lost`` until it returns: a cache that was not cleared must not come up."""
@@ -185,7 +148,7 @@ class Holder:
     def _note_obstacle(self, error: TrexError) -> None:
         if type(error) is not type(self.registration.error):
             self.registration._set(self.registration._held, error)
-            self._log("client.member.waiting", error)
+            self._report("client.member.waiting", error)
 
     async def _persist(self, attempt: Callable[[], Awaitable[None]]) -> None:
         """Repeat ``attempt`` until it raises no error of the cluster."""
@@ -356,10 +319,7 @@ class Holder:
     def _note_join(self, held: HeldLease, slot: int, joined_slot: int) -> None:
         self._holds, self._joined_slot, self._awaited = True, joined_slot, None
         self._marks = replace(self._marks, down="stopped")  # to begin down is no further loss
-        self.registration.lease, self.registration.slot = held.id, slot
-        self.registration._set(held, None)
-        level = logging.WARNING if self.has_joined.is_set() else logging.INFO
-        log_event(LOG, level, "client.member.joined", {"member": self._id, "lease": held.id})
+        self.registration._note_join(held, slot)
         self._on_joined_scope = anyio.CancelScope()
         self._tasks.start_soon(self._tell_join, self._on_joined_scope)
         self.has_joined.set()
@@ -397,7 +357,7 @@ class Holder:
                 await client.revoke(self._lease, deadline_s=ends_s - anyio.current_time())
         except TrexError as error:
             self.registration.error = error
-            self._log("client.member.not_left", error)
+            self._report("client.member.not_left", error)
 
     def _patience_s(self) -> float:
         """For how long a release waits: slow voters get time, but not beyond the lease's end."""

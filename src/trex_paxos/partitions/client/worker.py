@@ -33,8 +33,7 @@ from trex_paxos.partitions.core import deaths, steps
 from trex_paxos.runtime.aio.own_task import error_of_block, in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.leases import DRIFT, HeldLease, LeaseKeeper
-from trex_paxos.voters.client.registration import EXPIRY_S
+from trex_paxos.voters.client.leases import DRIFT, EXPIRY_S, HeldLease, LeaseKeeper
 from trex_paxos.voters.driver.connection_state import clock_s, now_ms
 
 LEAVE_S: Final = 5.0

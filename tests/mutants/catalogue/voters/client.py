@@ -8,7 +8,7 @@ LEASES = "voters/client/leases.py"
 LOCKS = "voters/client/locks.py"
 PLAN_STEPS = "voters/client/plans/hand_run.py"
 PLANS = "voters/client/plans/api.py"
-REGISTRATION = "voters/client/registration.py"
+REGISTRATION = "voters/client/holding/plain.py"
 
 MUTANTS = (
     one(
