@@ -14,6 +14,7 @@ from trex_paxos.core.metadata.commands import (
     decode_question,
     level_of,
 )
+from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, KV_COMMAND_BYTES_MAX, Status
 
 
@@ -106,3 +107,14 @@ def how_to_start(name: str, voter: int | str) -> str:
         f"`trex-voter run --id {voter}` (add `--service` if the cluster runs a service), or with "
         "your program if that has a state machine of its own"
     )
+
+
+def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
+    """True if these voters run a user's own state machine (``Machine``).
+
+    A voter that knows no leader may have been started with the wrong machine, so such voters count
+    only if no voter knows a leader.
+    """
+    answered = [each for each in found if isinstance(each, Status)]
+    led = [each for each in answered if each.leader]
+    return OWN_MACHINE in map(machine_of, led or answered)

@@ -46,12 +46,16 @@ from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health import advice, status_report, topics
+from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.rules import LEADERS_OFTEN, Health
-from trex_paxos.dashboard.health.view import View, reduce
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.judge import leadership
+from trex_paxos.dashboard.health.judge.leadership import LEADERS_OFTEN
+from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.feed import Feed, open_feed
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View, reduce
 from trex_paxos.voters.client import Client, TrexError, connect
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -118,7 +122,7 @@ class Look(msgspec.Struct, frozen=True):
 
     at_s: float
     view: View
-    verdict: advice.Verdict
+    verdict: Verdict
     findings: tuple[Finding, ...]
 
     def warns(self, subject: str, but: str = "slow_disk") -> bool:
@@ -169,7 +173,7 @@ class Watch:
             for event in self._feed.take():
                 self._view = reduce(self._view, event)
             view = self._view
-            look = Look(time.monotonic(), view, advice.verdict(view), advice.findings(view))
+            look = Look(time.monotonic(), view, judgement.verdict(view), judgement.findings(view))
             self.looks.append(look)
             self._looked.set()
             self._looked = anyio.Event()
@@ -262,7 +266,7 @@ class Stage:
     async def judged(self) -> Health:
         """The current result of ``trex status``."""
         found = await self.client.driver.statuses(STATUS_S)
-        return status_report.judge(self.config, found)
+        return evidence_of(self.config, found).health
 
     async def unready(self) -> set[str]:
         """The nodes whose ``/readyz`` does not answer 200."""
@@ -300,8 +304,8 @@ class Stage:
         until_s = time.monotonic() + AGREE_S + (RATE_S if fault.alert in RATES else 0)
         while True:
             answers = await self.client.driver.statuses(STATUS_S)
-            status = status_report.judge(self.config, answers)
-            dash = advice.health_of(self.watch.looks[-1].view)
+            status = evidence_of(self.config, answers).health
+            dash = judgement.health_of(self.watch.looks[-1].view)
             if all(isinstance(each, TrexError) for each in answers.values()):
                 # No voter lets it connect, so it cannot know who leads.
                 status = msgspec.structs.replace(status, leader=dash.leader)
@@ -900,7 +904,7 @@ async def play(directory: Path, faults: list[Fault]) -> list[Row]:
 
 def main(names: list[str]) -> int:
     """Do the faults whose names contain one of ``names`` (none: all); the exit code."""
-    topics.ELECTIONS_MS = 60_000  # or the elections of one fault would be blamed on the next ones
+    leadership.ELECTIONS_MS = 60_000  # or one fault's elections would be blamed on the next ones
     chosen = [each for each in FAULTS if not names or any(name in each.name for name in names)]
     directory = Path(tempfile.mkdtemp(prefix="trex-faults-"))
     mounted = small_disk(directory)

@@ -14,8 +14,8 @@ from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.census import Counted, Doubt
 from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KeyRing
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.dashboard.health.listener_report import doubts
-from trex_paxos.dashboard.health.listener_survey import Survey
+from trex_paxos.dashboard.health.gather.listener_survey import Survey
+from trex_paxos.dashboard.health.show.listener_report import doubts
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.voters.driver.driver import Driver
 

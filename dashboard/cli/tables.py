@@ -25,11 +25,7 @@ if TYPE_CHECKING:
     from rich.table import Table
     from rich.text import Text
 
-    from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.core.wire.messages import Status
-    from trex_paxos.dashboard.health.rules import Health
-    from trex_paxos.node.health.ring_verdict import RingVerdicts
+    from trex_paxos.dashboard.health.evidence.evidence import Evidence
 
 Row: TypeAlias = Mapping[str, object]
 PIPE_COLUMNS: Final = 1000
@@ -317,21 +313,15 @@ def _console() -> Console:
     return console
 
 
-def status_table(
-    config: ClusterConfig,
-    found: Mapping[int, Status | Unavailable],
-    judged: Health,
-    columns_max: int,
-    rings: RingVerdicts | None = None,
-) -> RenderableType:
+def status_table(evidence: Evidence, columns_max: int) -> RenderableType:
     """The output of ``trex status`` as something Rich can draw, in ``columns_max`` columns of a
     terminal."""
     from rich.console import Group
     from rich.text import Text
 
-    from trex_paxos.dashboard.health.status_report import ring_troubles, status_rows
+    from trex_paxos.dashboard.health.show.status_report import is_well, status_rows, status_words
 
-    rows = status_rows(config, found, judged)
+    rows = status_rows(evidence)
     shown = list(rows[0])
     for spared in STATUS_SPARED:
         if _fits(shown, rows, columns_max):
@@ -343,45 +333,24 @@ def status_table(
         table = [Text.assemble(*_records(rows, verbatim=False), end="")]
     elif missing := [name for name in rows[0] if name not in shown]:
         table.append(Text(f"A wider terminal also shows: {', '.join(missing)}.", "dim"))
-    first, *rest = map(Text, _status_summary(found, judged, rings))
-    has_bad_ring = any(each.level == "bad" for each in ring_troubles(found))
-    is_well = judged.serves and not has_bad_ring and not (rings and rings.is_bad)
-    first.stylize("green" if is_well else "bold red")
+    first, *rest = (Text(visible(each)) for each in status_words(evidence))
+    first.stylize("green" if is_well(evidence) else "bold red")
     return Group(*table, Text(), first, *rest)
 
 
-def _status_summary(
-    found: Mapping[int, Status | Unavailable], judged: Health, rings: RingVerdicts | None
-) -> list[str]:
-    """The paragraphs below the table of ``trex status``. If a ring does not work, the rings come
-    first."""
-    from trex_paxos.dashboard.health.status_report import status_words
-
-    lines = status_words(found, judged)
-    if rings is not None:
-        at = 0 if rings.is_bad else 1
-        lines[at:at] = rings.sentences()
-    return [visible(each) for each in lines]
-
-
-def show_status(
-    config: ClusterConfig,
-    found: Mapping[int, Status | Unavailable],
-    judged: Health,
-    rings: RingVerdicts | None = None,
-) -> None:
+def show_status(evidence: Evidence) -> None:
     """Print the output of ``trex status`` once."""
-    from trex_paxos.dashboard.health.status_report import status_rows
+    from trex_paxos.dashboard.health.show.status_report import status_rows, status_words
 
     width = 0 if sys.stdout.isatty() else _plain_width()  # a terminal gets colours
-    rows = status_rows(config, found, judged)
+    rows = status_rows(evidence)
     lines = _lines(list(rows[0]), rows, width, verbatim=False)
-    summary = _status_summary(found, judged, rings)
+    summary = [visible(each) for each in status_words(evidence)]
     if lines and all(_width(each) <= width for each in summary):
         print("\n".join([*lines, "", *summary]))
         return
     console = _console()
-    console.print(status_table(config, found, judged, console.width, rings))
+    console.print(status_table(evidence, console.width))
 
 
 def show_lines(lines: Callable[[int], Iterable[Text]]) -> None:

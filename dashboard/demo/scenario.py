@@ -40,10 +40,11 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import FOLDER
 from trex_paxos.dashboard.demo.member import PREFIX, WRITER, ZONE
-from trex_paxos.dashboard.health.view import Did, Event, Trouble
+from trex_paxos.dashboard.health.evidence.heard import Trouble
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
 from trex_paxos.dashboard.importers.machine_events import REMOVE, examine, import_file
 from trex_paxos.dashboard.local import LOGS_FOLDER, Child, LocalCluster
+from trex_paxos.dashboard.tui.state.view import Did, Event
 from trex_paxos.listeners.listener import SOCKET_FILE
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async

@@ -1,10 +1,13 @@
-"""The result of a health check, as all tools show it."""
+"""The result of a rule of health, as all tools show it."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, Literal, TypeAlias
 
 import msgspec
+
+from trex_paxos.dashboard.fmt import count, one_line
 
 Level: TypeAlias = Literal["ok", "note", "warn", "bad"]
 LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
@@ -12,10 +15,14 @@ LEVELS: Final[tuple[Level, ...]] = ("ok", "note", "warn", "bad")
 something does not work."""
 SIGNS: Final[dict[Level, str]] = {"ok": "✓", "note": "·", "warn": "!", "bad": "✗"}
 """The symbol of each level, so that no meaning depends on colour alone."""
+HERE: Final = "here"
+"""The subject of a finding about this machine."""
+NAMES_SHOWN: Final = 5
+"""Maximum number of names in one finding."""
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One result of a health check: a line of ``trex doctor``, or an entry of the dashboard."""
+    """One result of a rule of health: a line of ``trex doctor``, or an entry of the dashboard."""
 
     check: str
     """The heading under which the doctor lists the finding: "voters", "disk room", …"""
@@ -23,10 +30,41 @@ class Finding(msgspec.Struct, frozen=True):
     subject: str
     """What the finding is about: "cluster", "voter 3", "listener cache-17" or "here"."""
     words: str
-    """What was found."""
-    advice: str = ""
+    """What was found. This continues the subject, unless that is "cluster" or "here"."""
+    advice: str
     """What to do; "" if nothing."""
-    code: str = ""
-    """A stable name, such as "voter_silent"; "" for the doctor's own lines."""
+    code: str
+    """A stable name, such as "voter_silent". Code tells findings apart by this, never by words."""
     short: str = ""
     """A short form of ``words`` for the verdict; "" if there is none."""
+
+
+def well(check: str, subject: str, words: str) -> Finding:
+    """The doctor's line for ``check``, if no rule finds anything under that heading."""
+    return Finding(check, "ok", subject, words, "", "well")
+
+
+def unchecked(check: str, subject: str, words: str, advice: str = "") -> Finding:
+    """The doctor's note that evidence is missing."""
+    return Finding(check, "note", subject, words, advice, "unchecked")
+
+
+def some_of(names: Sequence[str], total: int) -> str:
+    """``names``, and how many of ``total`` are left out: "a, b and 7 more"."""
+    more = f" and {count(total - len(names))} more" if total > len(names) else ""
+    return one_line(", ".join(names)) + more
+
+
+def first_of(ids: Sequence[str]) -> str:
+    """The first few of ``ids``, and how many more there are."""
+    return some_of(ids[:NAMES_SHOWN], len(ids))
+
+
+def subject_has(subject: str) -> str:
+    """The start of a sentence about ``subject``. The tools prefix every subject except "here"."""
+    return "this machine has" if subject == HERE else "has"
+
+
+def subject_of(ring: str) -> str:
+    """The subject of a finding on ``ring``."""
+    return f"ring {ring}" if ring else "default ring"

@@ -1,6 +1,6 @@
 """The dashboard application, which applies the feed's events to a view and shows that view.
 
-``health.advice`` interprets the view, each pane draws its own tab, and ``actions`` changes the
+``state.judgement`` interprets the view, each pane draws its own tab, and ``actions`` changes the
 cluster. The feed is polled four times a second, and only the visible pane is drawn. Nothing here
 waits for the cluster.
 """
@@ -26,13 +26,13 @@ from textual.worker import Worker, WorkerCancelled, WorkerFailed, WorkerState
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.dashboard.fmt import visible
-from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.view import Did, Event, RingsJudged, View, reduce
 from trex_paxos.dashboard.tui import actions
 from trex_paxos.dashboard.tui.ending import ending_with_terminal
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
 from trex_paxos.dashboard.tui.ring_watch import RingWatch
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import Did, Event, RingsRead, View, reduce
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
@@ -152,7 +152,7 @@ class DashApp(App[None]):
         self._leaving = asyncio.Event()
         self._speed = 1.0
         self._live: Worker[None] | None = None
-        self._rings = RingWatch(lambda found: self.tell(RingsJudged(self.view.now_ms, found)))
+        self._rings = RingWatch(lambda *found: self.tell(RingsRead(self.view.now_ms, *found)))
         self._groups = GroupWatch(self.tell)
         self.theme = theme
         self.bind("h", "hand_over", description="Hand over", show=admin)
@@ -291,7 +291,7 @@ class DashApp(App[None]):
             top.put(message_picture("note", "opening: joining the stream of the voters …", width))
             self._tabs.show(())
             return
-        verdict = advice.verdict(view)
+        verdict = judgement.verdict(view)
         top.put(verdict_picture(verdict, width))
         trouble.set_class(bool(view.trouble), "-so")
         if view.trouble:

@@ -7,23 +7,12 @@ from typing import Final
 
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import as_markdown
-from trex_paxos.dashboard.health import rules
-from trex_paxos.dashboard.health.advice import (
-    findings,
-    health_of,
-    heard_now,
-    led_since_ms,
-)
+from trex_paxos.dashboard.health.evidence.heard import Span, lag_slots
+from trex_paxos.dashboard.health.evidence.heartbeats import heard_now, led_since_ms
+from trex_paxos.dashboard.health.evidence.majority import LEARNER, Health, listed
 from trex_paxos.dashboard.health.finding import SIGNS, Finding
-from trex_paxos.dashboard.health.rules import (
-    Health,
-    listed,
-)
-from trex_paxos.dashboard.health.view import (
-    Span,
-    View,
-    lag_slots,
-)
+from trex_paxos.dashboard.tui.state.judgement import findings, health_of
+from trex_paxos.dashboard.tui.state.view import View
 
 
 def _open_span(view: View, voter: int) -> Span | None:
@@ -53,7 +42,7 @@ _ROLES: Final = {
     "committed is lost.",
     "polling": "This voter **asks** whether the others still hear a leader. It stands for election "
     "only if a majority does not, so a voter that is merely cut off disturbs nobody.",
-    rules.LEARNER: "This voter **copies the log**: its disk has no vote.",
+    LEARNER: "This voter **copies the log**: its disk has no vote.",
     "follower": "This voter **follows**: it writes what the leader proposes to its disk and "
     "confirms the proposal. Its answer counts towards the majority.",
 }

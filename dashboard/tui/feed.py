@@ -1,6 +1,6 @@
 """The dashboard's source of events: the :class:`Feed` interface, and the live feed.
 
-A feed turns what a listener receives into the events of ``health.view``. ``replay`` is the feed for
+A feed turns what a listener receives into the events of ``state.view``. ``replay`` is the feed for
 recordings.
 
 A feed outlives its listener. If the listener fails (a full disk, a slot of a newer feature level),
@@ -29,18 +29,11 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     decode_value,
 )
-from trex_paxos.dashboard.health.advice import why_no_key
-from trex_paxos.dashboard.health.past import PastAwaited
-from trex_paxos.dashboard.health.view import (
-    SLOTS_MAX,
+from trex_paxos.dashboard.health.evidence.heard import (
     Clock,
-    Event,
-    Fixed,
     Followed,
-    Jumped,
     Opened,
     Reported,
-    SlotSeen,
     Tipped,
     Trouble,
 )
@@ -56,8 +49,11 @@ from trex_paxos.dashboard.tui.recording import (
     SnapshotFrame,
     TipFrame,
 )
+from trex_paxos.dashboard.tui.state.past import PastAwaited
+from trex_paxos.dashboard.tui.state.view import SLOTS_MAX, Event, Fixed, Jumped, SlotSeen
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
+from trex_paxos.listeners.source.key_fetcher import why_no_key
 from trex_paxos.listeners.source.loss import Keep
 from trex_paxos.listeners.store.schema import describe_value
 from trex_paxos.runtime.credentials import TlsFault

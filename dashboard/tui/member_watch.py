@@ -7,7 +7,7 @@ from typing import Final
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.wire.messages import decode_value
-from trex_paxos.dashboard.health.member_moves import Cause, MemberMoved, moved
+from trex_paxos.dashboard.tui.state.member_moves import Cause, MemberMoved, moved
 from trex_paxos.listeners.changes import Lagged, Reset, SlotChanges, Subscription
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.store.schema import describe_value

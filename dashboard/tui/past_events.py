@@ -9,9 +9,9 @@ import msgspec
 
 from trex_paxos.core.metadata.commands import Member, NodeState, with_node
 from trex_paxos.core.wire.messages import Ballot
-from trex_paxos.dashboard.health.member_moves import Cause, moved
-from trex_paxos.dashboard.health.past import PastRead
-from trex_paxos.dashboard.health.view import PastLed
+from trex_paxos.dashboard.health.evidence.heard import PastLed
+from trex_paxos.dashboard.tui.state.member_moves import Cause, moved
+from trex_paxos.dashboard.tui.state.past import PastRead
 from trex_paxos.listeners.listener import Listener
 from trex_paxos.listeners.sql.queries import DEADLINE_MS_MAX
 

@@ -29,8 +29,8 @@ import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.wire.messages import ListenerReport, StreamTip
-from trex_paxos.dashboard.health.past import PastAwaited, PastRead
-from trex_paxos.dashboard.health.view import Followed, PastLed
+from trex_paxos.dashboard.health.evidence.heard import Followed, PastLed
+from trex_paxos.dashboard.tui.state.past import PastAwaited, PastRead
 from trex_paxos.runtime.files import open_stream
 
 MAGIC: Final = b"TxReco"

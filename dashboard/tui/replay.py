@@ -32,13 +32,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     StreamRun,
 )
-from trex_paxos.dashboard.health.past import PastAwaited
-from trex_paxos.dashboard.health.view import (
-    Clock,
-    Did,
-    Event,
-    Opened,
-)
+from trex_paxos.dashboard.health.evidence.heard import Clock, Opened
 from trex_paxos.dashboard.tui.feed import EventInbox, Feed, following
 from trex_paxos.dashboard.tui.recording import (
     EndFrame,
@@ -51,6 +45,8 @@ from trex_paxos.dashboard.tui.recording import (
     SnapshotFrame,
     TipFrame,
 )
+from trex_paxos.dashboard.tui.state.past import PastAwaited
+from trex_paxos.dashboard.tui.state.view import Did, Event
 from trex_paxos.listeners.listener import Listener, ListenerStoppedError, open_listener
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.replica import STORE_FILE

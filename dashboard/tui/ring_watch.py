@@ -7,25 +7,26 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.core.metadata.nodes.transitions import has_nodes
 from trex_paxos.core.metadata.rings import members_of, settings_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.member_troubles import CHECK, suspects
+from trex_paxos.dashboard.health.evidence.evidence import Suspects
 from trex_paxos.dashboard.tui.placement import pause_after
-from trex_paxos.node.health.ring_verdict import RingJudge
+from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdicts
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 
 class RingWatch:
-    """Calls ``tell`` with the findings on unhealthy rings, whenever the findings change."""
+    """Calls ``tell`` with the evidence on unhealthy rings, whenever that changes."""
 
-    def __init__(self, tell: Callable[[tuple[Finding, ...]], None]) -> None:
+    def __init__(self, tell: Callable[[RingVerdicts, tuple[Suspects, ...]], None]) -> None:
         self._tell = tell
         self._judge: Final = RingJudge()
         self._thread: Final = Workers("trex-rings")
         self._state = EMPTY
-        self._found: tuple[Finding, ...] = ()
+        self._stores = RingVerdicts()
+        self._suspects: tuple[Suspects, ...] = ()
         self._next_s = 0.0
         """The monotonic time before which no state is judged; infinite during a judgement."""
 
@@ -37,7 +38,8 @@ class RingWatch:
         """True if the rings in ``state`` should be judged now. The caller must then call
         :meth:`judge`."""
         is_same = state.members is self._state.members and state.config is self._state.config
-        if is_same or not (state.members or self._found) or time.monotonic() < self._next_s:
+        has_rings = state.members or self._stores.rings or self._suspects
+        if is_same or not has_rings or time.monotonic() < self._next_s:
             return False
         self._state, self._next_s = state, float("inf")
         return True
@@ -46,31 +48,31 @@ class RingWatch:
         """Judge the health of the rings in the state that :meth:`takes` has accepted."""
         began_s = time.monotonic()
         # The line must not stay "healthy" while a large ring is laid out.
-        if not self._has_unhealthy_store:
+        if not self._stores.rings:
             await self._publish(only_counts=True)
-        if self._has_unhealthy_store:
+        if self._stores.rings:
             await self._publish(only_counts=False)
         self._next_s = time.monotonic() + pause_after(time.monotonic() - began_s)
 
-    @property
-    def _has_unhealthy_store(self) -> bool:
-        return any(each.check != CHECK for each in self._found)
-
     async def _publish(self, *, only_counts: bool) -> None:
-        work = partial(self._findings, self._state, only_counts=only_counts)
+        work = partial(self._read, self._state, only_counts=only_counts)
         found = await self._thread.run(work, abandon_on_cancel=True)
-        if found != self._found:
-            self._found = found
-            self._tell(found)
+        if found != (self._stores, self._suspects):
+            self._stores, self._suspects = found
+            self._tell(*found)
 
-    def _findings(self, state: MetadataState, *, only_counts: bool) -> tuple[Finding, ...]:
-        found = []
+    def _read(
+        self, state: MetadataState, *, only_counts: bool
+    ) -> tuple[RingVerdicts, tuple[Suspects, ...]]:
+        stores, suspects = [], []
         for name in ("", *state.rings):
             if has_nodes(state, name):
                 ring = name, state.rings, settings_in(state, name), list(members_of(state, name))
                 verdict = self._judge.verdict(*ring, state.config, only_counts=only_counts)
                 if verdict.state != "healthy":
-                    found.append(verdict.finding)
+                    stores.append(verdict)
             else:
-                found += suspects(name, list(members_of(state, name)))
-        return tuple(found)
+                members = list(members_of(state, name))
+                if down := sum(map(is_suspect, members)):
+                    suspects.append(Suspects(name, down, len(members)))
+        return RingVerdicts(tuple(stores)), tuple(suspects)

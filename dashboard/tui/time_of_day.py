@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health.event_log import LogLine, folded
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.tui.state.event_log import folded
+from trex_paxos.dashboard.tui.state.view import View
 
 EVENTS_BEFORE: Final = 3
 """Few enough that a small screen also shows what followed."""

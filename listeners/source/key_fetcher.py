@@ -35,6 +35,7 @@ _TOO_OLD: Final = (
     "it runs TRex 0.5.0 or older, and gives no keys. Upgrade the voters, or bring a folder with "
     "the current keys.toml"
 )
+_REFUSED: Final = "the voters give none"
 
 
 class _NoKeysError(Exception):
@@ -81,7 +82,7 @@ class KeyFetcher:
         state = "its stream key may be outdated" if has_key else "it has no stream key"
         if not self._why_failed:
             return f"{state} yet, and asks the voters"
-        return f"{state}, and the voters give none: {self._why_failed}"
+        return f"{state}, and {_REFUSED}: {self._why_failed}"
 
     def heard(self, leader: int, epochs: Sequence[int] | None, listeners: int) -> None:
         """Note a verified heartbeat of ``leader``, and use the keys with the ``epochs`` that the
@@ -207,3 +208,8 @@ def _summary(failures: dict[int, str]) -> str:
     for voter, why in sorted(failures.items()):
         voters_by_reason.setdefault(why, []).append(str(voter))
     return "; ".join(f"voter {', '.join(ids)}: {why}" for why, ids in voters_by_reason.items())
+
+
+def why_no_key(stream: str) -> str:
+    """Why the voters give a listener no stream key, by its ``status.stream``; "" if they do."""
+    return stream.partition(": ")[2] if _REFUSED in stream else ""

@@ -43,6 +43,9 @@ a typical election."""
 STALL_MS: Final = 2_000
 """A commit, a sync or a vote that has been waited for longer than this is stalled. Even on a busy
 cluster they take far less."""
+SKIPPED_MAX: Final = 3
+"""Maximum number of consecutive snapshots that are skipped while the writer rests after a
+snapshot."""
 BEHIND_SLOTS: Final = 1_000
 """A voter or listener that lacks more slots than this is behind. Such a voter cannot step in when
 another voter fails."""

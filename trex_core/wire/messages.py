@@ -887,6 +887,18 @@ class MemberTrouble(msgspec.Struct, frozen=True, array_like=True, gc=False):
     names: tuple[str, ...] = ()
 
 
+class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How often a voter has refused or put off work for lack of capacity in the last minute.
+
+    Most of that work was of ``kind`` ("reads", "writes", "requests" or "connections"), and was
+    caused by the certificate with the name ``source``.
+    """
+
+    count: Number
+    kind: str
+    source: str
+
+
 class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A voter's status, sent in the voter's stream heartbeat.
 
@@ -978,6 +990,9 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """True if the voter's certificate is due for renewal. None: not reported."""
     stream_epochs: tuple[Number, ...] | None = None
     """The epochs of the leader's stream keys, the one that encrypts first. None: not reported."""
+    late_leases: Number = 0
+    overload: Overload | None = None
+    """Both as in :class:`Status`. Older versions report neither."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1549,18 +1564,6 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True):
     fixed: int
     last_accepted: int
     boot: int
-
-
-class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How often a voter has refused or put off work for lack of capacity in the last minute.
-
-    Most of that work was of ``kind`` ("reads", "writes", "requests" or "connections"), and was
-    caused by the certificate with the name ``source``.
-    """
-
-    count: Number
-    kind: str
-    source: str
 
 
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):

@@ -70,6 +70,14 @@ class _LinkLost(Exception):  # noqa: N818 - named after the event
     """The connection can no longer be used. The message gives the reason."""
 
 
+class NotTrusted(_LinkLost):
+    """TLS has failed, as when the voter rejects this client's certificate."""
+
+
+class HungUp(NotTrusted):
+    """The voter has closed the connection at the sight of a certificate of another authority."""
+
+
 class _TurnedAway(_LinkLost):
     """The voter refuses every request of this client, because the client's certificate was
     revoked, or no rule admits that certificate.
@@ -96,6 +104,7 @@ class _Link(asyncio.BufferedProtocol):
         self._buffer = FrameBuffer(cluster_id, Channel.CLIENT)
         self._read = memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
         self._replies: list[ClientReply] = []
+        self._lost_as: type[_LinkLost] = _LinkLost
         self._lost = ""
         """Why the connection can no longer be used; empty while the connection is usable."""
         self._reader: asyncio.Future[bool] | None = None
@@ -151,6 +160,8 @@ class _Link(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         trouble = "" if exc is None else tls_trouble(exc)
+        if not self._lost and (self._why_mute or trouble):
+            self._lost_as = HungUp if self._why_mute else NotTrusted
         self._lost = self._lost or self._why_mute or trouble or "it closed the connection"
         self._drained.set()
         self.wake()
@@ -179,7 +190,7 @@ class _Link(asyncio.BufferedProtocol):
         connection has ended."""
         await self._drained.wait()
         if self._lost:
-            raise _LinkLost(self._lost)
+            raise self._lost_as(self._lost)
         self.write(requests)
 
     @property
@@ -208,7 +219,7 @@ class _Link(asyncio.BufferedProtocol):
             finally:
                 timer.cancel()
         if self._lost and not self._replies:
-            raise _LinkLost(self._lost)
+            raise self._lost_as(self._lost)
         replies, self._replies = self._replies, []
         return replies
 
@@ -323,7 +334,7 @@ async def _ask_at(
                 reply = await link.ask(request)
     except (_LinkLost, TimeoutError) as error:
         if why := credentials.why_invalid():
-            raise Unavailable(why) from error
+            raise Unavailable(why) from NotTrusted(str(error))
         why = str(error) or str(unknown_name(entry.host) or f"no answer in {deadline_s:.3g} s")
         raise unreachable(entry, why) from error
     if isinstance(reply, Refusal):

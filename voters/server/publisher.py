@@ -117,6 +117,8 @@ def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
         return replace(digest, ending_certificates=())
     if digest.member_troubles:
         return replace(digest, member_troubles=digest.member_troubles[:-1] or None)
+    if digest.overload:
+        return replace(digest, overload=None)
     if digest.used:
         return replace(digest, used=())
     return replace(digest, agreed=None) if digest.agreed else None

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from trex_paxos.core.machine import CaptureAgain, StateUnwritable
 from trex_paxos.core.monitoring.alarms import SNAPSHOT_ADVICE, one_line
 from trex_paxos.core.monitoring.fingerprints import StateHash
+from trex_paxos.core.monitoring.vitals import SKIPPED_MAX
 from trex_paxos.runtime.aio.forks import capture_until_s
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.voters.logs import log
@@ -53,9 +54,6 @@ LONG_REST_S: Final = 2.0
 """If more seconds of the writer's rest between snapshots than this are left, a service's state is
 not even captured: the capture's fork would hold memory for a snapshot that is likely to be skipped.
 """
-SKIPPED_MAX: Final = 3
-"""Maximum number of consecutive snapshots that are skipped while the writer rests after a
-snapshot."""
 STEP_BYTES_MIN: Final = 4 << 20
 """Minimum of the mean bytes of values between two snapshots, however little is retained."""
 WHY_BYTES_MAX: Final = 2000

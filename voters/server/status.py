@@ -472,6 +472,8 @@ class StatusReporter:
             service=service.figures_page(self.state_size, now_s) if service else None,
             used=self._replica.used,
             waits=self.stalls.waits,
+            late_leases=self._recent_late_leases(now_s),
+            overload=self.overload,
             is_archive_down=self.is_archive_down,
             are_credentials_refused=self._credentials.are_files_refused,
             ending_certificates=tuple(

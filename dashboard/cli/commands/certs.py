@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.access import Holder
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.credentials import Keys
-    from trex_paxos.dashboard.health.key_steps import Progress
+    from trex_paxos.dashboard.cli.key_steps import Progress
 
 cert_app = typer.Typer(
     help="Certificates: issue, renew, list, revoke, trust.", no_args_is_help=True
@@ -225,7 +225,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
     from trex_paxos.dashboard.admin.authority import read_authority
-    from trex_paxos.dashboard.health.revoked import read_revoked
+    from trex_paxos.dashboard.health.gather.revoked import read_revoked
     from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
 
@@ -306,7 +306,7 @@ def keys_show(call: Call) -> None:
     import anyio
 
     from trex_paxos.dashboard.admin.authority import read_authority
-    from trex_paxos.dashboard.health.key_steps import read_progress
+    from trex_paxos.dashboard.cli.key_steps import read_progress
 
     cluster, base = call.read_cluster()
     keys = read_authority(base, cluster).keys

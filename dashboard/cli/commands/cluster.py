@@ -7,7 +7,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
@@ -33,13 +33,9 @@ if TYPE_CHECKING:
     from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.admin.successor import OldCluster, Witness
-    from trex_paxos.dashboard.health.rules import Health
-    from trex_paxos.node.health.ring_verdict import RingVerdicts
+    from trex_paxos.dashboard.health.evidence.evidence import Evidence
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.driver.driver import Driver
-
-    _Seen: TypeAlias = tuple[dict[int, Status | Unavailable], Health, RingVerdicts]
-    """What one update of ``trex status`` shows."""
 
 app = typer.Typer()
 
@@ -285,7 +281,7 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.core.request_errors import TrexError, Unavailable
     from trex_paxos.dashboard.admin.successor import Witness
-    from trex_paxos.dashboard.health.revoked import read_revoked
+    from trex_paxos.dashboard.health.gather.revoked import read_revoked
     from trex_paxos.runtime.cluster_file import ADMIN
     from trex_paxos.runtime.net.resolver import until_known
     from trex_paxos.voters.driver.driver import Driver
@@ -337,7 +333,7 @@ def _seed_encoder(
     from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
     from trex_paxos.dashboard.admin.successor import rules_in, witness_of
-    from trex_paxos.dashboard.health.trust_rules import how_to_confirm
+    from trex_paxos.dashboard.health.judge.certificates import how_to_confirm
     from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
@@ -426,11 +422,13 @@ def status(
 def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     """Show the status of one cluster. ``watch`` is the interval and the number of updates."""
     import anyio
+    from msgspec.structs import replace
 
     from trex_paxos.core.request_errors import Unavailable
     from trex_paxos.dashboard.cli import tables
-    from trex_paxos.dashboard.health import status_report
-    from trex_paxos.dashboard.health.revoked import revoked_voters
+    from trex_paxos.dashboard.health.gather.replies import evidence_of, raise_if_untrusted
+    from trex_paxos.dashboard.health.gather.revoked import revoked_voters
+    from trex_paxos.dashboard.health.show import status_report
     from trex_paxos.node.health.ring_probe import VerdictReader
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.runtime.credentials import Credentials
@@ -441,25 +439,26 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
     driver = Driver(cluster, folder)
     reader = VerdictReader(folder, call.deadline_s)
 
-    async def judge(found: dict[int, Status | Unavailable]) -> Health:
+    async def complete(found: dict[int, Status | Unavailable]) -> Evidence:
         revoked = await revoked_voters(driver.cluster, folder, found)
-        return status_report.judge(driver.cluster, found, revoked)
+        return evidence_of(driver.cluster, found, revoked)
 
-    async def ask() -> tuple[dict[int, Status | Unavailable], Health]:
+    async def ask() -> tuple[dict[int, Status | Unavailable], Evidence]:
         found = await ask_statuses(driver, call.deadline_s)
-        return found, await judge(found)
+        return found, await complete(found)
 
-    async def ask_until_current() -> tuple[dict[int, Status | Unavailable], Health]:
+    async def ask_until_current() -> tuple[dict[int, Status | Unavailable], Evidence]:
         """Ask all voters. Then ask those that answered a second time if their answers grew old
         during the wait for the others, or if the leader may not yet have noticed the loss of the
         majority.
         """
         began_s = anyio.current_time()
-        found, judged = await ask()
+        found, evidence = await ask()
+        judged = evidence.health
         answered = [voter for voter, each in found.items() if not isinstance(each, Unavailable)]
         is_old = anyio.current_time() > began_s + 2 * STATUS_S and len(answered) < len(found)
         if not (is_old or (judged.serves and judged.writes is None)):
-            return found, judged
+            return found, evidence
 
         async def ask_again(voter: int) -> None:
             try:
@@ -472,35 +471,34 @@ def _status(call: Call, watch: tuple[float, int] | None = None) -> None:
         async with anyio.create_task_group() as group:
             for voter in answered:
                 group.start_soon(ask_again, voter)
-        return found, await judge(found)
+        return found, await complete(found)
 
-    async def ask_all() -> _Seen:
-        found, judged = await (ask() if watch else ask_until_current())
-        return found, judged, await reader.read(driver.cluster, found, judged)
+    async def ask_all() -> Evidence:
+        found, evidence = await (ask() if watch else ask_until_current())
+        if not watch:
+            raise_if_untrusted(found, Credentials(folder, cluster.cluster_id_bytes))
+        return replace(evidence, stores=await reader.read(driver.cluster, evidence))
 
-    def show(found: dict[int, Status | Unavailable], judged: Health, rings: RingVerdicts) -> None:
+    def show(evidence: Evidence) -> None:
         if call.as_json:
-            rows = status_report.status_json(found, judged)
-            call.show([row | {"rings": rings.as_json()} for row in rows])
+            call.show(status_report.status_json(evidence))
         else:
-            tables.show_status(driver.cluster, found, judged, rings)
+            tables.show_status(evidence)
 
     if watch:
-        anyio.run(_watch_status, driver, ask_all, show, *watch, call.as_json)
+        anyio.run(_watch_status, ask_all, show, *watch, call.as_json)
         return
-    found, judged, rings = anyio.run(ask_all)
-    status_report.raise_if_untrusted(found, Credentials(folder, cluster.cluster_id_bytes))
+    evidence = anyio.run(ask_all)
     with reader_may_leave():
-        show(found, judged, rings)
+        show(evidence)
     # Rings do not count: scripts wait for exit code 0 before they start a ring's nodes.
-    if not judged.serves:
+    if not evidence.health.serves:
         raise typer.Exit(NO_QUORUM)
 
 
 async def _watch_status(
-    driver: Driver,
-    ask: Callable[[], Awaitable[_Seen]],
-    show: Callable[[dict[int, Status | Unavailable], Health, RingVerdicts], None],
+    ask: Callable[[], Awaitable[Evidence]],
+    show: Callable[[Evidence], None],
     interval_s: float,
     count: int,
     as_json: bool,
@@ -511,7 +509,7 @@ async def _watch_status(
     if as_json:
         while count == 0 or updates < count:
             updates += 1
-            show(*await ask())
+            show(await ask())
             sys.stdout.flush()
             if updates != count:
                 await anyio.sleep(interval_s)
@@ -525,8 +523,7 @@ async def _watch_status(
     with Live(console=console, auto_refresh=False) as live:
         while count == 0 or updates < count:
             updates += 1
-            found, judged, rings = await ask()
-            drawn = tables.status_table(driver.cluster, found, judged, console.width, rings)
+            drawn = tables.status_table(await ask(), console.width)
             live.update(drawn, refresh=True)
             if updates != count:
                 await anyio.sleep(interval_s)
@@ -568,8 +565,8 @@ def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
 
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.request_errors import Unauthorized
-    from trex_paxos.dashboard.health import doctor as checks
-    from trex_paxos.dashboard.health.probes import gather
+    from trex_paxos.dashboard.health.gather.probes import gather
+    from trex_paxos.dashboard.health.show import doctor as checks
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
 

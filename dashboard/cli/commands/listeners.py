@@ -19,7 +19,7 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.dashboard.health.listener_survey import Survey
+    from trex_paxos.dashboard.health.gather.listener_survey import Survey
     from trex_paxos.voters.client import Client
 
 app = typer.Typer()
@@ -66,7 +66,7 @@ def listeners(
 
 async def _list(client: Client, call: Call) -> None:
     from trex_paxos.core.stream.census import Doubt
-    from trex_paxos.dashboard.health.listener_survey import Survey
+    from trex_paxos.dashboard.health.gather.listener_survey import Survey
 
     survey = Survey(client.driver)
     await survey.look()
@@ -76,7 +76,7 @@ async def _list(client: Client, call: Call) -> None:
 
 
 async def _wait(client: Client, call: Call, slot: int | None, wait_s: float) -> None:
-    from trex_paxos.dashboard.health.listener_survey import Survey
+    from trex_paxos.dashboard.health.gather.listener_survey import Survey
     from trex_paxos.voters.driver.driver import newest_slot
 
     survey = Survey(client.driver)
@@ -92,7 +92,7 @@ async def _wait(client: Client, call: Call, slot: int | None, wait_s: float) -> 
 
 
 def _show(survey: Survey, call: Call, slot: int | None) -> None:
-    from trex_paxos.dashboard.health import listener_report
+    from trex_paxos.dashboard.health.show import listener_report
 
     rows = listener_report.rows(survey, slot, as_json=call.as_json)
     if rows or call.as_json:

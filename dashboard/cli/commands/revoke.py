@@ -63,8 +63,8 @@ def cert_revoke(
         serials_known,
         serials_of,
     )
-    from trex_paxos.dashboard.health.revoked import has_own_machine
     from trex_paxos.voters.driver.driver import Driver
+    from trex_paxos.voters.machines import has_own_machine
 
     cluster, base = call.read_cluster()
     serials = frozenset(serials_of(base, who, cluster.cluster_id_bytes))
@@ -209,7 +209,7 @@ def _revoke_in_files(
     import anyio
 
     from trex_paxos.core.request_errors import Unavailable
-    from trex_paxos.dashboard.health.revoked import ask_lists, joined
+    from trex_paxos.dashboard.health.gather.revoked import ask_lists, joined
     from trex_paxos.runtime.credentials import Credentials
 
     folder = call.credentials_folder(call.read_cluster()[1])
@@ -258,7 +258,7 @@ async def _revoke_at_each(
     import anyio
 
     from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
-    from trex_paxos.dashboard.health.revoked import ask_lists, joined
+    from trex_paxos.dashboard.health.gather.revoked import ask_lists, joined
 
     missing: dict[int, TrexError] = {
         voter: TrexError("it runs an older version of TRex, which keeps no such list")

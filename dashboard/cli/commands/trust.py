@@ -160,7 +160,7 @@ async def _write_rule(
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
     from trex_paxos.core.request_errors import Rejected, TrexError
     from trex_paxos.dashboard.admin.trust import RULES_MAX
-    from trex_paxos.dashboard.health.trust_rules import read_rules
+    from trex_paxos.dashboard.health.gather.trust_rules import read_rules
 
     for _ in range(WRITES_MAX):
         rules, slots = await read_rules(client)
@@ -188,8 +188,8 @@ async def _write_rule(
 async def _voters_for_admin(call: Call, client: Client) -> dict[int, Status | Unavailable]:
     """The status of each voter. Exits unless the user is an admin of a cluster that has keys."""
     from trex_paxos.dashboard.cli.commands.cluster import ask_statuses
-    from trex_paxos.dashboard.health.revoked import has_own_machine
     from trex_paxos.voters.driver.driver import grant_held_by
+    from trex_paxos.voters.machines import has_own_machine
 
     # A certificate with read prefixes would get an empty list, and no refusal.
     if (grant := grant_held_by(client.driver)).role != "admin":
@@ -251,7 +251,7 @@ def _say_dropped(old: Rule | None, new_text: str) -> None:
 
 
 def _off_words(name: str) -> str:
-    from trex_paxos.dashboard.health.trust_rules import how_to_confirm
+    from trex_paxos.dashboard.health.judge.certificates import how_to_confirm
 
     return f"The rule {name!r} is off since a restore. {how_to_confirm(name)}"
 
@@ -259,7 +259,7 @@ def _off_words(name: str) -> str:
 async def _remove(call: Call, client: Client, name: str) -> Rows:
     from trex_paxos.core.access.outside import RULE_PREFIX
     from trex_paxos.dashboard.admin.trust import may_compete
-    from trex_paxos.dashboard.health.trust_rules import read_rules
+    from trex_paxos.dashboard.health.gather.trust_rules import read_rules
 
     await _voters_for_admin(call, client)
     rules, slots = await read_rules(client)
@@ -308,7 +308,7 @@ def _follows(rule: Rule) -> bool:
 async def cert_rules(client: Client, call: Call) -> None:
     """List the rules for other authorities, in the order in which they decide, and the names that
     are shut out."""
-    from trex_paxos.dashboard.health.trust_rules import read_rules, read_shut_out
+    from trex_paxos.dashboard.health.gather.trust_rules import read_rules, read_shut_out
 
     await _voters_for_admin(call, client)
     rules, _ = await read_rules(client)
@@ -332,7 +332,7 @@ async def cert_rules(client: Client, call: Call) -> None:
 
 
 def _rule_row(call: Call, name: str, rules: OutsideRules) -> dict[str, object]:
-    from trex_paxos.dashboard.health.trust_rules import authorities_of
+    from trex_paxos.dashboard.health.judge.certificates import authorities_of
     from trex_paxos.runtime.credentials import date
 
     rule = rules.rules[name]
@@ -403,8 +403,7 @@ async def _say_left_behind(client: Client, name: str) -> None:
     data, and --undo could not bring the member back."""
     from trex_paxos.core.errors import quoted
     from trex_paxos.core.request_errors import TrexError
-    from trex_paxos.dashboard.health.shut_out_members import read_left_behind
-    from trex_paxos.dashboard.health.trust_rules import read_rules
+    from trex_paxos.dashboard.health.gather.trust_rules import read_left_behind, read_rules
 
     try:
         rules, _ = await read_rules(client)
@@ -423,7 +422,7 @@ async def _shut_out(client: Client, name: str) -> int:
     """Write the key that shuts out ``name``, and return the slot."""
     from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
     from trex_paxos.dashboard.admin.trust import SHUT_OUTS_MAX, why_no_holder
-    from trex_paxos.dashboard.health.trust_rules import read_rules, read_shut_out
+    from trex_paxos.dashboard.health.gather.trust_rules import read_rules, read_shut_out
 
     rules, _ = await read_rules(client)
     if why := why_no_holder(name, rules):

@@ -19,7 +19,7 @@ from trex_paxos.dashboard.cli.common import (
 
 if TYPE_CHECKING:
     from trex_paxos.core.wire.messages import Levels, Status
-    from trex_paxos.dashboard.health.feature_levels import NodeLevels, Upgrade
+    from trex_paxos.dashboard.health.judge.feature_levels import NodeLevels, Upgrade
     from trex_paxos.voters.client import Client
 
 upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
@@ -60,7 +60,7 @@ async def judge_levels(
     if no voter answers.
     """
     from trex_paxos.core.wire.messages import Status
-    from trex_paxos.dashboard.health import feature_levels
+    from trex_paxos.dashboard.health.judge import feature_levels
 
     found = await client.driver.statuses(call.deadline_s)
     known = [each for each in found.values() if isinstance(each, Status)]
@@ -81,7 +81,7 @@ async def _show(client: Client, call: Call) -> None:
     import msgspec
 
     from trex_paxos.dashboard.fmt import visible
-    from trex_paxos.dashboard.health import feature_levels
+    from trex_paxos.dashboard.health.judge import feature_levels
 
     nodes, more, judged, service = await judge_levels(client, call)
     if call.as_json:
@@ -117,7 +117,7 @@ async def _listeners(client: Client, known: list[Status], deadline_s: float) -> 
     Empty if all voters are too old to report levels. ``known`` has the statuses of the voters that
     have answered."""
     from trex_paxos.core.wire.messages import Levels
-    from trex_paxos.dashboard.health import feature_levels
+    from trex_paxos.dashboard.health.judge import feature_levels
 
     able = [each for each in known if each.level_known]
     if not able:

@@ -23,7 +23,7 @@ from trex_paxos.dashboard.cli.common import (
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.core.wire.messages import Eras, Status
-    from trex_paxos.dashboard.health.rules import Health
+    from trex_paxos.dashboard.health.evidence.majority import Health
     from trex_paxos.voters.client import Client, Unavailable
     from trex_paxos.voters.client.change_voters import Copied
 
@@ -60,14 +60,14 @@ def voters(
     import anyio
 
     from trex_paxos.dashboard import fmt
-    from trex_paxos.dashboard.health import status_report
+    from trex_paxos.dashboard.health.gather.replies import evidence_of
     from trex_paxos.runtime.cluster_file import reading_credentials
     from trex_paxos.voters.driver.driver import Driver
 
     cluster, base = call.read_cluster()
     driver = Driver(cluster, reading_credentials(base, call.credentials))
     found = anyio.run(ask_statuses, driver, call.deadline_s)
-    judged = status_report.judge(driver.cluster, found)
+    judged = evidence_of(driver.cluster, found).health
     if all(each.is_silent for each in judged.voters):
         end(NO_QUORUM, f"unavailable: {next(iter(found.values()))}")
     if toml:
@@ -138,7 +138,7 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
     """Add the voters at ``places`` (HOST:PORT), remove the voters with the ids ``gone``, and print
     the result. A place of None stands for the address of the removed voter.
     """
-    from trex_paxos.dashboard.health import status_report
+    from trex_paxos.dashboard.health.gather.replies import evidence_of
     from trex_paxos.voters.client import NoQuorum, OutcomeUnknown, Rejected, Unavailable
     from trex_paxos.voters.client.change_voters import address_of, change_voters
 
@@ -167,7 +167,7 @@ def _change(call: Call, places: list[str] | list[str | None], gone: list[int]) -
         done = True
         progress.end()
         found = await ask_statuses(client.driver, min(deadline_s, DEADLINE))
-        judged = status_report.judge(client.driver.cluster, found)
+        judged = evidence_of(client.driver.cluster, found).health
         if call.as_json:
             call.show(_rows(client.driver.cluster, found, judged, as_json=True))
             return
@@ -306,15 +306,15 @@ def _rows(
 
 def _words(found: dict[int, Status | Unavailable], judged: Health) -> list[str]:
     """Lines on the problems of each voter, and on how many voters may fail."""
-    from trex_paxos.dashboard.health import status_report
+    from trex_paxos.dashboard.health.judge.voters import coming, eras_of
 
     lines = [
         f"Voter {each.voter} {cause.words}. {cause.advice}"
         for each in judged.voters
         for cause in each.causes
     ]
-    eras = status_report.eras_of(found)
-    lines += status_report.coming(eras)
+    eras = eras_of(found)
+    lines += (f"{each}." for each in coming(eras))
     if eras is None:
         return [*lines, "The voters cannot be changed: they run an older version, or never ran."]
     if not judged.has_majority:

@@ -149,7 +149,7 @@ async def _watch(call: Call, since: int | None, kind: str | None, prefix: str, c
         try:
             await listener.wait_ready(call.deadline_s)
         except DeadlineError:
-            from trex_paxos.dashboard.health.advice import why_no_key
+            from trex_paxos.listeners.source.key_fetcher import why_no_key
 
             if why := why_no_key(listener.status.stream):
                 end(NO_QUORUM, f"This process cannot follow the cluster: {why}")

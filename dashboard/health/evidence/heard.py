@@ -1,9 +1,7 @@
-"""The dashboard's state: one immutable :class:`View`, advanced only by ``reduce(view, event)``.
+"""What an observer knows from the stream: one immutable :class:`Heard`, advanced by :func:`hear`.
 
-Pure: no Textual, no socket, no clock. Time comes from ``at_ms`` of the events. That is the
-observer's wall clock in milliseconds, advanced by a monotonic clock so that it never goes back. A
-view has a bounded size, whatever events arrive and in whatever order. ``advice`` interprets the
-view.
+Time comes from ``at_ms`` of the events. That is the observer's wall clock in milliseconds, advanced
+by a monotonic clock so that it never goes back. The size is bounded, whatever events arrive.
 """
 
 from __future__ import annotations
@@ -28,20 +26,10 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health.event_log import LogLine, inserted, shortened
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.member_moves import MemberMoved
-from trex_paxos.dashboard.health.past import PastAwaited, PastRead, with_past
-from trex_paxos.dashboard.health.rules import LEARNER
-from trex_paxos.dashboard.health.service_view import ServiceView, with_page
-from trex_paxos.partitions.core.view import GroupInfo
+from trex_paxos.dashboard.health.evidence.majority import LEARNER
 
 SPANS_MAX: Final = 4_000
 """Maximum number of spans (periods of one voter in one role) kept for the ballot timeline."""
-SLOTS_MAX: Final = 128
-"""Maximum number of recent slots kept."""
-SECONDS_MAX: Final = 600
-"""Seconds of history kept for rates and latencies."""
 OVERDUE_INTERVALS: Final = 2
 """A listener's report is overdue after this many mean reporting intervals."""
 LISTENERS_MAX: Final = 4_096
@@ -74,14 +62,36 @@ FORGET_MS: Final = 600_000
 """A listener that has not been heard from for longer than this is forgotten."""
 LEFT_MS: Final = 120_000
 """For this time after a listener has left, other nodes' reports about that listener are ignored."""
-VOTER_LINES_MAX: Final = 120
-"""Maximum lines a minute about voters in the event log, so that a flood does not push out the other
-lines."""
 SNAPSHOT_LINE_MS: Final = 60_000
 """Minimum time between two log lines about snapshots, which are frequent under load."""
 PAST_WHY: Final = "seen in the slots it proposed"
 """The reason that the timeline shows for a leadership from before watching began."""
-_FREE_BYTES_MIN: Final = JournalConfig().free_bytes_min
+CHARS_MAX: Final = 200
+"""Untrusted texts are truncated to this many characters."""
+
+
+class LogLine(msgspec.Struct, frozen=True):
+    """A line of the event log.
+
+    ``level`` is "info", "good", "warn" or "bad". ``subject`` is what the line is about: "voter 3",
+    "listener cache-17", "member …" or "dashboard".
+    """
+
+    at_ms: int
+    level: str
+    subject: str
+    words: str
+    summary: str = ""
+    """What is said of many such lines, as in "25 members *joined*"; "" if the line stays alone."""
+    zone: str = ""
+    is_gone: bool = False
+    """True if the event has removed a member."""
+    is_election: bool = False
+    """True if a voter has become the leader."""
+    is_provisional: bool = False
+    """True if the line is only of use until the history has been read."""
+    parts: tuple[LogLine, ...] = ()
+    """The like lines that this line stands for, the oldest first."""
 
 
 # --- events -----------------------------------------------------------------------------------
@@ -99,15 +109,13 @@ class Opened(msgspec.Struct, frozen=True, tag=True):
     election_ms: int
     """The longest election timeout, in milliseconds."""
     source: str
-    free_bytes_min: int = _FREE_BYTES_MIN
-    """A voter with less free disk space accepts no writes."""
+    journal: JournalConfig = JournalConfig()
 
     @classmethod
     def of(cls, at_ms: int, cluster: ClusterConfig, source: str) -> Opened:
         """The event for the cluster that a cluster file describes."""
         election_ms = cluster.timing.tick_ms * cluster.timing.election_ticks_max
-        free_bytes_min = cluster.journal.free_bytes_min
-        return cls(at_ms, cluster.name, cluster.voter_ids, election_ms, source, free_bytes_min)
+        return cls(at_ms, cluster.name, cluster.voter_ids, election_ms, source, cluster.journal)
 
 
 class Tipped(msgspec.Struct, frozen=True, tag=True):
@@ -119,33 +127,6 @@ class Tipped(msgspec.Struct, frozen=True, tag=True):
     at_ms: int
     voter: int
     tip: StreamTip
-
-
-class SlotSeen(msgspec.Struct, frozen=True):
-    """A committed slot, decoded as far as one line of the screen needs.
-
-    ``kind`` is as in the table ``commits``.
-    """
-
-    slot: int
-    kind: str
-    key: str
-    size_bytes: int
-    ballot: Ballot
-    """The ballot under which the slot's value was first proposed."""
-
-
-class Fixed(msgspec.Struct, frozen=True, tag=True):
-    """The slots ``first``..``last`` were delivered as ``Fixed`` (committed).
-
-    The event covers the slots since the previous such event. ``newest`` has the details of the last
-    slots, at most SLOTS_MAX, in ascending order.
-    """
-
-    at_ms: int
-    first: int
-    last: int
-    newest: tuple[SlotSeen, ...]
 
 
 class Reported(msgspec.Struct, frozen=True, tag=True):
@@ -167,17 +148,6 @@ class Followed(msgspec.Struct, frozen=True, tag=True):
     counters: dict[str, int]
     level: int = 0
     """The cluster's feature level; 0 in older recordings."""
-
-
-class Jumped(msgspec.Struct, frozen=True, tag=True):
-    """The dashboard's listener skipped slots by installing a snapshot.
-
-    The details of those slots are unknown.
-    """
-
-    at_ms: int
-    from_slot: int
-    to_slot: int
 
 
 class PastLed(msgspec.Struct, frozen=True, tag=True):
@@ -207,49 +177,7 @@ class Trouble(msgspec.Struct, frozen=True, tag=True):
     text: str
 
 
-class RingsJudged(msgspec.Struct, frozen=True, tag=True):
-    """The event with the ``findings`` on the rings that are not healthy now."""
-
-    at_ms: int
-    findings: tuple[Finding, ...]
-
-
-class GroupsJudged(msgspec.Struct, frozen=True, tag=True):
-    """The ``groups`` of workers as they are now, and the ``findings`` on them."""
-
-    at_ms: int
-    groups: tuple[GroupInfo, ...]
-    findings: tuple[Finding, ...]
-
-
-class Did(msgspec.Struct, frozen=True, tag=True):
-    """The operator performed an action in the dashboard.
-
-    ``words`` describes the action and the outcome.
-    """
-
-    at_ms: int
-    good: bool
-    words: str
-
-
-Event: TypeAlias = (
-    Opened
-    | Tipped
-    | Fixed
-    | Reported
-    | Followed
-    | Jumped
-    | MemberMoved
-    | PastLed
-    | PastAwaited
-    | PastRead
-    | Clock
-    | Trouble
-    | RingsJudged
-    | GroupsJudged
-    | Did
-)
+Signal: TypeAlias = Opened | Tipped | Reported | Followed | PastLed | Clock | Trouble
 
 
 # --- the view ---------------------------------------------------------------------------------
@@ -310,19 +238,6 @@ class Span(msgspec.Struct, frozen=True):
     why: str
 
 
-class Second(msgspec.Struct, frozen=True):
-    """The statistics of one second.
-
-    ``commits`` is the number of slots committed in that second. The percentiles are the newest
-    commit latencies that the leader reported (µs; 0: unknown).
-    """
-
-    at_s: int
-    commits: int
-    p50_us: int
-    p99_us: int
-
-
 class ListenerView(msgspec.Struct, frozen=True):
     """The last known state of a listener, reported by itself (``direct``) or in a voter's
     heartbeat.
@@ -345,8 +260,8 @@ class ListenerView(msgspec.Struct, frozen=True):
     """
 
 
-class View(msgspec.Struct, frozen=True):
-    """Everything that the dashboard shows. Start with ``View()`` and the event :class:`Opened`."""
+class Heard(msgspec.Struct, frozen=True):
+    """What an observer has heard. Start with ``Heard()`` and the event :class:`Opened`."""
 
     now_ms: int = 0
     since_ms: int = 0
@@ -354,27 +269,21 @@ class View(msgspec.Struct, frozen=True):
     cluster: str = ""
     source: str = ""
     election_ms: int = 1000
-    free_bytes_min: int = _FREE_BYTES_MIN
+    journal: JournalConfig = JournalConfig()
     voters: tuple[VoterView, ...] = ()
     """The voters in order of id, from the cluster file until a voter reports the current set."""
     spans: tuple[Span, ...] = ()
     """The periods that each voter spent in one role, ascending by (from_ms, voter)."""
-    slots: tuple[SlotSeen, ...] = ()
-    """The most recently delivered slots, in ascending order."""
-    fixed_ms: int | None = None
-    """When the last slot was delivered."""
-    seconds: tuple[Second, ...] = ()
-    """The statistics of each second, ascending and without gaps, up to the current second."""
     listeners: Map[tuple[str, int], ListenerView] = Map()
     """The known listeners, by (name, instance)."""
-    log: tuple[LogLine, ...] = ()
-    """The event log, the oldest line first."""
+    news: tuple[LogLine, ...] = ()
+    """What the last event has changed, for an event log."""
     followed: Followed | None = None
     trouble: str = ""
     led: Ballot = NO_BALLOT
     """The highest ballot known to have led."""
     counted: int = 0
-    """Slots up to this one are counted in ``seconds``, or were committed while nobody watched."""
+    """Slots up to this one are counted in the rate, or were committed while nobody watched."""
     left: Map[tuple[str, int], int] = Map()
     """The listeners that announced their shutdown, and when."""
     swept_s: int = 0
@@ -383,16 +292,9 @@ class View(msgspec.Struct, frozen=True):
     """The newest snapshot that any voter reported."""
     snapshot_ms: int | None = None
     """When a snapshot was last logged."""
-    voter_lines: tuple[int, int] = (0, 0)
-    """The current minute, and the number of log lines about voters in that minute."""
     resumed_ms: int = 0
     """When the observer resumed after its last pause, which lasted ``paused_ms``."""
     paused_ms: int = 0
-    service: ServiceView | None = None
-    rings: tuple[Finding, ...] = ()
-    """The findings about the rings that are not healthy."""
-    groups: tuple[GroupInfo, ...] = ()
-    group_findings: tuple[Finding, ...] = ()
 
     def voter(self, voter: int) -> VoterView | None:
         """The voter with that id; None if there is none."""
@@ -408,6 +310,11 @@ class View(msgspec.Struct, frozen=True):
         """The highest slot that any voter reported as committed."""
         return max((each.tip.tip_slot for each in self.voters if each.tip), default=0)
 
+    @property
+    def commits_per_s(self) -> int:
+        """The rate of commits; 0 for an observer that counts no slots."""
+        return 0
+
 
 _with: Final = msgspec.structs.replace
 
@@ -418,68 +325,52 @@ def silent_after_ms(voter: VoterView) -> int:
     return LEADER_SILENT_MS if leads else VOTER_SILENT_MS
 
 
-def awaited_ms(view: View, voter: VoterView) -> int:
+def awaited_ms(view: Heard, voter: VoterView) -> int:
     """The time since which a first heartbeat of ``voter`` has been expected."""
     return max(view.since_ms, voter.seated_ms)
 
 
-def behind_slots(view: View) -> int:
+def behind_slots(view: Heard) -> int:
     """The lag in slots above which a node is behind.
 
     The limit grows with the commit rate, because more slots are then in flight.
     """
-    return BEHIND_SLOTS + (view.seconds[-2].commits if len(view.seconds) > 1 else 0)
+    return BEHIND_SLOTS + view.commits_per_s
 
 
-def reduce(view: View, event: Event) -> View:  # noqa: C901 - one case for each event
-    """The view after ``event``. Never raises. An event that is older than what the view already has
-    changes nothing."""
-    if event.at_ms > view.now_ms:
-        paused_ms = event.at_ms - view.now_ms
-        view = _with(view, now_ms=event.at_ms)
+def advanced(view: Heard, at_ms: int) -> Heard:
+    """``view`` at the time ``at_ms``, unless it is later already."""
+    if at_ms > view.now_ms:
+        paused_ms = at_ms - view.now_ms
+        view = _with(view, now_ms=at_ms)
         if paused_ms > PAUSED_MS and view.voters:
-            view = _with(view, resumed_ms=event.at_ms, paused_ms=paused_ms)
+            view = _with(view, resumed_ms=at_ms, paused_ms=paused_ms)
             text = f"was paused for {fmt.age(paused_ms)} and received nothing"
-            view = _log(view, event.at_ms, "info", "dashboard", text)
+            view = _log(view, at_ms, "info", "dashboard", text)
+    return view
+
+
+def hear(view: Heard, event: Signal) -> Heard:
+    """``view`` after ``event``. Never raises. An outdated event changes nothing."""
+    view = advanced(_with(view, news=()) if view.news else view, event.at_ms)
     match event:
         case Tipped():
             return _tipped(view, event)
         case Clock():
             return _clock(view)
-        case Fixed():
-            return _fixed(view, event)
         case Reported():
             return _reported(view, event.report, event.at_ms, direct=True)
         case Followed():
             return _followed(view, event)
         case Opened():
             return _opened(view, event)
-        case Jumped():
-            about = f"{fmt.count(event.from_slot + 1)} to {fmt.count(event.to_slot)}"
-            text = f"took slots {about} from a snapshot: their details are not known here"
-            is_start = not event.from_slot
-            return _log(view, event.at_ms, "info", "dashboard", text, is_provisional=is_start)
-        case MemberMoved():
-            return _add_line(view, event.line(earliest_ms=view.since_ms))
-        case PastAwaited():
-            return _add_line(view, event.line())
-        case PastRead():
-            leaders = ((span.ballot, span.from_ms) for span in view.spans if span.role == "leader")
-            return _with(view, log=with_past(view.log, event, leaders, view.since_ms))
         case PastLed():
             return _past_led(view, event)
         case Trouble():
             return _trouble(view, event)
-        case RingsJudged():
-            return _with(view, rings=event.findings)
-        case GroupsJudged():
-            return _with(view, groups=event.groups, group_findings=event.findings)
-        case Did():
-            level = "good" if event.good else "bad"
-            return _log(view, event.at_ms, level, "dashboard", shortened(event.words))
 
 
-def _opened(view: View, event: Opened) -> View:
+def _opened(view: Heard, event: Opened) -> Heard:
     known = {each.voter: each for each in view.voters}
     again = known.keys() == set(event.voters) and view.cluster == event.cluster
     voters = tuple(known.get(each) or VoterView(each) for each in sorted(set(event.voters)))
@@ -489,12 +380,12 @@ def _opened(view: View, event: Opened) -> View:
         cluster=event.cluster,
         source=event.source,
         election_ms=max(1, event.election_ms),
-        free_bytes_min=event.free_bytes_min,
+        journal=event.journal,
         voters=voters,
     )
 
 
-def _seated(view: View, tip: StreamTip, at_ms: int) -> View:
+def _seated(view: Heard, tip: StreamTip, at_ms: int) -> Heard:
     """Adopt the set of voters that the heartbeat ``tip`` lists, unless another voter has reported a
     higher committed slot."""
     ids = tuple(sorted(set(tip.digest.voters)))
@@ -506,7 +397,7 @@ def _seated(view: View, tip: StreamTip, at_ms: int) -> View:
     return _log(_with(view, voters=voters), at_ms, "info", "cluster", text)
 
 
-def _followed(view: View, event: Followed) -> View:
+def _followed(view: Heard, event: Followed) -> Heard:
     before = view.followed
     if before is not None and event.at_ms < before.at_ms:
         return view
@@ -521,7 +412,7 @@ def _followed(view: View, event: Followed) -> View:
     return _log(view, event.at_ms, "warn", "dashboard", text, is_provisional=True)
 
 
-def _trouble(view: View, event: Trouble) -> View:
+def _trouble(view: Heard, event: Trouble) -> Heard:
     text = shortened(event.text)
     if text == view.trouble:
         return view
@@ -535,29 +426,19 @@ def _trouble(view: View, event: Trouble) -> View:
 
 
 def _log(
-    view: View, at_ms: int, level: str, subject: str, text: str, *, is_provisional: bool = False
-) -> View:
+    view: Heard, at_ms: int, level: str, subject: str, text: str, *, is_provisional: bool = False
+) -> Heard:
     return _add_line(view, LogLine(at_ms, level, subject, text, is_provisional=is_provisional))
 
 
-def _add_line(view: View, line: LogLine) -> View:
-    """Add a line to the event log. Lines about voters have a quota for each minute: one notice
-    replaces the first line beyond the quota, and further lines are dropped."""
-    if line.subject.startswith("voter "):
-        minute, had = view.voter_lines
-        had = had + 1 if minute == view.now_ms // 60_000 else 1
-        view = _with(view, voter_lines=(view.now_ms // 60_000, had))
-        if had > VOTER_LINES_MAX + 1:
-            return view
-        if had > VOTER_LINES_MAX:
-            line = LogLine(line.at_ms, "info", "dashboard", "too many voter events to list")
-    return _with(view, log=inserted(view.log, [line]))
+def _add_line(view: Heard, line: LogLine) -> Heard:
+    return _with(view, news=(*view.news, line))
 
 
 # --- voters -----------------------------------------------------------------------------------
 
 
-def _set(view: View, voter: VoterView) -> View:
+def _set(view: Heard, voter: VoterView) -> Heard:
     return _with(
         view,
         voters=tuple(voter if each.voter == voter.voter else each for each in view.voters),
@@ -599,7 +480,7 @@ def _rank(digest: VoterDigest) -> tuple[bool, int]:
     return (digest.role != LEARNER, digest.fixed)
 
 
-def _tipped(view: View, event: Tipped) -> View:
+def _tipped(view: Heard, event: Tipped) -> Heard:
     known = view.voter(event.voter)
     if known is None:
         return view
@@ -613,7 +494,7 @@ def _tipped(view: View, event: Tipped) -> View:
     return _with_tip(view, known, event)
 
 
-def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
+def _with_tip(view: Heard, known: VoterView, event: Tipped) -> Heard:
     """Apply a heartbeat from the disk that ``known`` describes."""
     tip, digest, name = event.tip, event.tip.digest, f"voter {event.voter}"
     if _is_old(known, digest):
@@ -624,7 +505,7 @@ def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
         view = _fall_silent(view, known, at_ms)
         known = view.voter(event.voter) or known
     first = known.tip is None
-    if first or _is_out_of_touch(view):
+    if first or is_out_of_touch(view):
         view = _with(view, counted=max(view.counted, tip.tip_slot))
     if not first and digest.boot > known.boot:
         view = _restarted(view, known, digest, at_ms)
@@ -671,14 +552,12 @@ def _with_tip(view: View, known: VoterView, event: Tipped) -> View:
     view = _merge_transitions(view, known, digest, at_ms)
     view = _settled(view, event.voter, tip, at_ms)
     view = _seated(view, tip, at_ms)
-    if digest.service is not None:
-        view = _with(view, service=with_page(view.service, tip.ballot, digest.service, at_ms))
     for row in digest.listeners.rows:
         view = _reported(view, row.report, at_ms - max(0, row.age_ms), direct=False)
     return view
 
 
-def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
+def _rolled_back(view: Heard, known: VoterView, event: Tipped) -> Heard:
     """Ignore an outdated heartbeat, but note if it shows that the voter's disk was rolled back.
 
     A recent heartbeat with a low boot number (the count of the voter's starts) means that the disk
@@ -698,7 +577,7 @@ def _rolled_back(view: View, known: VoterView, event: Tipped) -> View:
     return _log(view, event.at_ms, "bad", f"voter {known.voter}", text)
 
 
-def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
+def _restarted(view: Heard, known: VoterView, digest: VoterDigest, at_ms: int) -> Heard:
     """Record the restart of a voter.
 
     The voter's changes of role are numbered from 1 again, and the time from the last heartbeat
@@ -720,7 +599,7 @@ def _restarted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) ->
     return _log(view, at_ms, "warn", f"voter {known.voter}", text)
 
 
-def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
+def _noted(view: Heard, known: VoterView, digest: VoterDigest, at_ms: int) -> Heard:
     """Log what changed since a voter's previous heartbeat: a full disk, the version, a snapshot."""
     before, name = known.digest, f"voter {known.voter}"
     if before is None:
@@ -744,7 +623,7 @@ def _noted(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> Vie
     return view
 
 
-def _fall_silent(view: View, voter: VoterView, now_ms: int) -> View:
+def _fall_silent(view: Heard, voter: VoterView, now_ms: int) -> Heard:
     """Mark a voter as silent. The timeline shows the voter as down from its last heartbeat on."""
     if voter.silent:
         return view
@@ -772,7 +651,7 @@ def _order(span: Span) -> tuple[int, int]:
     return (span.from_ms, span.voter)
 
 
-def _begin(view: View, span: Span) -> View:
+def _begin(view: Heard, span: Span) -> Heard:
     """Append ``span`` (a period in one role) to the voter's lane of the timeline.
 
     The previous span ends where ``span`` begins, so spans of a lane never overlap. Beyond
@@ -801,7 +680,7 @@ def _at_most(spans: list[Span]) -> tuple[Span, ...]:
     return tuple(spans)
 
 
-def _lasting(view: View, voter: int) -> Span | None:
+def _lasting(view: Heard, voter: int) -> Span | None:
     """The period in the timeline of ``voter`` that has not ended; None if there is none.
 
     Only the newest period can be open.
@@ -810,7 +689,7 @@ def _lasting(view: View, voter: int) -> Span | None:
     return newest if newest is not None and newest.to_ms is None else None
 
 
-def _merge_transitions(view: View, known: VoterView, digest: VoterDigest, at_ms: int) -> View:
+def _merge_transitions(view: Heard, known: VoterView, digest: VoterDigest, at_ms: int) -> Heard:
     """Merge the changes of role that the voter reports into the timeline, each change once."""
     fresh = sorted(
         (each for each in digest.transitions if each.number > known.told),
@@ -824,8 +703,8 @@ def _merge_transitions(view: View, known: VoterView, digest: VoterDigest, at_ms:
 
 
 def _changed(
-    view: View, known: VoterView, change: Transition, at_ms: int, *, begun: bool, over: bool
-) -> View:
+    view: Heard, known: VoterView, change: Transition, at_ms: int, *, begun: bool, over: bool
+) -> Heard:
     voter = known.voter
     from_ms = at_ms - max(0, change.age_ms)
     view = _drop_past(view, voter, from_ms)
@@ -844,8 +723,8 @@ def _changed(
 
 
 def _log_change(
-    view: View, voter: int, change: Transition, span: Span, was: Span | None, *, past: bool
-) -> View:
+    view: Heard, voter: int, change: Transition, span: Span, was: Span | None, *, past: bool
+) -> Heard:
     """Log a change of role that matters to an operator, once. A voter that repeats its pre-vote and
     candidacy causes only two lines. ``span`` is the period in the new role, and ``was`` is the
     period before. ``past`` means that the change happened before watching began: then only a
@@ -880,7 +759,7 @@ def _log_change(
     return _add_line(view, line) if text else view
 
 
-def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
+def _settled(view: Heard, voter: int, tip: StreamTip, at_ms: int) -> Heard:
     """Update the timeline to the voter's current role, and end leaderships that are over."""
     digest = tip.digest
     if (tip.leading or digest.role == "follower") and tip.ballot > view.led:
@@ -897,7 +776,7 @@ def _settled(view: View, voter: int, tip: StreamTip, at_ms: int) -> View:
     return _begin(view, Span(voter, role, ballot, at_ms, None, why))
 
 
-def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:
+def _superseded(view: Heard, ballot: Ballot, at_ms: int) -> Heard:
     """End the leaderships under ballots below ``ballot``, which has led since ``at_ms``."""
     spans = view.spans
     for at in range(len(spans) - 1, -1, -1):
@@ -911,14 +790,14 @@ def _superseded(view: View, ballot: Ballot, at_ms: int) -> View:
     return view
 
 
-def _led_since(view: View, ballot: Ballot, at_ms: int) -> int:
+def _led_since(view: Heard, ballot: Ballot, at_ms: int) -> int:
     """When a ballot above ``ballot`` is known to have begun to lead; ``at_ms`` if no such ballot is
     known."""
     begun = (span.from_ms for span in view.spans if span.role == "leader" and span.ballot > ballot)
     return min(begun, default=at_ms)
 
 
-def _drop_past(view: View, voter: int, from_ms: int) -> View:
+def _drop_past(view: Heard, voter: int, from_ms: int) -> Heard:
     """Cut the past leaderships of ``voter`` that were inferred from the log off at ``from_ms``.
 
     The voter itself reports its roles from that time on.
@@ -936,7 +815,7 @@ def _drop_past(view: View, voter: int, from_ms: int) -> View:
     return _with(view, spans=tuple(spans))
 
 
-def _past_led(view: View, event: PastLed) -> View:
+def _past_led(view: Heard, event: PastLed) -> Heard:
     """Insert a past leadership into the timeline, where no other role of that voter is known."""
     ballot, voter = event.ballot, event.ballot.voter
     lane = [span for span in view.spans if span.voter == voter]
@@ -961,7 +840,7 @@ def _past_led(view: View, event: PastLed) -> View:
 # --- slots and time ---------------------------------------------------------------------------
 
 
-def _is_out_of_touch(view: View) -> bool:
+def is_out_of_touch(view: Heard) -> bool:
     """True at the start, after a cut and after a pause. The slots that arrive then may be old, and
     say nothing about the rate of commits."""
     if view.paused_ms and view.now_ms - view.resumed_ms < PAUSED_MS:
@@ -969,69 +848,13 @@ def _is_out_of_touch(view: View) -> bool:
     return all(each.tip is None or each.silent for each in view.voters)
 
 
-def _fixed(view: View, event: Fixed) -> View:
-    last = view.slots[-1].slot if view.slots else 0
-    fresh = {each.slot: each for each in event.newest if each.slot > last}
-    newest = [fresh[slot] for slot in sorted(fresh)]
-    slots = (*view.slots, *newest)[-SLOTS_MAX:] if newest else view.slots
-    uncounted = max(0, event.last - max(view.counted, event.first - 1))
-    commits = 0 if _is_out_of_touch(view) else uncounted
-    view = _with(
-        view,
-        slots=slots,
-        fixed_ms=max(event.at_ms, view.fixed_ms or 0),
-        counted=max(view.counted, event.last),
-    )
-    return _count(view, event.at_ms // 1_000, commits)
-
-
-def _count(view: View, at_s: int, commits: int) -> View:
-    """Add ``commits`` to second ``at_s``.
-
-    A new second is appended, after any seconds that are missing. A second that is older than all
-    kept seconds is ignored.
-    """
-    seconds = view.seconds
-    if not seconds or at_s > seconds[-1].at_s:
-        begin = seconds[-1].at_s + 1 if seconds else at_s
-        begin = max(begin, at_s - SECONDS_MAX + 1)
-        new = (Second(each, 0, 0, 0) for each in range(begin, at_s + 1))
-        seconds = (*seconds, *new)[-SECONDS_MAX:]
-    at = len(seconds) - 1 - (seconds[-1].at_s - at_s)
-    if at < 0:
-        return view
-    second = seconds[at]
-    p50_us, p99_us = second.p50_us, second.p99_us
-    if at == len(seconds) - 1 and (digest := _leader_digest(view)) is not None:
-        p50_us, p99_us = max(0, digest.commit_p50_us), max(0, digest.commit_p99_us)
-    new_second = Second(at_s, second.commits + commits, p50_us, p99_us)
-    if new_second != second or seconds is not view.seconds:
-        view = _with(view, seconds=(*seconds[:at], new_second, *seconds[at + 1 :]))
-    return view
-
-
-def _leader_digest(view: View) -> VoterDigest | None:
-    """The status in the leader's last heartbeat; None if there is no leader or it is silent."""
-    leading = [
-        each
-        for each in view.voters
-        if each.tip is not None and each.tip.leading and not each.silent
-    ]
-    return max(leading, key=_ballot_of).digest if leading else None
-
-
-def _ballot_of(voter: VoterView) -> Ballot:
-    return NO_BALLOT if voter.tip is None else voter.tip.ballot
-
-
-def _clock(view: View) -> View:
+def _clock(view: Heard) -> Heard:
     now_ms = view.now_ms
     for voter in view.voters:
         heard_ms = awaited_ms(view, voter) if voter.heard_ms is None else voter.heard_ms
         since_ms = max(heard_ms, view.resumed_ms)
         if not voter.silent and now_ms - since_ms > silent_after_ms(voter):
             view = _fall_silent(view, voter, now_ms)
-    view = _count(view, now_ms // 1_000, 0)
     if now_ms // 1_000 > view.swept_s:
         view = _swept(_with(view, swept_s=now_ms // 1_000))
     return view
@@ -1040,7 +863,7 @@ def _clock(view: View) -> View:
 # --- listeners --------------------------------------------------------------------------------
 
 
-def listener_silent_ms(view: View) -> int:
+def listener_silent_ms(view: Heard) -> int:
     """The time without a report after which a listener is silent.
 
     The more listeners there are, the less often each listener reports.
@@ -1049,14 +872,14 @@ def listener_silent_ms(view: View) -> int:
     return SILENT_INTERVALS * mean_interval_ms(kept if kept < LISTENERS_MAX else ROSTER_MAX)
 
 
-def listener_lags(view: View, report: ListenerReport) -> bool:
+def listener_lags(view: Heard, report: ListenerReport) -> bool:
     """True if a listener is behind, according to the listener's own report."""
     if report.age_ms is None and report.tip - report.applied > behind_slots(view):
         return True
     return is_behind(report)
 
 
-def lag_slots(view: View, listener: ListenerView) -> int:
+def lag_slots(view: Heard, listener: ListenerView) -> int:
     """The number of slots that ``listener`` lacks, counted from the cluster's newest slot.
 
     A healthy listener applies more slots between two reports. So until its next report is overdue,
@@ -1080,7 +903,7 @@ def _lag_words(report: ListenerReport) -> str:
     return f"is {fmt.plural(max(0, report.tip - report.applied), 'slot')} behind"
 
 
-def _reported(view: View, report: ListenerReport, heard_ms: int, *, direct: bool) -> View:
+def _reported(view: Heard, report: ListenerReport, heard_ms: int, *, direct: bool) -> Heard:
     key = (report.name, report.instance)
     known = view.listeners.get(key)
     if known is not None:
@@ -1143,7 +966,7 @@ def _cleared_if_full(
     return left if len(left) < LISTENERS_MAX else Map()
 
 
-def _swept(view: View) -> View:
+def _swept(view: Heard) -> Heard:
     """Mark silent listeners and forget old ones. Runs once a second."""
     now_ms, bound_ms = view.now_ms, listener_silent_ms(view)
     late = [
@@ -1170,3 +993,8 @@ def _swept(view: View) -> View:
             left = left.delete(key)
         view = _with(view, left=left)
     return view
+
+
+def shortened(text: str) -> str:
+    """``text`` in at most CHARS_MAX characters."""
+    return text if len(text) <= CHARS_MAX else text[: CHARS_MAX - 1] + "…"

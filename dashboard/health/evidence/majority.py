@@ -32,11 +32,6 @@ GREETED_S: Final = 3
 """A voter that has run for longer than this has exchanged greetings with all others."""
 QUORUM_LATE_MS: Final = 400
 """A leader that no majority has answered for longer than this (five heartbeats) commits nothing."""
-LEADERS_OFTEN: Final = 4
-"""This many new leaders within ``topics.ELECTIONS_MS`` are too many.
-
-One change is normal, and two can result from a failed start.
-"""
 SMALL_BYTES: Final = 256
 """A proposal of up to this size is hardly larger than a heartbeat."""
 START_S: Final = 1
@@ -45,10 +40,11 @@ START_S: Final = 1
 LEARNER: Final = "learner"
 """The role of a voter that copies the log but may not vote, such as one on a new disk."""
 
-Silence: TypeAlias = Literal["refused", "expired", "unknown"]
+Silence: TypeAlias = Literal["refused", "expired", "certificate", "unknown"]
 """Why a voter did not answer.
 
 "refused": nothing listens at the voter's port. "expired": the voter's certificate has expired.
+"certificate": one side has rejected the other's certificate for another reason.
 """
 HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum", "unknown"]
 
@@ -67,8 +63,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     """The current knowledge about one voter.
 
     - ``silent``: why nothing is known of the voter; "" if the voter reports.
-    - ``may_run``: the voter was asked and gave no status, but nothing shows that the process has
-      ended.
+    - ``silence``: why the voter gave no status; None if it did, or was not asked.
     - ``ballot``: a leader's own ballot; for any other voter, the ballot of the followed leader.
     - ``quorum_age_ms``: as in ``Status``.
     - ``hears``: how many milliseconds ago the voter heard from each other voter (-1: never;
@@ -87,7 +82,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
 
     voter: int
     silent: str = ""
-    may_run: bool = False
+    silence: Silence | None = None
     role: str = ""
     ballot: Ballot = NO_BALLOT
     promised: Ballot = NO_BALLOT
@@ -284,7 +279,8 @@ class _Judge:
         answer do not hear the other voters either.
         """
         unanswered = sum(
-            each.may_run and (each.voter in self.alive or not self.speaking)
+            each.silence in ("certificate", "unknown")
+            and (each.voter in self.alive or not self.speaking)
             for each in self.known.values()
         )
         answered = len(self.speaking)
@@ -660,7 +656,7 @@ def _certificate_ended(voter: Known) -> Cause:
 
 def _silence_advice(voter: Known) -> str:
     """What to do about a voter that does not answer."""
-    if "certificate" in voter.silent:
+    if voter.silence == "certificate":
         return (
             "Check the clocks of both machines, and the certificates: `trex cert show` says when "
             "they end."
@@ -734,21 +730,6 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         differs=differs(status),
         waits=status.waits,
     )
-
-
-def from_error(voter: int, why: str, silence: Silence) -> Known:
-    """The entry for a voter that did not answer. ``why`` continues "voter 3 …"."""
-    return Known(
-        voter=voter,
-        silent=why,
-        may_run=silence == "unknown",
-        certificate_left_s=0 if silence == "expired" else None,
-    )
-
-
-def with_revoked(known: Iterable[Known], revoked: AbstractSet[int]) -> list[Known]:
-    """A copy of ``known`` in which the voters in ``revoked`` are marked as revoked."""
-    return [msgspec.structs.replace(each, revoked=each.voter in revoked) for each in known]
 
 
 def differs(report: Status | VoterDigest) -> bool:

@@ -8,7 +8,7 @@ import anyio
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import marks_of
-from trex_paxos.dashboard.health.member_checks import MembersRead, holding_lease
+from trex_paxos.dashboard.health.evidence.evidence import MembersRead, holding_lease
 from trex_paxos.voters.client import Client
 
 MARKING_S: Final = 1.0

@@ -1,9 +1,9 @@
 """The probes of ``trex doctor``: all its network and disk access.
 
 The probes run concurrently, each with a time limit. The probes query every voter over TCP, receive
-the stream in each mode that the cluster file allows, and examine this machine. ``doctor`` judges
-the result. The probes leave nothing behind: the file whose syncs are timed has no name, and the
-test datagram goes to a port that no other process uses.
+the stream in each mode that the cluster file allows, and examine this machine. They leave nothing
+behind: the file whose syncs are timed has no name, and the test datagram goes to a port that no
+other process uses.
 """
 
 from __future__ import annotations
@@ -28,9 +28,8 @@ import msgspec
 from anyio.abc import TaskGroup
 
 from trex_paxos.core.access import why_no_stream
-from trex_paxos.core.addresses import is_address
+from trex_paxos.core.addresses import is_address, with_port
 from trex_paxos.core.cluster import ClusterConfig, ConfigError, VoterEntry
-from trex_paxos.core.levels import PARTITIONS_LEVEL
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.snapshot import NOT_FORMED
 from trex_paxos.core.wire.messages import (
@@ -42,30 +41,32 @@ from trex_paxos.core.wire.messages import (
     StreamRun,
     StreamTip,
 )
-from trex_paxos.dashboard.health import shut_out_members, trust_rules
-from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.member_checks import MembersRead
-from trex_paxos.dashboard.health.member_probe import read_members
-from trex_paxos.dashboard.health.revoked import (
-    has_own_machine,
-    long_list,
+from trex_paxos.dashboard.health.evidence.evidence import (
+    Evidence,
+    Here,
+    MembersRead,
+    Place,
+    Reception,
+    Reply,
+    TrustRead,
+)
+from trex_paxos.dashboard.health.evidence.heard import Clock, Heard, Opened, Reported, Tipped, hear
+from trex_paxos.dashboard.health.gather import trust_rules
+from trex_paxos.dashboard.health.gather.member_probe import read_members
+from trex_paxos.dashboard.health.gather.replies import is_failure, raise_if_untrusted, reply_of
+from trex_paxos.dashboard.health.gather.revoked import (
     missed_revocations,
+    revoked_if_known,
     revoked_voters,
 )
-from trex_paxos.dashboard.health.rules import Silence
-from trex_paxos.dashboard.health.status_report import raise_if_untrusted, silence_of, why_silent
-from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
 from trex_paxos.listeners.source.catchup import COPY_FOUND, CatchupClient, CatchupError
 from trex_paxos.listeners.source.loss import drop_from_environment
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.listeners.source.receiver import Source
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
-from trex_paxos.node.health.ring_probe import NO_RIGHTS, active_rings, is_failure, read_report
-from trex_paxos.node.health.ring_report import RingReport
-from trex_paxos.partitions.client.groups import read_groups
-from trex_paxos.partitions.core.view import GroupInfo
+from trex_paxos.node.health.ring_probe import probe_rings
+from trex_paxos.partitions.health.group_probe import probe_groups
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
@@ -76,7 +77,8 @@ from trex_paxos.runtime.portable import IS_LINUX, ask_buffer, sync_data, sync_fi
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.config import voter_paths
-from trex_paxos.voters.driver.driver import Driver, grant_held_by
+from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.machines import has_own_machine
 from trex_paxos.voters.storage.machine_file import read_machine
 
 NAME: Final = "doctor"
@@ -134,14 +136,12 @@ async def gather(
     answers = {voter: each.status for voter, each in replies.items() if each.status is not None}
     best = max(receivers, key=lambda each: len(each.heard))  # on a tie, multicast wins
     # Read last, since a large ring keeps the loop busy, which would make the voters look slow.
-    rings, rings_unread, have_rings_failed = await _rings(today, credentials, answers)
-    groups, groups_unread = await _groups(today, credentials, answers)
+    rings, stores = await probe_rings(today, credentials, answers, RINGS_S)
+    groups, groups_unread = await probe_groups(today, credentials, answers, RINGS_S)
     own = own_standing(held)
     return Evidence(
-        cluster=today,
         source=source,
         view=best.view(),
-        listened_ms=int(listen_s * 1000),
         replies=tuple(replies[voter] for voter in today.voter_ids),
         offsets_ms={**best.offsets_ms, **voters.offsets_ms},
         places=tuple(machine.places),
@@ -153,24 +153,29 @@ async def gather(
         how_to_renew=f"{held.how_to_renew}.",
         revoked=await revoked_voters(today, credentials, answers),
         missed_revocations=await missed_revocations(today, credentials, answers),
-        long_revocation_list=await long_list(today, credentials, answers),
+        revoked_serials=await revoked_if_known(today, credentials, answers),
         machine=await _apart(lambda: _machine_here(today, base), ""),
-        unicast=best.way if best.is_unicast and best.heard else "",
-        multicast=receivers[0].heard,
-        has_copy=any(each.counters[COPY_FOUND] for each in receivers),
-        no_stream=no_stream,
-        key_trouble=next(filter(None, (each.key_trouble for each in receivers)), ""),
-        has_old_key=folder_key not in (None, held.keys.stream),
-        rule_findings=await _rule_findings(today, credentials, answers),
+        reception=Reception(
+            stream=today.stream,
+            listened_ms=int(listen_s * 1000),
+            unicast=best.way if best.is_unicast and best.heard else "",
+            multicast=receivers[0].heard,
+            has_copy=any(each.counters[COPY_FOUND] for each in receivers),
+            no_stream=no_stream,
+            key_trouble=next(filter(None, (each.key_trouble for each in receivers)), ""),
+            has_old_key=folder_key not in (None, held.keys.stream),
+            unfollowed="; ".join(
+                each.way.partition(": ")[2]
+                for each in receivers
+                if each.is_unicast and not each.heard
+            ),
+        ),
+        trust=await _trust(today, credentials, answers),
         rings=rings,
-        rings_unread=rings_unread,
-        have_rings_failed=have_rings_failed,
+        stores=stores,
         groups=groups,
         members=await _members(today, credentials, answers),
         groups_unread=groups_unread,
-        unfollowed="; ".join(
-            each.way.partition(": ")[2] for each in receivers if each.is_unicast and not each.heard
-        ),
     )
 
 
@@ -239,23 +244,21 @@ class _VoterProbe:
         await until_known([host])
         driver = Driver(there, self._credentials)
         began_s = time.monotonic()
-        status, why = None, ""
-        silence: Silence = "unknown"
+        status: Status | TrexError
         try:
             status = await driver.status(voter, self._patience_s())
         except TrexError as error:
-            why = why_silent(voter, error).rpartition("cannot be reached: ")[2]
-            silence = silence_of(error)
+            status = error
         took_s = time.monotonic() - began_s
         archive = ""
-        if status is not None:
+        if isinstance(status, Status):
             if status.time_ms:  # assume that the voter answered half way through
                 self.offsets_ms[voter] = status.time_ms - int((time.time() - took_s / 2) * 1000)
             self._update_voters(status)
             archive = await self._archive_trouble(there, status)
         elif voter in self.replies:
             return  # meanwhile, the voter was asked at another address
-        self.replies[voter] = Reply(voter, status, int(took_s * 1000), why, archive, silence)
+        self.replies[voter] = reply_of(there.voter(voter), status, int(took_s * 1000), archive)
 
     async def _archive_trouble(self, there: ClusterConfig, status: Status) -> str:
         if why_no_stream(self._held.grant):
@@ -264,7 +267,8 @@ class _VoterProbe:
         if trouble and anyio.current_time() < self._ends_s:
             await anyio.sleep_until(self._ends_s)  # retry: the archive may be starting
             trouble = await _ask_archive(there, self._held, status, STATUS_S)
-        return trouble
+        entry = there.voter(status.voter)
+        return trouble and f"at {with_port(entry.host, entry.archive_port)}: {trouble}"
 
 
 class _MachineProbe:
@@ -308,47 +312,6 @@ class _MachineProbe:
         self.unreachable = {voter: why for voter, why in found.items() if why}
 
 
-async def _rings(
-    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
-) -> tuple[tuple[RingReport, ...], str, bool]:
-    """Read the rings that may have a problem.
-
-    Returns the reports, the reason why rings could not be read ("" if all were read), and True if
-    that reason is that the leader did not answer. Laying out a large ring may take longer than a
-    request, so only single requests have a time limit.
-    """
-    if has_own_machine(answers.values()):
-        return (), "", False
-    if not any(each.role == "leader" for each in answers.values()):
-        return (), "no leader answers", False
-    reports: list[RingReport] = []
-    try:
-        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
-            names = await active_rings(client)
-            for name in names:
-                reports.append(await read_report(client, name))  # noqa: PERF401 - keep a part
-            is_blind = not names and grant_held_by(client.driver).read_prefixes
-    except TrexError as error:
-        return tuple(reports), str(error), is_failure(error)
-    return tuple(reports), NO_RIGHTS if is_blind else "", False
-
-
-async def _groups(
-    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
-) -> tuple[tuple[GroupInfo, ...], str]:
-    """The groups of workers, and why the voters failed to send them ("" if there was no failure). A
-    refusal or a missing leader gives no groups and no reason. Other checks report a missing leader.
-    """
-    leaders = [each for each in answers.values() if each.role == "leader"]
-    if has_own_machine(answers.values()) or all(each.level < PARTITIONS_LEVEL for each in leaders):
-        return (), ""
-    try:
-        async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
-            return await read_groups(client, is_overview=True), ""
-    except TrexError as error:
-        return (), str(error) if is_failure(error) else ""
-
-
 async def _members(
     cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
 ) -> MembersRead:
@@ -362,22 +325,20 @@ async def _members(
         return MembersRead(unread=str(error) if is_failure(error) else "")
 
 
-async def _rule_findings(
+async def _trust(
     cluster: ClusterConfig, credentials: Path, answers: dict[int, Status]
-) -> tuple[Finding, ...]:
-    """The faults of the rules for other authorities. Other checks report a missing leader."""
+) -> TrustRead:
+    """The rules for other authorities. Other checks report a missing leader."""
     if has_own_machine(answers.values()) or all(each.role != "leader" for each in answers.values()):
-        return ()
+        return TrustRead()
     try:
         async with connect(cluster, credentials, deadline_s=RINGS_S) as client:
             rules, _ = await trust_rules.read_rules(client)
             names = await trust_rules.read_shut_out(client)
-            left_behind = await shut_out_members.read_left_behind(client, rules, names)
+            left_behind = await trust_rules.read_left_behind(client, rules, names)
     except TrexError as error:
-        words = f"the rules for other authorities were not checked: {error}"
-        return (Finding(trust_rules.CHECK, "note", "cluster", words),) if is_failure(error) else ()
-    of_rules = trust_rules.findings(rules, answers, int(time.time()))
-    return (*of_rules, *shut_out_members.findings(left_behind))
+        return TrustRead(unread=str(error) if is_failure(error) else "")
+    return TrustRead(rules, left_behind)
 
 
 def _machine_here(cluster: ClusterConfig, base: Path) -> str:
@@ -443,7 +404,7 @@ class _StreamProbe:
         self._credentials = credentials
         self._since_ms = int(time.time() * 1000)
         self._since_s = time.monotonic()
-        self._view = reduce(View(), self._opened(cluster.voter_ids))
+        self._view = hear(Heard(), self._opened(cluster.voter_ids))
         self.offsets_ms: dict[int, int] = {}
         self.trouble = ""
         self.key_trouble = ""
@@ -461,7 +422,7 @@ class _StreamProbe:
 
     def follow(self, eras: Eras) -> None:
         """Switch to the current voters, which may differ from those in the cluster file."""
-        self._view = reduce(self._view, self._opened(eras.now.voters))
+        self._view = hear(self._view, self._opened(eras.now.voters))
         if self._source is not None:
             self._source.trust.use(Voters(self._cluster).after(eras, NOT_FORMED))
 
@@ -505,10 +466,10 @@ class _StreamProbe:
         now_ms = self._now_ms()
         match message:
             case StreamTip():
-                self._view = reduce(self._view, Tipped(now_ms, voter, message))
+                self._view = hear(self._view, Tipped(now_ms, voter, message))
                 self._compare(voter, message.digest.time_ms, now_ms)
             case ListenerReport():
-                self._view = reduce(self._view, Reported(now_ms, message))
+                self._view = hear(self._view, Reported(now_ms, message))
             case StreamRun() | RepairRequest():
                 pass  # the next heartbeat reports the newest slot
 
@@ -530,10 +491,10 @@ class _StreamProbe:
         """The voters from which a heartbeat arrived."""
         return frozenset(each.voter for each in self._view.voters if each.heard_ms is not None)
 
-    def view(self) -> View:
+    def view(self) -> Heard:
         """The view as of the end of listening. Other probes may take seconds longer, and a voter is
         not silent while nobody listens."""
-        return reduce(self._view, Clock(max(self._listened_ms, self._view.now_ms)))
+        return hear(self._view, Clock(max(self._listened_ms, self._view.now_ms)))
 
 
 # --- this machine ---------------------------------------------------------------------------------

@@ -9,40 +9,26 @@ certificate that each voter presents with the list.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import anyio
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_serials
-from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_MAX, is_filling
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
-from trex_paxos.core.errors import quoted
-from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.wire.messages import RevokeRequest, Status
-from trex_paxos.dashboard.health.finding import Finding
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.connection import answer_of, ask_voter
-from trex_paxos.voters.machines import machine_of
+from trex_paxos.voters.machines import has_own_machine
 
 ASK_S: Final = 1.0
 """Time limit for reading the revocation list, and again for contacting the voters."""
 REFUSED: Final = "peer_tcp.revoked"
 """The voters' counter of connections closed because of a revoked certificate."""
-
-
-def has_own_machine(found: Iterable[Status | Unavailable]) -> bool:
-    """True if these voters run a user's own state machine (``Machine``).
-
-    A voter that knows no leader may have been started with the wrong machine, so such voters count
-    only if no voter knows a leader.
-    """
-    answered = [each for each in found if isinstance(each, Status)]
-    led = [each for each in answered if each.leader]
-    return OWN_MACHINE in map(machine_of, led or answered)
 
 
 async def ask_lists(
@@ -94,28 +80,14 @@ async def read_revoked(
     return joined(lists)
 
 
-async def long_list(
+async def revoked_if_known(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
-) -> Finding | None:
-    """A warning if the list of revoked certificates is filling up. None also if the list cannot be
-    read with the credentials in ``folder``."""
-    if not any(isinstance(each, Status) and each.leader for each in found.values()):
-        return None
-    try:
-        serials = await read_revoked(cluster, folder, found)
-    except (TrexError, ConfigError):
-        return None
-    most = SERIALS_IN_FILE_MAX if has_own_machine(found.values()) else SERIALS_IN_KEY_MAX
-    if not is_filling(len(serials), most):
-        return None
-    return Finding(
-        "certificates", "warn", "cluster",
-        f"has {len(serials):,} of at most {most:,} revoked certificates on its list",
-        "Nothing can be revoked once the list is full. Each revocation takes the expired ones off, "
-        "if it runs where the authority is and all voters answer. To do that now, repeat one: "
-        f"`trex cert revoke {quoted(min(serials))}`. Certificates with fewer --days leave sooner, "
-        "and all leave after a restore.",
-    )  # fmt: skip
+) -> frozenset[str]:
+    """As :func:`read_revoked`, but empty if the list cannot be read."""
+    if any(isinstance(each, Status) and each.leader for each in found.values()):
+        with suppress(TrexError, ConfigError):
+            return await read_revoked(cluster, folder, found)
+    return frozenset()
 
 
 async def missed_revocations(

@@ -1,15 +1,33 @@
-"""The wording that all tools use for a client's or listener's certificate that expires soon."""
+"""The rules on certificates: their ends, revocations, and other authorities."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+import msgspec
+from cryptography import x509
+
+from trex_paxos.core.access.outside import Rule
+from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_MAX, is_filling
 from trex_paxos.core.errors import quoted
 from trex_paxos.core.monitoring.alarms import one_line
-from trex_paxos.core.wire.messages import EndingCertificate, Status, VoterDigest
+from trex_paxos.core.monitoring.certificates import (
+    CERTIFICATE_WARN_S,
+    first_to_end,
+    is_reported_due,
+    of_listener,
+)
+from trex_paxos.core.wire.messages import EndingCertificate
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import age, plural
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.majority import RENEW
+from trex_paxos.dashboard.health.finding import Finding, subject_has, unchecked, well
+from trex_paxos.runtime.credentials import date
+from trex_paxos.voters.machines import has_own_machine
 
+CHECK: Final = "certificates"
 NAME_BYTES_MAX: Final = 512
 UNUSED_S_MIN: Final = 60
 """If a certificate has been unused for this long, the text says when it was last used."""
@@ -31,22 +49,14 @@ _OUTSIDE_ADVICE: Final = (
 _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
 
 
-class Words(NamedTuple):
-    """What a tool says of one certificate. ``text`` follows ``subject`` in a sentence."""
-
-    subject: str
-    text: str
-    advice: str
-
-
 def end_in_words(left_s: int) -> str:
     """When a certificate with ``left_s`` seconds left ends: "ends in 3 d", "ended 5 min ago"."""
     span = fmt.age(abs(left_s) * 1_000)
     return f"ends in {span}" if left_s > 0 else f"ended {span} ago"
 
 
-def words_for(ending: EndingCertificate, now_ms: int) -> Words:
-    """The text and advice for the certificate ``ending``.
+def _of_holder(ending: EndingCertificate, now_ms: int) -> Finding:
+    """The finding for the certificate ``ending``.
 
     The certificate's name comes from a user, and is made safe for a terminal.
     """
@@ -58,10 +68,180 @@ def words_for(ending: EndingCertificate, now_ms: int) -> Words:
         text += f", last used {fmt.age(ending.unused_s * 1_000)} ago"
     template = _OUTSIDE_ADVICE if ending.is_outside else _ADVICE.get(ending.kind, "")
     advice = template.format(name=quoted(name), kind=holder)
-    return Words(f"{holder} {name}", text, advice)
+    found = _due(f"{holder} {name}", ending.until_s - now_ms // 1_000, advice)
+    return msgspec.structs.replace(found, words=text)
 
 
-def named_by(reports: Iterable[Status | VoterDigest]) -> Iterator[EndingCertificate]:
-    """The expiring certificates that the voters list in ``reports``."""
-    for report in reports:
-        yield from report.ending_certificates or ()
+def _due(subject: str, left_s: int, advice: str = RENEW) -> Finding:
+    """The finding for a certificate that is due for renewal, and valid for ``left_s`` more seconds
+    (0 or less: it has expired)."""
+    ends = end_in_words(left_s)
+    words = f"{subject_has(subject)} a certificate that {ends}"
+    if left_s <= 0:
+        return Finding(
+            "certificates", "bad", subject, words, advice, "certificate_ended", "certificate ended"
+        )
+    return Finding(
+        "certificates", "warn", subject, words, advice, "certificate_ends", f"certificate {ends}"
+    )
+
+
+def own_ends(evidence: Evidence) -> Iterator[Finding]:
+    """Warn if the tool's certificate or a voter's is due for renewal."""
+    now_s = evidence.view.now_ms // 1_000
+    if is_reported_due(evidence.certificate_until_s, evidence.is_certificate_due, now_s):
+        left_s = evidence.certificate_until_s - now_s
+        yield _due("here", left_s, evidence.how_to_renew)
+    for voter, report in evidence.reports.items():
+        # The certificate must be valid by both clocks, so the later clock decides.
+        later_s = max(now_s, report.time_ms // 1_000)
+        if is_reported_due(report.certificate_until_s, report.is_certificate_due, later_s):
+            yield _due(f"voter {voter}", report.certificate_until_s - later_s)
+    ends_s = [each.certificate_until_s for each in evidence.reports.values()]
+    soonest_s = min(filter(None, (*ends_s, evidence.certificate_until_s)), default=None)
+    if soonest_s is None:
+        yield well("certificates", "cluster", "no voter said when its certificate ends")
+    else:
+        left_s = soonest_s - now_s
+        span = plural(left_s // 86400, "day") if left_s >= 86400 else age(max(0, left_s) * 1_000)
+        words = f"valid for {span} at the voters and here. {_other_certificates(evidence)}"
+        yield well("certificates", "cluster", words)
+
+
+def _other_certificates(evidence: Evidence) -> str:
+    """What is known of clients' and listeners' certificates, if none is reported as expiring."""
+    statuses = evidence.statuses.values()
+    if not statuses or any(each.ending_certificates is None for each in statuses):
+        return (
+            "Those of clients are not checked: that needs voters of this version, and a "
+            "certificate that may read everything"
+        )
+    words = "No client or listener that the voters have seen has one that is due for renewal"
+    listeners = evidence.view.listeners.values()
+    if older := sum(not each.report.certificate_until_s for each in listeners):
+        words += f". Not checked: {plural(older, 'listener')} of an older version"
+    return words
+
+
+def other_ends(evidence: Evidence) -> Iterator[Finding]:
+    """Name the certificates of clients and listeners that expire first."""
+    now_ms = evidence.view.now_ms
+    # A heartbeat names only the first certificate, and shortens its name.
+    reports = {**evidence.reports, **evidence.statuses}.values()
+    ending = [each for report in reports for each in report.ending_certificates or ()]
+    for listener in evidence.listeners:
+        ending += of_listener(listener, now_ms)
+    for each in first_to_end(ending):
+        yield _of_holder(each, now_ms)
+
+
+def revocations(evidence: Evidence) -> Iterator[Finding]:
+    """Warn if a voter lacks a revocation, or if the list of them is filling up."""
+    for voter, serials in evidence.missed_revocations.items():
+        yield Finding(
+            "certificates", "bad", f"voter {voter}",
+            f"it still accepts {plural(len(serials), 'certificate')} that other voters refuse",
+            f"`trex cert revoke {min(serials)}` sends the revocation again, or says why it fails.",
+            "revocation_missed", "accepts revoked certificates",
+        )  # fmt: skip
+    serials = evidence.revoked_serials
+    is_in_file = has_own_machine(evidence.statuses.values())
+    most = SERIALS_IN_FILE_MAX if is_in_file else SERIALS_IN_KEY_MAX
+    if not is_filling(len(serials), most):
+        return
+    yield Finding(
+        "certificates", "warn", "cluster",
+        f"has {len(serials):,} of at most {most:,} revoked certificates on its list",
+        "Nothing can be revoked once the list is full. Each revocation takes the expired ones off, "
+        "if it runs where the authority is and all voters answer. To do that now, repeat one: "
+        f"`trex cert revoke {quoted(min(serials))}`. Certificates with fewer --days leave sooner, "
+        "and all leave after a restore.",
+        "many_revoked", "many revoked certificates",
+    )  # fmt: skip
+
+
+class Authority(NamedTuple):
+    """One certificate in the bundle of a rule. Times are seconds since 1970."""
+
+    not_after_s: int
+    not_before_s: int
+    subject: str
+
+
+def authorities_of(rule: Rule) -> list[Authority]:
+    """The authorities of ``rule``. The last one expires last."""
+    return sorted(
+        Authority(
+            int(each.not_valid_after_utc.timestamp()),
+            int(each.not_valid_before_utc.timestamp()),
+            each.subject.rfc4514_string(),
+        )
+        for each in map(x509.load_der_x509_certificate, rule.authorities)
+    )
+
+
+def how_to_confirm(name: str) -> str:
+    """What to do about the rule ``name``, which is off since a restore."""
+    return (
+        "Shut out again each name that was shut out after the backup (`trex cert shut-out NAME`). "
+        f"Then run `trex cert trust {name} --confirm`."
+    )
+
+
+def authorities(evidence: Evidence) -> Iterator[Finding]:
+    """Say what keeps out the holders of certificates of other authorities, now or soon."""
+    rules, now_s = evidence.trust.rules, evidence.view.now_ms // 1_000
+    if why := evidence.trust.unread:
+        words = f"the rules for other authorities were not checked: {why}"
+        yield unchecked(CHECK, "cluster", words)
+    if rules is None:
+        return
+    for name, why in rules.unreadable.items():
+        yield Finding(
+            CHECK, "warn", f"rule {name}", f"it cannot be read, so it admits nobody: {why}",
+            f"Make it again with `trex cert trust`, or run `trex cert trust {quoted(name)} "
+            "--remove`.",
+            "rule_unreadable", "unreadable",
+        )  # fmt: skip
+    for name, rule in rules.rules.items():
+        if not rules.is_on(rule):
+            words = "it is off since a restore, so its holders are refused"
+            yield Finding(
+                CHECK, "warn", f"rule {name}", words, how_to_confirm(name), "rule_off", "off"
+            )
+        last = authorities_of(rule)[-1]
+        left_s, life_s = last.not_after_s - now_s, last.not_after_s - last.not_before_s
+        if left_s < min(CERTIFICATE_WARN_S, life_s / 3):
+            verb = "expires" if left_s > 0 else "expired"
+            yield Finding(
+                CHECK, "warn" if left_s > 0 else "bad", f"rule {name}",
+                f"its last authority, {last.subject}, {verb} on {date(last.not_after_s)}",
+                "From then on its holders are refused. Get the issuer's new bundle, and run "
+                f"`trex cert trust {name} --ca FILE`.",
+                "authority_ends", f"authority {verb}",
+            )  # fmt: skip
+    for voter, status in evidence.statuses.items():
+        if rules.rules and not status.has_rules:
+            yield Finding(
+                CHECK, "warn", f"voter {voter}",
+                f"it runs {status.version}, which refuses the certificates of other authorities",
+                "While it leads, their holders cannot write. Upgrade this voter.",
+                "voter_without_rules", "refuses other authorities",
+            )  # fmt: skip
+
+
+def shut_out(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of the members of a name that is shut out: a shut-out undoes none of its writes."""
+    for name, members in evidence.trust.left_behind.items():
+        if members:
+            words = f"the name is shut out, but members such as {members[0]!r} may get requests"
+            advice = f"Remove the members that `trex cert shut-out {quoted(name)}` lists."
+            yield Finding(
+                CHECK,
+                "warn",
+                name,
+                words,
+                advice,
+                "members_left_behind",
+                "shut out, but has members",
+            )

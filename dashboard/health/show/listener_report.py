@@ -11,8 +11,8 @@ from trex_paxos.core.stream.census import Counted, Doubt
 from trex_paxos.core.stream.listener_faults import faults_of
 from trex_paxos.core.stream.roster import FORGET_MS_MIN, LISTENERS_MAX, is_behind, mean_interval_ms
 from trex_paxos.dashboard.fmt import age, one_line, plural
-from trex_paxos.dashboard.health.listener_survey import Survey, now_ms
-from trex_paxos.dashboard.health.member_troubles import some_of
+from trex_paxos.dashboard.health.finding import some_of
+from trex_paxos.dashboard.health.gather.listener_survey import Survey, now_ms
 
 DOUBTS: Final = {
     Doubt.NO_LIST: "No voter has listed its listeners.",

@@ -8,14 +8,11 @@ from collections.abc import Container, Iterable, Sequence
 from operator import attrgetter
 from typing import Final
 
-import msgspec
-
 from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.health.evidence.heard import LogLine
 
 LOG_MAX: Final = 4_000
 """Maximum number of lines in the event log."""
-CHARS_MAX: Final = 200
-"""Untrusted texts are truncated to this many characters."""
 DROPPED_AT_ONCE: Final = 100
 """A full log drops this many lines more than it must, so that few new lines pay for the search."""
 FOLD_LINES_MIN: Final = 4
@@ -25,35 +22,6 @@ FOLD_GAP_MS: Final = 30_000
 DROPPED: Final = "the log is full: earlier events of members and listeners were dropped"
 
 _time_of: Final = attrgetter("at_ms")
-
-
-class LogLine(msgspec.Struct, frozen=True):
-    """A line of the event log.
-
-    ``level`` is "info", "good", "warn" or "bad". ``subject`` is what the line is about: "voter 3",
-    "listener cache-17", "member …" or "dashboard".
-    """
-
-    at_ms: int
-    level: str
-    subject: str
-    words: str
-    summary: str = ""
-    """What is said of many such lines, as in "25 members *joined*"; "" if the line stays alone."""
-    zone: str = ""
-    is_gone: bool = False
-    """True if the event has removed a member."""
-    is_election: bool = False
-    """True if a voter has become the leader."""
-    is_provisional: bool = False
-    """True if the line is only of use until the history has been read."""
-    parts: tuple[LogLine, ...] = ()
-    """The like lines that this line stands for, the oldest first."""
-
-
-def shortened(text: str) -> str:
-    """``text`` in at most CHARS_MAX characters."""
-    return text if len(text) <= CHARS_MAX else text[: CHARS_MAX - 1] + "…"
 
 
 def inserted(log: Sequence[LogLine], lines: Iterable[LogLine]) -> tuple[LogLine, ...]:

@@ -11,7 +11,7 @@ from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of, own_attributes
 from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health.event_log import LogLine, shortened
+from trex_paxos.dashboard.health.evidence.heard import LogLine, shortened
 
 _EXPIRY: Final = "lease_expire"
 _LEASE_ENDS: Final = {

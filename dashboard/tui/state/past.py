@@ -8,8 +8,9 @@ import msgspec
 
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health.event_log import LogLine, inserted, shortened
-from trex_paxos.dashboard.health.member_moves import MemberMoved
+from trex_paxos.dashboard.health.evidence.heard import LogLine, shortened
+from trex_paxos.dashboard.tui.state.event_log import inserted
+from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
 
 
 class PastAwaited(msgspec.Struct, frozen=True, tag=True):

@@ -6,8 +6,9 @@ from collections.abc import Container, Sequence
 from typing import Final
 
 from trex_paxos.dashboard.fmt import plural
-from trex_paxos.dashboard.health.event_log import LogLine, departures, folded
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.tui.state.event_log import departures, folded
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.eventlog import event_lines, explain_events
 from trex_paxos.dashboard.tui.widgets.explain import Words
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines

@@ -15,10 +15,10 @@ from textual.widgets import Input
 from trex_paxos.core.metadata.commands import KEY_BYTES_MAX, BytesEntry, prefix_end
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import age, as_markdown, count, not_text, one_line, plural, size
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.key_history import PREVIEW_CHARS
 from trex_paxos.dashboard.tui.key_tree import KeySearch, KeyTree, TreeRow
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.key_detail import KeyDetail
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput
 from trex_paxos.dashboard.tui.widgets.columns import Column

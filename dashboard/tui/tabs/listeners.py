@@ -25,14 +25,14 @@ from trex_paxos.core.stream.freshness import STALE_MS
 from trex_paxos.core.stream.listener_faults import has_old_ring, unconfirmed_ms
 from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.dashboard.fmt import age, count, plural
-from trex_paxos.dashboard.health.view import (
+from trex_paxos.dashboard.health.evidence.heard import (
     ListenerView,
-    View,
     is_overdue,
     lag_slots,
     listener_silent_ms,
 )
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
 from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Piece, cut, look, wrap

@@ -9,8 +9,8 @@ from textual.app import ComposeResult
 from trex_paxos.core.metadata.claims import NO_CLAIMS, Claims
 from trex_paxos.core.metadata.commands import Claim
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed, last_state
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject

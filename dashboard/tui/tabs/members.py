@@ -24,8 +24,7 @@ from trex_paxos.core.metadata.rings import members_of, ring_name_of
 from trex_paxos.core.metadata.rings.ring import member_tokens
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, one_line, plural
-from trex_paxos.dashboard.health.member_checks import holding_lease
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.evidence import holding_lease
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.placement import (
     NOWHERE,
@@ -40,6 +39,7 @@ from trex_paxos.dashboard.tui.placement import (
     shown_state,
     token_text,
 )
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
 from trex_paxos.dashboard.tui.tabs.gone_strip import GoneStrip
 from trex_paxos.dashboard.tui.tabs.list_pane import FilterInput, ListPane

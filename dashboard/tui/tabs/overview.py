@@ -13,10 +13,11 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Seat
 from trex_paxos.dashboard.fmt import age, count, micros, one_line, size
-from trex_paxos.dashboard.health import advice
+from trex_paxos.dashboard.health.evidence.heard import VoterView, silent_after_ms
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
-from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.service import headline, service_name
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
@@ -122,7 +123,7 @@ def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -
 def voter_levels(view: View) -> Mapping[int, Level]:
     """The level of the most severe finding about each voter."""
     levels: dict[int, Level] = {each.voter: "ok" for each in view.voters}
-    for finding in advice.findings(view):
+    for finding in judgement.findings(view):
         kind, _, name = finding.subject.partition(" ")
         if kind == "voter" and name.isdigit() and int(name) in levels:
             worst = max(levels[int(name)], finding.level, key=LEVELS.index)

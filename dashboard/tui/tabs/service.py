@@ -10,8 +10,8 @@ from textual.app import ComposeResult
 from trex_paxos.add_ons import has_add_on, load_add_on
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.dashboard.fmt import one_line
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut
 from trex_paxos.dashboard.tui.widgets.pane import Pane

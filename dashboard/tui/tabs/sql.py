@@ -26,7 +26,6 @@ from textual.widgets.option_list import Option
 from textual.worker import Worker
 
 from trex_paxos.dashboard.fmt import age, count, plural, visible
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.sql_text import (
     History,
@@ -37,6 +36,7 @@ from trex_paxos.dashboard.tui.sql_text import (
     uses_slot,
     whole,
 )
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, width_of, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.prompt import Prompt

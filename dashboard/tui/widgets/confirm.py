@@ -15,8 +15,9 @@ from textual.message import Message
 from textual.screen import ModalScreen
 from textual.widgets import Button, Label
 
-from trex_paxos.dashboard.health.view import View, VoterView, silent_after_ms
+from trex_paxos.dashboard.health.evidence.heard import VoterView, silent_after_ms
 from trex_paxos.dashboard.tui.actions import Action, HandOverAction, TakeSnapshot
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Lines
 

@@ -13,8 +13,9 @@ from textual import events
 from textual.binding import Binding, BindingType
 
 from trex_paxos.dashboard.fmt import as_markdown, count, moment, visible
-from trex_paxos.dashboard.health.event_log import LogLine, folded
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.tui.state.event_log import folded
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.explain import Words
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, cut, spread, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject

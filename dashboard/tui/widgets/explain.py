@@ -15,10 +15,10 @@ from textual.screen import ModalScreen
 from textual.widgets import Input, Label, Markdown
 
 from trex_paxos.dashboard.fmt import visible
-from trex_paxos.dashboard.health import advice
 from trex_paxos.dashboard.health.finding import SIGNS
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui import explanations
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.time_of_day import explain_time, time_of_day
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 
@@ -56,9 +56,9 @@ def plain(text: str) -> str:
 
 
 def _explain_all(view: View) -> str:
-    verdict = advice.verdict(view)
+    verdict = judgement.verdict(view)
     parts = [f"# {SIGNS[verdict.level]} {verdict.state}", plain(verdict.words)]
-    for finding in advice.findings(view):
+    for finding in judgement.findings(view):
         words = f"**{SIGNS[finding.level]} {plain(finding.subject)}**: {plain(finding.words)}"
         parts.append(f"{words}\n\n→ {plain(finding.advice)}" if finding.advice else words)
     return "\n\n".join(parts)

@@ -12,8 +12,8 @@ from textual import events
 from textual.message import Message
 
 from trex_paxos.dashboard.fmt import age, visible
-from trex_paxos.dashboard.health.advice import Verdict
 from trex_paxos.dashboard.health.finding import SIGNS, Level
+from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.tui.widgets.lines import (
     Line,
     Lines,

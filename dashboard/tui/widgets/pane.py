@@ -7,8 +7,8 @@ from typing import ClassVar
 import msgspec
 from textual.widget import Widget
 
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.state.view import View
 
 
 class Subject(msgspec.Struct, frozen=True):

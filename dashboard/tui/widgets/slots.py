@@ -9,7 +9,7 @@ from textual import events
 from textual.binding import Binding, BindingType
 
 from trex_paxos.dashboard.fmt import count, micros, size, visible
-from trex_paxos.dashboard.health.view import SlotSeen, View
+from trex_paxos.dashboard.tui.state.view import SlotSeen, View
 from trex_paxos.dashboard.tui.widgets.header import whole_age
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, cut, width_of
 from trex_paxos.dashboard.tui.widgets.pane import Subject

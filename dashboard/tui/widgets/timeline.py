@@ -14,7 +14,8 @@ from textual import events
 from textual.binding import Binding, BindingType
 
 from trex_paxos.dashboard.fmt import age, moment, visible
-from trex_paxos.dashboard.health.view import Span, View
+from trex_paxos.dashboard.health.evidence.heard import Span
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, Piece, cut, spread
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 

@@ -17,7 +17,7 @@ from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
 from trex_paxos.dashboard.cli.commands import revoke
-from trex_paxos.dashboard.health.revoked import ask_lists
+from trex_paxos.dashboard.health.gather.revoked import ask_lists
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.runtime.cluster_file import read_cluster
@@ -155,9 +155,9 @@ def test_the_archive_refuses_it_too(tmp_path):
 
 @WITHOUT_ARCHIVES
 def test_a_voter_that_cannot_store_it_is_named_by_the_command_and_the_doctor(tmp_path, monkeypatch):
-    monkeypatch.setattr("trex_paxos.dashboard.health.revoked.ASK_S", SOON_S)
-    monkeypatch.setattr("trex_paxos.dashboard.health.probes.STATUS_S", SOON_S)
-    monkeypatch.setattr("trex_paxos.dashboard.health.probes._ask_archive", archive_answers)
+    monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ASK_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.dashboard.health.gather.probes.STATUS_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.dashboard.health.gather.probes._ask_archive", archive_answers)
     with running(tmp_path, 3) as cluster:
         serial = issue(cluster)
         cluster.submit(b"1")
@@ -199,7 +199,7 @@ def test_an_admin_can_revoke_itself(tmp_path, monkeypatch):
 
     with running(tmp_path, 3) as cluster:
         cluster.submit(b"1")
-        monkeypatch.setattr("trex_paxos.dashboard.health.revoked.ask_voter", after_voter_1)
+        monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ask_voter", after_voter_1)
         ran = cluster.trex("cert", "revoke", "admin", *PATIENT)
         assert ran.code == 0, ran.err
 

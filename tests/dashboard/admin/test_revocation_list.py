@@ -23,7 +23,9 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.admin import authority
 from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.dashboard.cli.commands import revoke
-from trex_paxos.dashboard.health import revoked
+from trex_paxos.dashboard.health.gather import revoked
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.judge import certificates
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.client import Client
@@ -191,10 +193,12 @@ def test_the_doctor_warns_of_a_long_list_and_its_advice_shortens_it(tmp_path, mo
     def warning():
         config, folder = read_cluster(cluster.config)[0], tmp_path / "credentials" / "admin"
         found = anyio.run(revoke._find_voters, Driver(config, folder), SOON_S)
-        return anyio.run(revoked.long_list, config, folder, found)
+        serials = anyio.run(revoked.revoked_if_known, config, folder, found)
+        known = replace(evidence_of(config, found), revoked_serials=serials)
+        return next(certificates.revocations(known), None)
 
     monkeypatch.setattr(revoked, "ASK_S", SOON_S)
-    monkeypatch.setattr(revoked, "SERIALS_IN_KEY_MAX", 6)
+    monkeypatch.setattr(certificates, "SERIALS_IN_KEY_MAX", 6)
     with running(tmp_path, 1, MetadataMachine) as cluster:
         serials = [issue(cluster, name) for name in "abc"]
         put_list(cluster, serials[:2])

@@ -208,7 +208,7 @@ def test_the_old_cluster_may_be_named_by_its_file_or_its_authority(old):
 
 def test_an_application_goes_on_after_a_restore_and_a_revoked_one_does_not(tmp_path, monkeypatch):
     monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
-    monkeypatch.setattr("trex_paxos.dashboard.health.revoked.ASK_S", SOON_S)
+    monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ASK_S", SOON_S)
     base, new, backup = tmp_path / "old", tmp_path / "new", str(tmp_path / "backup")
     assert Ran("init", str(base), "--voters", "1", "--format").code == 0
     path = base / "cluster.toml"

@@ -17,7 +17,7 @@ from trex_paxos.core.access import Grant
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.stream.roster import LISTENERS_MAX, Roster
 from trex_paxos.dashboard.cli.common import Call
-from trex_paxos.dashboard.health.listener_survey import now_ms
+from trex_paxos.dashboard.health.gather.listener_survey import now_ms
 
 __all__ = ["here"]
 

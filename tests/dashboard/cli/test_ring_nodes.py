@@ -22,7 +22,7 @@ from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes.notes import zone_key
 from trex_paxos.dashboard.cli.commands import watch
-from trex_paxos.dashboard.health import probes
+from trex_paxos.dashboard.health.gather import probes
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.client.plans import may_stop
 

@@ -21,8 +21,8 @@ from tests.dashboard.tui.staging import after, settled, staged
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.cli import __main__ as cli
-from trex_paxos.dashboard.health.member_moves import MemberMoved
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
 from trex_paxos.voters.client.blocking import connect_blocking
 
 X = "x\x1b]0;title\x07\x9b2J\x7f\u202e\r\x08y"

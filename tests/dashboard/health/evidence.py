@@ -14,9 +14,11 @@ from trex_paxos.core.wire.messages import (
     VoterDigest,
 )
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
-from trex_paxos.dashboard.health import doctor
-from trex_paxos.dashboard.health.doctor import Evidence, Here, Place, Reply
-from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
+from trex_paxos.dashboard.health.evidence.evidence import Evidence, Here, Place, Reception, Reply
+from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.dashboard.tui.state.view import View, reduce
 
 CLUSTER = parse_cluster(cluster_file("here", ["127.0.0.1"] * 5, tuple(range(20_001, 20_030))))
 VOTERS = CLUSTER.voter_ids
@@ -82,13 +84,13 @@ def replies(*, without=(), **changes):
     )
 
 
-def evidence(**changes):
+def evidence(cluster=CLUSTER, **changes):
     """All well, but for ``changes``."""
+    of_stream = {name: changes.pop(name) for name in changes.keys() & Reception.__struct_fields__}
     found = Evidence(
-        cluster=CLUSTER,
         source="cluster.toml",
         view=view({voter: tip(voter) for voter in VOTERS}),
-        listened_ms=2_500,
+        reception=Reception(cluster.stream, 2_500, **of_stream),
         replies=replies(),
         offsets_ms=dict.fromkeys(VOTERS, 1),
         places=(Place("here", "/data", 90 * GIB, 150, 900),),
@@ -101,3 +103,10 @@ def said(found, check):
     """The lines of a check, and the exit code."""
     diagnosis = doctor.examine(found)
     return [each for each in diagnosis.findings if each.check == check], diagnosis.exit_code
+
+
+def asked(found, config=CLUSTER, now_ms=NOW_MS):
+    """The evidence that ``trex status`` has in these answers, at the time ``now_ms``."""
+    known = evidence_of(config, found)
+    then = msgspec.structs.replace(known.view, now_ms=now_ms, since_ms=now_ms)
+    return msgspec.structs.replace(known, view=then)

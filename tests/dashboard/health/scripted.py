@@ -8,14 +8,17 @@ from typing import Any
 import msgspec
 from rich.console import Console
 
+from tests.dashboard.health.evidence import asked
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import parse_cluster
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import PeerView, Status
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.dashboard.cli import tables
-from trex_paxos.dashboard.health import status_report
-from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.majority import Health
+from trex_paxos.dashboard.health.show import status_report
+from trex_paxos.voters.driver.connection import unreachable
 
 DAY_S = 86_400
 NOW_S = 1_800_000_000
@@ -41,9 +44,7 @@ class Cluster:
         dead = {voter for voter, each in (changes or {}).items() if each is None}
         for voter in ids:
             if voter in dead:
-                self.found[voter] = Unavailable(
-                    f"voter {voter} at host:1 cannot be reached: Connection refused. Check it"
-                )
+                self.found[voter] = unreachable(self.config.voter(voter), "Connection refused")
                 self.found[voter].__cause__ = ConnectionRefusedError()
                 continue
             heard = {each: CUT_MS if each in dead or (voter, each) in cuts else 40 for each in ids}
@@ -58,15 +59,19 @@ class Cluster:
             )
 
     @property
+    def evidence(self) -> Evidence:
+        return asked(self.found, self.config, NOW_S * 1_000)
+
+    @property
     def judged(self) -> Health:
-        return status_report.judge(self.config, self.found)
+        return self.evidence.health
 
     def printed(self, columns: int = 130) -> str:
         console = Console(width=columns, record=True, file=io.StringIO())
-        console.print(tables.status_table(self.config, self.found, self.judged, columns))
+        console.print(tables.status_table(self.evidence, columns))
         return console.export_text()
 
     @property
     def said(self) -> str:
         """All it says below the table."""
-        return " ".join(status_report.status_words(self.found, self.judged))
+        return " ".join(status_report.status_words(self.evidence))

@@ -7,7 +7,8 @@ import pytest
 from tests.dashboard.health.evidence import NOW_MS, VOTERS, evidence, replies, said, tip, view
 from tests.dashboard.health.scripted import DAY_S, NOW_S, Cluster
 from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport
-from trex_paxos.dashboard.health import advice, doctor
+from trex_paxos.dashboard.health.show import doctor
+from trex_paxos.dashboard.tui.state import judgement
 
 SOON_S = NOW_MS // 1000 + 20 * DAY_S + 3600
 LATE_S = SOON_S + 300 * DAY_S
@@ -19,7 +20,7 @@ def heard(*ending, reports=()):
 
 
 def test_the_dashboard_names_the_client_and_the_cluster_stays_healthy():
-    found = advice.verdict(heard(MAILER))
+    found = judgement.verdict(heard(MAILER))
     assert (found.state, found.level) == ("healthy", "note")
     assert found.words.endswith(". Client mailer: certificate ends in 20 d")
 
@@ -80,9 +81,9 @@ def test_all_tools_take_the_word_of_a_voter_with_a_short_certificate(is_due):
     seen = view({each: tip(each, **short) for each in VOTERS})
     lines, _ = said(evidence(view=seen, replies=replies(**short), **short), "certificates")
     assert [each.level for each in lines] == (["warn"] * (len(VOTERS) + 1) if is_due else ["ok"])
-    assert ("certificate ends" in advice.verdict(seen).words) == is_due
+    assert ("certificate ends" in judgement.verdict(seen).words) == is_due
     words = Cluster(changes={2: short | {"certificate_until_s": NOW_S + DAY_S}}).said
-    assert ("The certificate of voter 2 ends" in words) == is_due
+    assert ("Voter 2 has a certificate that ends" in words) == is_due
 
 
 def test_the_advice_for_another_authority_is_not_to_renew_here():

@@ -7,9 +7,9 @@ import copy
 import pytest
 
 from tests.dashboard.samples import World, healthy_world
-from trex_paxos.dashboard.health.advice import findings, verdict
-from trex_paxos.dashboard.health.rules import LEARNER
-from trex_paxos.dashboard.health.view import Tipped
+from trex_paxos.dashboard.health.evidence.heard import Tipped
+from trex_paxos.dashboard.health.evidence.majority import LEARNER
+from trex_paxos.dashboard.tui.state.judgement import findings, verdict
 from trex_paxos.dashboard.tui.widgets.timeline import GLYPHS
 
 OLD, NEW, NOT_REPORTED = 11, 22, 0

@@ -16,9 +16,10 @@ from trex_paxos.core.wire.messages import (
     ListenerReport,
     Overload,
 )
-from trex_paxos.dashboard.health import advice, status_report
-from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG
+from trex_paxos.dashboard.health.show import status_report
+from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG
 from trex_paxos.dashboard.tui.explanations import explain_voter
+from trex_paxos.dashboard.tui.state import judgement
 
 OUTVOTED = {
     **{voter: {"divergence": Divergence(2048, (5,))} for voter in (1, 2, 3, 4)},
@@ -42,7 +43,7 @@ UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
 )
 def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, level, words):
     cluster = Cluster(changes=changes)
-    rows = json.loads(json.dumps(status_report.status_json(cluster.found, cluster.judged)))
+    rows = json.loads(json.dumps(status_report.status_json(cluster.evidence)))
     assert [row["problems"] for row in rows] == [[], [], [], [], [code]]
     assert words in cluster.said and "problem" in cluster.printed()
     assert cluster.judged.serves and cluster.judged.can_lose == 2, "it still votes"
@@ -50,7 +51,7 @@ def test_all_tools_name_the_voter_at_fault_and_no_other(changes, code, check, le
     (line,), exit_code = said(evidence(view=shown), check)
     assert (line.subject, line.level, exit_code) == ("voter 5", level, WRONG)
     assert words in line.words and line.advice in cluster.said
-    assert advice.verdict(shown).state == "degraded"
+    assert judgement.verdict(shown).state == "degraded"
     warns = code in ("voter_diverged", "voters_differ")
     assert ("may be stopped" not in cluster.said) == warns
     assert ("Safe to restart?** No" in explain_voter(shown, 1)) == warns
@@ -73,7 +74,7 @@ def test_all_tools_name_a_listener_that_differs():
     shown = view({voter: tip(voter) for voter in VOTERS}, reports=[report])
     (line,), exit_code = said(evidence(view=shown), "listeners")
     assert (line.subject, exit_code) == ("listener web", WRONG) and "slot 1,024" in line.words
-    assert "Listener web: diverged" in advice.verdict(shown).words
+    assert "Listener web: diverged" in judgement.verdict(shown).words
 
 
 def test_the_doctor_says_how_far_the_voters_are_known_to_be_equal():
@@ -130,7 +131,7 @@ def test_status_and_doctor_say_once_what_is_not_compared_and_claim_no_equality(c
     changes = {voter: {"machine": "service:Shop", **changes.get(voter, {})} for voter in VOTERS}
     cluster = Cluster(changes=changes)
     assert words in cluster.said and cluster.said.count("compared") == 1
-    rows = json.loads(json.dumps(status_report.status_json(cluster.found, cluster.judged)))
+    rows = json.loads(json.dumps(status_report.status_json(cluster.evidence)))
     assert not any(row["problems"] for row in rows), "scripts that upgrade must not wait for it"
     agreed = Fingerprints(1, 1, (), ((1024, 6),))
     shown = view({voter: tip(voter, agreed=agreed) for voter in VOTERS})

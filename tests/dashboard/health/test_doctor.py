@@ -18,12 +18,12 @@ from tests.command import trex
 from tests.credentials import folder
 from tests.dashboard.health.evidence import (
     BALLOT,
-    CLUSTER,
     GIB,
     HERE,
     LEADER,
     NOW_MS,
     VOTERS,
+    asked,
     evidence,
     replies,
     said,
@@ -44,15 +44,13 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.dashboard.admin.authority import make_authority
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health import advice, doctor, probes, status_report
-from trex_paxos.dashboard.health.doctor import (
-    ALL_WELL,
-    NO_LEADER,
-    WRONG,
-    Place,
-    Reply,
-)
-from trex_paxos.dashboard.health.view import Clock, Opened, Reported, Tipped, View, reduce
+from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
+from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Reported, Tipped
+from trex_paxos.dashboard.health.gather import probes
+from trex_paxos.dashboard.health.show import doctor, status_report
+from trex_paxos.dashboard.health.show.doctor import ALL_WELL, NO_LEADER, WRONG
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View, reduce
 from trex_paxos.listeners.source.multicast import RECEIVE_BUFFER_BYTES
 from trex_paxos.runtime.net import resolver
 
@@ -190,7 +188,7 @@ def test_dropped_datagrams_of_this_machine_are_counted():
         ({"free_bytes": 1 << 20}, "disk room", "less than free_bytes_min"),
         ({"free_bytes": 128 << 20}, "disk room", "below 64.0 MiB a voter stops accepting"),
         ({"fsync_p99_us": 80_000}, "disk speed", "80 ms"),
-        ({"journal_bytes": 80 * GIB}, "snapshots", "its journal has 80.0 GiB"),
+        ({"journal_bytes": 80 * GIB}, "snapshots", "has a journal of 80.0 GiB"),
         ({"applied": 10**7, "fixed": 10**7}, "snapshots", "10,000,000 slots old"),
     ],
 )
@@ -224,7 +222,7 @@ def test_what_the_dashboard_finds_is_on_the_list_too():
     tips = {voter: tip(voter) for voter in VOTERS}
     tips[LEADER] = tip(LEADER, heard_ms=heard_ms)
     found = evidence(view=view(tips))
-    codes = {each.code for each in advice.findings(found.view)}
+    codes = {each.code for each in judgement.findings(found.view)}
     assert codes, "the leader does not hear voter 4"
     lines, code = said(found, "voters")
     assert [(each.level, each.subject) for each in lines] == [("warn", "voter 4")] and code == WRONG
@@ -470,11 +468,10 @@ def unavailable(reply: Reply) -> Unavailable:
 def three_tools(shown, answers):
     """What the status, the doctor and the dashboard say of the same facts."""
     found = {each.voter: each.status or unavailable(each) for each in answers}
-    judged = status_report.judge(CLUSTER, found)
     diagnosis = doctor.examine(evidence(view=shown, replies=answers))
-    status_says = " ".join(status_report.status_words(found, judged))
+    status_says = " ".join(status_report.status_words(asked(found)))
     doctor_says = " ".join(f"{each.words}. {each.advice}" for each in diagnosis.findings)
-    dash_says = f"{advice.verdict(shown).words}. {advice.health_of(shown).advice}"
+    dash_says = f"{judgement.verdict(shown).words}. {judgement.health_of(shown).advice}"
     return status_says, doctor_says, dash_says
 
 

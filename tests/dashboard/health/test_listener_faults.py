@@ -4,8 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.stream.test_listener_faults import WELL
-from trex_paxos.dashboard.health.advice import _about_listeners
-from trex_paxos.dashboard.health.view import Followed, ListenerView, View, lag_slots
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.heard import Followed, ListenerView, lag_slots
+from trex_paxos.dashboard.health.judge.listeners import troubles
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.listeners import standing
 
 
@@ -30,7 +32,7 @@ def heard(**fields):
 def test_each_fault_is_a_finding(fields, codes):
     listeners = View().listeners.set(("cache", 1), heard(**fields))
     view = View(listeners=listeners, followed=Followed(0, 10, -1, 10, True, 0, {}, level=9))
-    assert [each.code for each in _about_listeners(view)] == codes
+    assert [each.code for each in troubles(Evidence(view=view))] == codes
 
 
 def test_a_frozen_listener_lags_and_a_healthy_one_does_not():

@@ -3,21 +3,28 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.dashboard.health.evidence import CLUSTER, VOTERS, evidence, replies, status, tip, view
+from tests.dashboard.health.evidence import (
+    CLUSTER,
+    VOTERS,
+    asked,
+    evidence,
+    replies,
+    status,
+    tip,
+    view,
+)
 from tests.dashboard.tui.staging import after
 from tests.member_conditions import ERROR, EVERY_CONDITION, SINCE_MS, WHYS
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.monitoring.members import Trouble
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.cli.member_rows import member_rows
-from trex_paxos.dashboard.health import (
-    advice,
-    doctor,
-    member_checks,
-    member_troubles,
-    status_report,
-)
-from trex_paxos.dashboard.health.member_checks import LONG_GONE_MS, MembersRead
+from trex_paxos.dashboard.health.evidence.evidence import MembersRead
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.judge import members
+from trex_paxos.dashboard.health.judge.members import LONG_GONE_MS
+from trex_paxos.dashboard.health.show import doctor, status_report
+from trex_paxos.dashboard.tui.state import judgement
 
 STATE = after(EMPTY, *EVERY_CONDITION)
 MEMBERS = tuple(STATE.members[name] for name in STATE.ids)
@@ -31,12 +38,12 @@ def troubles(*kinds):
 def test_all_tools_report_a_trouble_once_and_judge_the_voters_as_before(kind):
     told, is_over = troubles(kind), kind == Trouble.MANY_RETURNED
     found = {voter: status(voter, member_troubles=told) for voter in VOTERS}
-    judged = status_report.judge(CLUSTER, found)
-    assert judged == status_report.judge(CLUSTER, {voter: status(voter) for voter in VOTERS})
-    (line,) = [each for each in status_report.status_words(found, judged) if "ring web" in each]
+    judged = evidence_of(CLUSTER, found).health
+    assert judged == evidence_of(CLUSTER, {voter: status(voter) for voter in VOTERS}).health
+    (line,) = [each for each in status_report.status_words(asked(found)) if "ring web" in each]
     short = (replace(told[0], names=()),)
     heard = view({voter: tip(voter, member_troubles=short) for voter in VOTERS})
-    assert advice.verdict(heard).state == ("healthy" if is_over else "degraded")
+    assert judgement.verdict(heard).state == ("healthy" if is_over else "degraded")
     diagnosis = doctor.examine(evidence(view=heard, replies=replies(member_troubles=told)))
     (finding,) = [each for each in diagnosis.findings if each.check == "members"]
     assert finding.words in line and "web/{1} and 3 more" in line
@@ -47,13 +54,14 @@ def test_a_voter_that_lags_tells_only_of_the_past():
     old_version = status(1, applied=902)
     restarted = status(2, applied=901, member_troubles=troubles("of a later version"))
     lagging = status(3, member_troubles=troubles("none_serves", "many_lost"))
-    found = member_troubles.findings([lagging, old_version, restarted])
+    found = members.troubles(asked({3: lagging, 1: old_version, 2: restarted}))
     assert [each.short for each in found] == ["4 of 5 members lost"]
 
 
 def doctor_says(*, keeps_members=True, after_ms=12_000):
-    leader = status(1, keeps_members=keeps_members)
-    found = member_checks.findings(MembersRead(MEMBERS), leader, SINCE_MS + after_ms)
+    leader = status(1, role="leader", keeps_members=keeps_members)
+    known = asked({1: leader}, now_ms=SINCE_MS + after_ms)
+    found = members.single(replace(known, members=MembersRead(MEMBERS)))
     return [f"{each.subject}: {each.words}" for each in found if each.level != "ok"]
 
 

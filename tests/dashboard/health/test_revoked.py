@@ -9,8 +9,9 @@ import pytest
 from tests.credentials import folder, papers
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.access import REVOKED_KEY, revoked_text
-from trex_paxos.dashboard.health import status_report
-from trex_paxos.dashboard.health.revoked import REFUSED, revoked_voters
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.gather.revoked import REFUSED, revoked_voters
+from trex_paxos.dashboard.health.show import status_report
 from trex_paxos.voters.client import connect
 
 pytestmark = pytest.mark.anyio
@@ -31,8 +32,8 @@ async def test_a_voter_whose_certificate_was_revoked_is_named_and_not_its_networ
         found[1] = msgspec.structs.replace(found[1], counters={REFUSED: 3})
         revoked = await revoked_voters(config, admin, found)
         assert revoked == {3}
-        judged = status_report.judge(config, found, revoked)
-        assert judged.voter(3).causes[0].code == "certificate_revoked"
-        assert "was revoked" in " ".join(status_report.status_words(found, judged))
+        evidence = evidence_of(config, found, revoked)
+        assert evidence.health.voter(3).causes[0].code == "certificate_revoked"
+        assert "was revoked" in " ".join(status_report.status_words(evidence))
         fake.silent = {1, 2, 3}
         assert await revoked_voters(config, admin, found) == frozenset(), "not known"

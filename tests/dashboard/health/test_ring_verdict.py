@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from tests.dashboard.health.evidence import asked
 from tests.listeners.nodes import NodeFeed
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.core.metadata.nodes import faults, health
 from trex_paxos.core.metadata.rings import members_of, settings_in
+from trex_paxos.dashboard.health.show.status_report import status_words
 from trex_paxos.node.health import ring_verdict
 from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 
@@ -86,4 +89,5 @@ def test_rings_that_the_voters_do_not_send_are_not_called_fine():
     assert RingVerdicts(None, "no answer", has_failed=True).is_bad
     without_rights = RingVerdicts(None, "not allowed")
     assert not without_rights.is_bad and without_rights.as_json() is None
-    assert without_rights.sentences() == ["The rings were not checked: not allowed"]
+    known = replace(asked({}), stores=without_rights)
+    assert "The rings were not checked: not allowed." in status_words(known)

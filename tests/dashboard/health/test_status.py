@@ -11,8 +11,8 @@ from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import Ballot, Era, Eras, Seat, Status
 from trex_paxos.dashboard.cli.commands import voters
-from trex_paxos.dashboard.health import status_report
-from trex_paxos.dashboard.health.status_report import silence_of
+from trex_paxos.dashboard.health.gather.replies import silence_of
+from trex_paxos.dashboard.health.show import status_report
 from trex_paxos.voters import connect
 
 FULL = {"free_bytes": 1 << 20}
@@ -46,7 +46,7 @@ def test_which_voter_may_be_stopped(cluster, writes, may_stop, words):
 
 def test_a_status_that_has_few_syncs_shows_no_percentile_of_them():
     cluster = Cluster(changes={1: {"fsync_p50_us": 4_335, "fsync_p99_us": 0}})
-    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    rows = status_report.status_rows(cluster.evidence)
     assert rows[0]["fsync p50/p99"] == "4335/- µs"
 
 
@@ -111,7 +111,8 @@ def test_a_leader_that_only_the_others_reach_is_named():
         assert isinstance(status, Status)
         peers = tuple(msgspec.structs.replace(each, heard_ms=30) for each in status.peers)
         cluster.found[voter] = msgspec.structs.replace(status, peers=peers)
-    assert "voters 1, 2, 4 and 5 follow voter 3, which at host:1 cannot be reached" in cluster.said
+    at = cluster.evidence.replies[2].address
+    assert f"voters 1, 2, 4 and 5 follow voter 3, which at {at} cannot be reached" in cluster.said
     assert cluster.judged.leader == 3 and not cluster.judged.serves
     assert not cluster.judged.may_stop & {1, 2, 4, 5}, "whom the leader hears is not known"
 
@@ -124,7 +125,7 @@ def test_a_voter_that_just_started_has_no_full_disk():
 
 def test_certificates_that_end_are_named_and_those_that_ended_do_not_count():
     soon = Cluster(changes={4: {"certificate_until_s": NOW_S + 20 * DAY_S}})
-    assert "The certificate of voter 4 ends in 20 d. Renew it with" in soon.said
+    assert "Voter 4 has a certificate that ends in 20 d. Renew it with" in soon.said
     assert soon.judged.state == "healthy" and soon.judged.may_stop == {1, 2, 3, 4, 5}
     ended = {"certificate_until_s": NOW_S - 3 * DAY_S}
     some = Cluster(changes={4: ended, 5: ended})
@@ -136,20 +137,17 @@ def test_certificates_that_end_are_named_and_those_that_ended_do_not_count():
 
 def test_the_row_of_a_voter_says_first_what_is_wrong_with_it():
     cluster = Cluster(changes={2: None, 4: FULL}, cuts=((3, 5), (5, 3)))
-    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    rows = status_report.status_rows(cluster.evidence)
     assert [tuple(row)[:2] for row in rows] == [("voter", "problem")] * 5
     problems = [row["problem"] for row in rows]
     assert problems == [None, "silent", None, "disk full", "cut off from the leader"]
     assert len({tuple(row) for row in rows}) == 1, "the same columns for all"
-    assert (
-        "problem"
-        not in status_report.status_rows(Cluster().config, Cluster().found, Cluster().judged)[0]
-    )
+    assert "problem" not in status_report.status_rows(Cluster().evidence)[0]
 
 
 def test_json_has_the_problems_and_all_keys_there_were():
     cluster = Cluster(changes={2: None, 4: FULL})
-    rows = status_report.status_json(cluster.found, cluster.judged)
+    rows = status_report.status_json(cluster.evidence)
     assert [row["problems"] for row in rows] == [[], ["voter_silent"], [], ["disk_full"], []]
     assert {"leads", "may_stop", "role", "peers", "ballot", "free_bytes"} <= rows[0].keys()
     assert rows[1]["role"] == "silent" and "Connection refused" in rows[1]["error"]
@@ -171,7 +169,7 @@ def test_the_status_fits_its_terminal_and_breaks_no_word(columns):
 @pytest.mark.parametrize("columns", [30, 45, 60, 80])
 def test_the_status_names_every_column_and_cuts_no_value(columns):
     cluster = Cluster(changes={1: FULL, 2: {"fixed": 9}, 4: None})
-    rows = status_report.status_rows(cluster.config, cluster.found, cluster.judged)
+    rows = status_report.status_rows(cluster.evidence)
     printed = cluster.printed(columns)
     assert max(len(line.rstrip()) for line in printed.splitlines()) <= columns
     is_list = printed.startswith("── 1 ──")

@@ -9,13 +9,37 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.dashboard.health.evidence import CLUSTER, NOW_MS, VOTERS, evidence, status, tip, view
+from tests.dashboard.health.evidence import (
+    CLUSTER,
+    NOW_MS,
+    VOTERS,
+    asked,
+    evidence,
+    status,
+    tip,
+    view,
+)
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.wire.messages import Ballot, ListenerReport
-from trex_paxos.dashboard.health import advice, doctor, rules, status_report, topics
-from trex_paxos.dashboard.health.doctor import ALL_WELL, WRONG, Place, Reply
-from trex_paxos.dashboard.health.view import Opened, Span, View, reduce
+from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
+from trex_paxos.dashboard.health.evidence.heard import Opened, Span
+from trex_paxos.dashboard.health.evidence.majority import RENEW
+from trex_paxos.dashboard.health.judge.certificates import own_ends
+from trex_paxos.dashboard.health.judge.disks import (
+    FREE_BYTES_LOW,
+    FREE_TIMES,
+    SYNC_ODD_US,
+    SYNC_SLOW_US,
+)
+from trex_paxos.dashboard.health.judge.leadership import ELECTIONS_MS, LEADERS_OFTEN
+from trex_paxos.dashboard.health.judge.replicas import QUOTA_PERCENT, quotas
+from trex_paxos.dashboard.health.judge.this_machine import CLOCK_APART_MS
+from trex_paxos.dashboard.health.judge.verdict import noteworthy
+from trex_paxos.dashboard.health.show import doctor, status_report
+from trex_paxos.dashboard.health.show.doctor import ALL_WELL, WRONG
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View, reduce
 
 MIB = 1 << 20
 LEAST = CLUSTER.journal.free_bytes_min
@@ -42,11 +66,11 @@ def alike(found, check):
     """(level, subject) of what both tools find under ``check``. Fails if the tools differ."""
     diagnosis = doctor.examine(found)
     lines = [each for each in diagnosis.findings if each.check == check and each.level != "ok"]
-    seen = [each for each in advice.findings(found.view) if each.check == check]
+    seen = [each for each in judgement.findings(found.view) if each.check == check]
     assert [(each.level, each.subject, each.code) for each in lines] == [
         (each.level, each.subject, each.code) for each in seen
     ]
-    assert diagnosis.findings[-1].words.startswith(advice.verdict(found.view).words)
+    assert diagnosis.findings[-1].words.startswith(judgement.verdict(found.view).words)
     wrong = any(each.level in ("warn", "bad") for each in seen)
     assert diagnosis.exit_code == (WRONG if wrong else ALL_WELL)
     return [(each.level, each.subject) for each in seen]
@@ -55,14 +79,14 @@ def alike(found, check):
 @pytest.mark.parametrize(
     ("changes", "check", "level"),
     [
-        ({"free_bytes": topics.FREE_TIMES * LEAST}, "disk room", None),
-        ({"free_bytes": topics.FREE_TIMES * LEAST - 1}, "disk room", "warn"),
+        ({"free_bytes": FREE_TIMES * LEAST}, "disk room", None),
+        ({"free_bytes": FREE_TIMES * LEAST - 1}, "disk room", "warn"),
         ({"free_bytes": LEAST}, "disk room", "warn"),
         ({"free_bytes": LEAST - 1}, "disk room", "bad"),
         ({"free_bytes": LEAST - 1, "has_room": False}, "disk room", "bad"),
         ({"free_bytes": 0}, "disk room", "bad"),
-        ({"fsync_p99_us": topics.SYNC_ODD_US - 1}, "disk speed", None),
-        ({"fsync_p99_us": topics.SYNC_ODD_US}, "disk speed", "warn"),
+        ({"fsync_p99_us": SYNC_ODD_US - 1}, "disk speed", None),
+        ({"fsync_p99_us": SYNC_ODD_US}, "disk speed", "warn"),
         ({"certificate_until_s": NOW_S + CERTIFICATE_WARN_S}, "certificates", None),
         ({"certificate_until_s": NOW_S + CERTIFICATE_WARN_S - 1}, "certificates", "warn"),
         ({"certificate_until_s": NOW_S + 1}, "certificates", "warn"),
@@ -79,9 +103,9 @@ def test_what_a_voter_reports_is_judged_alike(changes, check, level):
 @pytest.mark.parametrize(
     ("changes", "others_us", "slow"),
     [
-        ({"fsync_p99_us": topics.SYNC_SLOW_US - 1}, 10_000, False),
-        ({"fsync_p99_us": topics.SYNC_SLOW_US}, 10_000, True),
-        ({"fsync_p50_us": topics.SYNC_SLOW_US, "fsync_p99_us": 0}, 10_000, True),
+        ({"fsync_p99_us": SYNC_SLOW_US - 1}, 10_000, False),
+        ({"fsync_p99_us": SYNC_SLOW_US}, 10_000, True),
+        ({"fsync_p50_us": SYNC_SLOW_US, "fsync_p99_us": 0}, 10_000, True),
         ({"fsync_p99_us": 29_999}, 3_000, False),
         ({"fsync_p99_us": 30_000}, 3_000, True),
     ],
@@ -96,8 +120,8 @@ def test_a_disk_is_slow_by_itself_or_compared_with_the_others(changes, others_us
     [
         (1024 * MIB, 4096 * MIB, None),
         (1024 * MIB, 4096 * MIB - 1, "warn"),
-        (MIB, topics.FREE_BYTES_LOW, None),
-        (MIB, topics.FREE_BYTES_LOW - 1, "note"),
+        (MIB, FREE_BYTES_LOW, None),
+        (MIB, FREE_BYTES_LOW - 1, "note"),
     ],
 )
 def test_disk_space_is_judged_by_the_limit_in_the_cluster_file(least, free_bytes, level):
@@ -106,9 +130,7 @@ def test_disk_space_is_judged_by_the_limit_in_the_cluster_file(least, free_bytes
     assert alike(found, "disk room") == ([(level, "voter 3")] if level else [])
 
 
-@pytest.mark.parametrize(
-    ("oldest_ms", "often"), [(topics.ELECTIONS_MS, True), (topics.ELECTIONS_MS + 1, False)]
-)
+@pytest.mark.parametrize(("oldest_ms", "often"), [(ELECTIONS_MS, True), (ELECTIONS_MS + 1, False)])
 def test_changes_of_leader_are_counted_over_the_same_time(oldest_ms, often):
     found = cluster_with({})
     now_ms = found.view.now_ms
@@ -119,17 +141,17 @@ def test_changes_of_leader_are_counted_over_the_same_time(oldest_ms, often):
     ]
     found = replace(found, view=replace(found.view, spans=(*earlier, *found.view.spans)))
     assert alike(found, "elections") == ([("warn", "cluster")] if often else [])
-    assert advice.verdict(found.view).state == ("degraded" if often else "healthy")
+    assert judgement.verdict(found.view).state == ("degraded" if often else "healthy")
 
 
 @pytest.mark.parametrize(
     ("others_ms", "third_ms", "subjects"),
     [
-        (0, topics.CLOCK_APART_MS, []),
-        (0, topics.CLOCK_APART_MS + 1, ["voter 3"]),
-        (0, -topics.CLOCK_APART_MS - 1, ["voter 3"]),
-        (topics.CLOCK_APART_MS, topics.CLOCK_APART_MS, []),
-        (topics.CLOCK_APART_MS + 1, topics.CLOCK_APART_MS + 1, ["here"]),
+        (0, CLOCK_APART_MS, []),
+        (0, CLOCK_APART_MS + 1, ["voter 3"]),
+        (0, -CLOCK_APART_MS - 1, ["voter 3"]),
+        (CLOCK_APART_MS, CLOCK_APART_MS, []),
+        (CLOCK_APART_MS + 1, CLOCK_APART_MS + 1, ["here"]),
         (900, -500, ["voter 3"]),
         (900, 1_500, ["voter 3"]),
         (5_000, 0, ["here", "voter 3"]),
@@ -154,22 +176,21 @@ def test_versions_of_voters_and_listeners_are_compared(voter, listener, state):
     report = ListenerReport("cache-1", 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, listener)
     found = cluster_with({"version": voter}, reports=[report])
     assert alike(found, "versions") == ([] if voter == listener else [("note", "cluster")])
-    assert advice.verdict(found.view).state == state
+    assert judgement.verdict(found.view).state == state
 
 
 @pytest.mark.parametrize("ahead_ms", [-5_000, 5_000])
 def test_a_certificate_is_judged_by_the_later_of_the_two_clocks(ahead_ms):
     until_s = max(NOW_MS, NOW_MS + ahead_ms) // 1_000
     report = status(3, time_ms=NOW_MS + ahead_ms, certificate_until_s=until_s)
-    facts = replace(advice.facts_from(View(now_ms=NOW_MS)), reports={3: report})
-    assert [each.code for each in topics.findings(facts)] == ["certificate_ended"]
+    assert [each.code for each in noteworthy(own_ends(asked({3: report})))] == ["certificate_ended"]
 
 
 @pytest.mark.parametrize("left_s", [CERTIFICATE_WARN_S - 1, CERTIFICATE_WARN_S])
 def test_the_status_warns_of_a_certificate_when_the_others_do(left_s):
     found = cluster_with({"certificate_until_s": NOW_S + left_s})
-    words = status_report.status_words(found.statuses, status_report.judge(CLUSTER, found.statuses))
-    assert any(rules.RENEW in each for each in words) == bool(alike(found, "certificates"))
+    words = status_report.status_words(asked(found.statuses))
+    assert any(RENEW in each for each in words) == bool(alike(found, "certificates"))
 
 
 def test_the_doctor_applies_the_same_rules_to_this_machine():
@@ -193,7 +214,7 @@ def test_a_quota_is_one_warning_from_80_percent(at):
     least = -(-QUOTAS[at].limit * 8 // 10)
     assert alike(using(least - 1), "quotas") == []
     assert alike(using(least), "quotas") == [("warn", "cluster")]
-    assert f"80 % of the limit of {QUOTAS[at].name}" in advice.verdict(using(least).view).words
+    assert f"80 % of the limit of {QUOTAS[at].name}" in judgement.verdict(using(least).view).words
 
 
 def test_quotas_are_judged_by_the_newest_state_that_is_reported():
@@ -202,27 +223,24 @@ def test_quotas_are_judged_by_the_newest_state_that_is_reported():
         2: status(2, applied=8, used=(0, 160_000)),
         3: status(3, applied=9),
     }
-    (found,) = topics.quotas(reports)
-    assert found.words == "has 160,000 of at most 200,000 configuration keys (80 %)"
+    (found,) = quotas(asked(reports))
+    assert found.words == "the cluster has 160,000 of at most 200,000 configuration keys (80 %)"
 
 
 def test_the_alerts_have_the_same_thresholds():
     alerts = (Path(__file__).parents[3] / "deploy/prometheus/alerts.yml").read_text()
     for expression in (
-        f"changes_total[{topics.ELECTIONS_MS // 60_000}m]) > {rules.LEADERS_OFTEN - 1}\n",
-        f"trex_disk_free_bytes < {topics.FREE_TIMES} * trex_disk_free_min_bytes\n",
-        f"fsync_seconds_bucket[5m])) > {topics.SYNC_SLOW_US / 1e6}\n",
-        f"trex_quota_limit) >= {topics.QUOTA_PERCENT / 100}\n",
+        f"changes_total[{ELECTIONS_MS // 60_000}m]) > {LEADERS_OFTEN - 1}\n",
+        f"trex_disk_free_bytes < {FREE_TIMES} * trex_disk_free_min_bytes\n",
+        f"fsync_seconds_bucket[5m])) > {SYNC_SLOW_US / 1e6}\n",
+        f"trex_quota_limit) >= {QUOTA_PERCENT / 100}\n",
         f"- time() < {CERTIFICATE_WARN_S // 86_400} * 86400\n",
     ):
         assert expression in alerts
 
 
 def test_the_status_loads_nothing_of_the_doctor_or_the_dashboard():
-    code = (
-        "import sys; from trex_paxos.dashboard.health import revoked, status_report;"
-        "print(*sys.modules)"
-    )
+    code = "import sys, trex_paxos.dashboard.health.show.status_report;print(*sys.modules)"
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    health = {f"trex_paxos.dashboard.health.{each}" for each in ("doctor", "topics", "view")}
-    assert not set(ran.stdout.split()) & {*health, "textual", "duckdb"}
+    heavy = {f"trex_paxos.{each}" for each in ("dashboard.tui", "listeners", "voters.server")}
+    assert not set(ran.stdout.split()) & {*heavy, "textual", "duckdb"}

@@ -5,11 +5,12 @@ from __future__ import annotations
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from tests.company import Issued
-from tests.dashboard.health.evidence import evidence, said, status, view
+from tests.dashboard.health.evidence import asked, evidence, said, status, view
 from trex_paxos.core.access.outside import OutsideRules, Rule, RuleKeys, rule_text
-from trex_paxos.dashboard.health import trust_rules
+from trex_paxos.dashboard.health.evidence.evidence import TrustRead
 
 DAY = 86400
 HERE = b"\1"
@@ -21,9 +22,9 @@ def rule(*authorities: Issued) -> str:
 
 
 def found(rules: dict[str, str], *, has_rules: bool = True) -> list[tuple[str, str]]:
-    statuses = {1: status(1, has_rules=has_rules)}
-    findings = trust_rules.findings(OutsideRules(RuleKeys(rules), HERE), statuses, int(time.time()))
-    lines, _ = said(evidence(rule_findings=tuple(findings)), trust_rules.CHECK)
+    known = asked({1: status(1, has_rules=has_rules)}, now_ms=int(time.time() * 1000))
+    trust = TrustRead(OutsideRules(RuleKeys(rules), HERE))
+    lines, _ = said(replace(known, trust=trust), "certificates")
     return [(each.subject, each.level) for each in lines if each.level != "ok"]
 
 

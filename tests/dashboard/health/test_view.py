@@ -22,30 +22,32 @@ from trex_paxos.core.wire.messages import (
     Transition,
     VoterDigest,
 )
-from trex_paxos.dashboard.health import view as views
-from trex_paxos.dashboard.health.event_log import LOG_MAX, folded
-from trex_paxos.dashboard.health.member_moves import MemberMoved
-from trex_paxos.dashboard.health.view import (
+from trex_paxos.dashboard.health.evidence import heard as views
+from trex_paxos.dashboard.health.evidence.heard import (
     FORGET_MS,
     LEADER_SILENT_MS,
     LISTENERS_MAX,
     PAST_WHY,
-    SECONDS_MAX,
-    SLOTS_MAX,
     SPANS_MAX,
     VOTER_SILENT_MS,
     Clock,
-    Did,
-    Event,
-    Fixed,
     Followed,
-    Jumped,
     Opened,
     PastLed,
     Reported,
-    SlotSeen,
     Tipped,
     Trouble,
+)
+from trex_paxos.dashboard.tui.state.event_log import LOG_MAX, folded
+from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
+from trex_paxos.dashboard.tui.state.view import (
+    SECONDS_MAX,
+    SLOTS_MAX,
+    Did,
+    Event,
+    Fixed,
+    Jumped,
+    SlotSeen,
     View,
     reduce,
 )

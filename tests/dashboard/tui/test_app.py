@@ -15,12 +15,13 @@ from tests.dashboard.fakes import FakeFeed, opens
 from tests.dashboard.tui.staging import settled, staged
 from tests.listeners.nodes import NodeFeed
 from trex_paxos.core.request_errors import NoQuorum
-from trex_paxos.dashboard.health import advice
+from trex_paxos.dashboard.health.evidence.heard import Clock, Opened, Trouble
 from trex_paxos.dashboard.health.finding import SIGNS
-from trex_paxos.dashboard.health.view import Clock, Opened, Trouble
+from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.tui import actions, explanations
 from trex_paxos.dashboard.tui.actions import HandOverAction, TakeSnapshot
 from trex_paxos.dashboard.tui.app import A_RECORDING, READ_ONLY, DashApp, run
+from trex_paxos.dashboard.tui.state import judgement
 from trex_paxos.dashboard.tui.widgets.confirm import Choice, Options
 from trex_paxos.dashboard.tui.widgets.explain import GoTo, Words, plain, subject_of
 from trex_paxos.dashboard.tui.widgets.header import Tabs, Top
@@ -60,7 +61,7 @@ async def test_while_the_feed_opens_it_says_so():
         assert "opening: joining the stream of the voters" in stage.text()
         gate.set()
         await settled(stage, pilot)
-        assert advice.verdict(stage.app.view).words.split(",")[0] in stage.text()
+        assert judgement.verdict(stage.app.view).words.split(",")[0] in stage.text()
 
 
 async def test_a_feed_that_cannot_be_opened_ends_it_with_the_error():
@@ -127,7 +128,7 @@ async def test_the_verdict_is_the_first_line_with_its_sign():
         stage, test = staged(view=view, size=(120, 30))
         async with test as pilot:
             await settled(stage, pilot)
-            verdict = advice.verdict(view)
+            verdict = judgement.verdict(view)
             first = stage.text().splitlines()[0]
             assert first.strip().startswith(SIGNS[verdict.level])
             shown = " ".join(stage.app.query_one(Top).text().split())
@@ -136,8 +137,8 @@ async def test_the_verdict_is_the_first_line_with_its_sign():
 
 async def test_a_long_verdict_takes_more_lines(monkeypatch):
     words = "no quorum: " + "voter 3 was not heard for 12 min, " * 4 + "look at it"
-    told = advice.Verdict("bad", "no quorum", words, 0, 0)
-    monkeypatch.setattr(advice, "verdict", lambda _: told)
+    told = Verdict("bad", "no quorum", words, 0, 0)
+    monkeypatch.setattr(judgement, "verdict", lambda _: told)
     stage, test = staged()
     async with test as pilot:
         await settled(stage, pilot)

@@ -38,16 +38,9 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
-from trex_paxos.dashboard.health.member_moves import MemberMoved
-from trex_paxos.dashboard.health.past import PastRead
-from trex_paxos.dashboard.health.view import (
-    SLOTS_MAX,
+from trex_paxos.dashboard.health.evidence.heard import (
     Clock,
-    Did,
-    Event,
-    Fixed,
     Followed,
-    Jumped,
     Opened,
     PastLed,
     Reported,
@@ -67,6 +60,9 @@ from trex_paxos.dashboard.tui.recording import (
     RecordingError,
 )
 from trex_paxos.dashboard.tui.replay import GRID_MS, SPEED_MAX, open_replay
+from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
+from trex_paxos.dashboard.tui.state.past import PastRead
+from trex_paxos.dashboard.tui.state.view import SLOTS_MAX, Did, Event, Fixed, Jumped
 from trex_paxos.listeners.source.network import SourceError
 
 DEADLINE_S = 90

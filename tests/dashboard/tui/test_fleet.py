@@ -13,8 +13,8 @@ from trex_paxos.core.metadata.commands import MemberJoin, MemberLeave
 from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.fmt import moment
-from trex_paxos.dashboard.health.event_log import LogLine
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.time_of_day import explain_time, last_time_ms, time_of_day
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged

@@ -10,10 +10,10 @@ from tests.dashboard.tui.staging import Stage
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.dashboard.fmt import moment
-from trex_paxos.dashboard.health.event_log import LogLine
-from trex_paxos.dashboard.health.member_moves import Cause, moved
-from trex_paxos.dashboard.health.past import PastRead
-from trex_paxos.dashboard.health.view import Did, reduce
+from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.tui.state.member_moves import Cause, moved
+from trex_paxos.dashboard.tui.state.past import PastRead
+from trex_paxos.dashboard.tui.state.view import Did, reduce
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog, event_lines
 
 

@@ -17,7 +17,8 @@ from trex_paxos.core.wire.messages import (
     StreamTip,
     VoterDigest,
 )
-from trex_paxos.dashboard.health.view import ListenerView, View, VoterView, listener_silent_ms
+from trex_paxos.dashboard.health.evidence.heard import ListenerView, VoterView, listener_silent_ms
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.listeners import (
     MAP_LISTENERS,
     HeatMap,

@@ -20,10 +20,10 @@ from trex_paxos.core.metadata.rings import members_of
 from trex_paxos.core.metadata.rings.ring import Ring, key_token
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
-from trex_paxos.dashboard.health.event_log import LogLine
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.evidence.heard import LogLine
 from trex_paxos.dashboard.importers.machine_events import commands, examine
 from trex_paxos.dashboard.tui.placement import SPACE, place
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.widgets.pane import Subject
 from trex_paxos.dashboard.tui.widgets.ring import (

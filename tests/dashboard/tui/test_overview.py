@@ -10,8 +10,8 @@ from tests.dashboard import samples
 from tests.dashboard.stage import on_stage, shown
 from tests.work import Work
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Seat, StreamTip, VoterDigest
-from trex_paxos.dashboard.health.event_log import LogLine
-from trex_paxos.dashboard.health.view import Second, SlotSeen, Span, View, VoterView
+from trex_paxos.dashboard.health.evidence.heard import LogLine, Span, VoterView
+from trex_paxos.dashboard.tui.state.view import Second, SlotSeen, View
 from trex_paxos.dashboard.tui.tabs.overview import COLUMNS, Overview, VotersTable, voter_cells
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog, event_lines, log_picture
 from trex_paxos.dashboard.tui.widgets.lines import cut, spread, width_of, wrap

@@ -23,8 +23,7 @@ from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
 from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin
-from trex_paxos.dashboard.health import advice
-from trex_paxos.dashboard.health.view import View
+from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.tui import explanations, sql_text
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.replay import open_replay
@@ -37,6 +36,8 @@ from trex_paxos.dashboard.tui.sql_text import (
     tokens,
     uses_slot,
 )
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs import sql as pane_module
 from trex_paxos.dashboard.tui.tabs.sql import QUESTIONS, Questions, SqlPane, advice_on
 from trex_paxos.dashboard.tui.widgets import results
@@ -960,8 +961,8 @@ async def test_in_a_replay_everything_is_asked_as_it_was_then(tmp_path):
 
 
 async def test_in_the_dashboard_what_is_typed_is_no_key(tmp_path, monkeypatch):
-    verdict = advice.Verdict("ok", "healthy", "healthy", 1, 2)
-    monkeypatch.setattr(advice, "verdict", lambda _: verdict)
+    verdict = Verdict("ok", "healthy", "healthy", 1, 2)
+    monkeypatch.setattr(judgement, "verdict", lambda _: verdict)
     monkeypatch.setattr(explanations, "findings", lambda _: ())
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     async with stored(tmp_path, put("a", "b")) as (listener, _):

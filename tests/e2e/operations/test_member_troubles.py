@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 
 import anyio
+import msgspec
 import pytest
 
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, trex
 from tests.member_conditions import marked
 from tests.releases import SIXTH, check_out, environment_of
-from trex_paxos.dashboard.health import advice, probes
+from trex_paxos.dashboard.health.gather import probes
 from trex_paxos.dashboard.local import LocalCluster
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.voters.client import connect
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.full]
@@ -29,7 +32,7 @@ async def verdict_by_heartbeats(cluster):
     heard = await probes.gather(
         config_of(cluster), cluster.credentials(), "", cluster.directory, None, listen_s=2
     )
-    return advice.verdict(heard.view).words
+    return judgement.verdict(View(**msgspec.structs.asdict(heard.view))).words
 
 
 def client_of(cluster):

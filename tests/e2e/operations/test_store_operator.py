@@ -21,7 +21,7 @@ from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.health import probes
+from trex_paxos.dashboard.health.gather import probes
 
 PAGE = ROOT / "docs" / "changing-ring.md"
 KEYS = [f"key-{number}" for number in range(30)]

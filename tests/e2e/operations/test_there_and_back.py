@@ -22,7 +22,7 @@ from tests.e2e.harness import DEADLINE_S, run
 from tests.releases import SIXTH, check_out, environment_of
 from tests.waiting import until
 from trex_paxos import connect_blocking
-from trex_paxos.dashboard.health.member_checks import holding_lease
+from trex_paxos.dashboard.health.evidence.evidence import holding_lease
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.sql.unix_socket import query_socket
 

@@ -19,12 +19,11 @@ from tests.e2e.docs.manual import BIN
 from tests.readme import README
 from tests.waiting import until_async
 from trex_paxos import read_cluster
-from trex_paxos.dashboard.health.advice import findings, health_of
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.dashboard.health.topics import HERE
+from trex_paxos.dashboard.health.finding import HERE, Finding
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import open_feed
+from trex_paxos.dashboard.tui.state.judgement import findings, health_of
 
 DOCS = README.parent / "docs"
 SOON_S = 120
@@ -205,7 +204,8 @@ class Operator:
 
     async def _difference(self, new: DashApp, voters, problems) -> str:
         *checks, verdict = (
-            Finding(**row) for row in json.loads(await self.type("trex doctor --json || true"))
+            Finding(**row, code="")
+            for row in json.loads(await self.type("trex doctor --json || true"))
         )
         status = await self.status()
         if (status.voters, status.problems) != (voters, problems) or not status.leader:

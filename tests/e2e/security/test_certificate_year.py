@@ -194,7 +194,7 @@ def test_each_certificate_is_named_in_time_and_renewed_without_an_interruption(t
         until(lambda: site.named_by_metrics() == expected)
         status = " ".join(site.trex("status").split())
         assert "Client mailer has a certificate that ends in 2" in status
-        assert "`trex cert renew mailer`" in status and "The certificate of voter 3" in status
+        assert "`trex cert renew mailer`" in status and "Voter 3 has a certificate" in status
         assert {row["subject"] for row in site.doctor() if row["level"] == "warn"} >= expected
         worker.wait_for_line("client.certificate.ends.*trex cert renew mailer", 60)
         node.wait_for_line("certificate.ends.*trex cert renew store", 60)

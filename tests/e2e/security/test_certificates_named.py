@@ -15,7 +15,8 @@ from tests.waiting import SOON_S
 from trex_paxos import connect, connect_blocking
 from trex_paxos.core.access import Grant
 from trex_paxos.dashboard.admin import authority
-from trex_paxos.dashboard.health import status_report
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.show import status_report
 from trex_paxos.dashboard.local import LocalCluster, PortBlock
 from trex_paxos.voters.driver import driver
 
@@ -66,7 +67,7 @@ async def test_of_two_programs_with_one_name_both_must_be_renewed(cluster, monke
         await second.put("a", "2")
         await until_named(admin, ("client", grant.name))
         found = await admin.driver.statuses()
-        words = status_report.status_words(found, status_report.judge(admin.driver.cluster, found))
+        words = status_report.status_words(evidence_of(admin.driver.cluster, found))
         assert "`trex cert renew 'my [b]app'`" in " ".join(words)
         assert caplog.text.count("client.certificate.ends") == 2
 

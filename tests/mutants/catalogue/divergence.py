@@ -216,7 +216,7 @@ MUTANTS = (
     one(
         "restored-unknown-is-proof",
         "the verdict of an older voter is no proof",
-        "dashboard/health/divergence.py",
+        "dashboard/health/judge/replicas.py",
         "if found and found.restored is None else",
         "if False else",
         "dashboard/health/test_divergence.py::test_all_tools_name_the_voter_at_fault_and_no_other",

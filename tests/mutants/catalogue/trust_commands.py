@@ -32,7 +32,7 @@ MUTANTS = (
     one(
         "shut-out-blames-shared-members",
         "a shut-out does not advise removing the members of healthy machines",
-        "dashboard/health/shut_out_members.py",
+        "dashboard/health/gather/trust_rules.py",
         "if NAME_PART in prefix:",
         "if prefix:",
         TESTS + "test_the_members_of_a_shut_out_name_are_named_until_they_are_removed",

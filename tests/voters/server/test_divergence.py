@@ -20,7 +20,7 @@ from trex_paxos.core.monitoring.metrics import VOTER
 from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.request_errors import TrexError
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Divergence, ListenerReport
-from trex_paxos.dashboard.health import uncompared
+from trex_paxos.dashboard.health.judge import replicas
 from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.service import command
 from trex_paxos.service.definition.service import service_of
@@ -398,7 +398,7 @@ async def test_a_quiet_cluster_without_snapshots_compares_results_and_says_what_
 ):
     def gaps():
         statuses = {voter: each.status() for voter, each in here.running.items()}
-        return [gap.words for gap in uncompared.gaps(statuses)]
+        return [gap.words for gap in replicas.gaps(statuses)]
 
     async with running(tmp_path, lambda: ServiceMachine(Shop)) as (here, driver):
         await submit(driver, call("count", 1), 1)
@@ -417,7 +417,7 @@ async def test_a_quiet_cluster_without_snapshots_compares_results_and_says_what_
 @pytest.mark.usefixtures("snapshots_only")
 async def test_snapshots_at_one_slot_compare_the_states_now_as_the_status_advises(tmp_path):
     def gaps():
-        return uncompared.gaps({voter: each.status() for voter, each in here.running.items()})
+        return replicas.gaps({voter: each.status() for voter, each in here.running.items()})
 
     async with running(tmp_path, Own) as (here, driver):
         await submit(driver, b"x", 1)

@@ -23,7 +23,8 @@ from trex_paxos.core.wire.messages import (
     Waits,
     encode_value,
 )
-from trex_paxos.dashboard.health import status_report
+from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.show import status_report
 from trex_paxos.voters.server.stalls import ANSWERS_MS, StallWatch
 
 TICK_MS = 100
@@ -88,10 +89,11 @@ class Observed:
 
     def look(self) -> None:
         self.found = {voter: each.status() for voter, each in self.here.running.items()}
-        self.judged = status_report.judge(self.here.cluster, self.found)
-        rows = status_report.status_json(self.found, self.judged)
+        evidence = evidence_of(self.here.cluster, self.found)
+        self.judged = evidence.health
+        rows = status_report.status_json(evidence)
         self.problems = {row["voter"]: row["problems"] for row in rows if row["problems"]}
-        self.text = " ".join(status_report.status_words(self.found, self.judged))
+        self.text = " ".join(status_report.status_words(evidence))
 
     async def until(self, problems: dict[int, list[str]], *, writes: bool) -> None:
         def holds() -> bool:

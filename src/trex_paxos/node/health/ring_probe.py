@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -18,15 +17,16 @@ from trex_paxos.core.metadata.ordered import Ordered
 from trex_paxos.core.metadata.plans import FETCHED_PREFIX, PLAN_PREFIX, failure_key
 from trex_paxos.core.metadata.rings.ring import RingSettings
 from trex_paxos.core.metadata.rings.specs import RingSpecs, key_of, ring_name_of
-from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized, Unavailable
+from trex_paxos.core.request_errors import Rejected, TrexError, Unauthorized
 from trex_paxos.core.wire.messages import Status
-from trex_paxos.dashboard.health.revoked import has_own_machine
-from trex_paxos.dashboard.health.rules import Health
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.gather.replies import is_failure
 from trex_paxos.node.health.ring_report import RingReport
 from trex_paxos.node.health.ring_verdict import RingJudge, RingVerdict, RingVerdicts
 from trex_paxos.voters.client import Client, connect
 from trex_paxos.voters.client.plans.view import look_at_ring, read_ring, specs_of
 from trex_paxos.voters.driver.driver import grant_held_by
+from trex_paxos.voters.machines import has_own_machine
 
 FRESH_S: Final = 2.0
 """``trex status --watch`` reads the rings at most at this interval."""
@@ -73,11 +73,6 @@ async def active_rings(client: Client) -> list[str]:
     return sorted({ring_name_of(specs, each) for each in ids})
 
 
-def is_failure(error: TrexError) -> bool:
-    """True if ``error`` means that the voters did not answer; False if they refused."""
-    return not isinstance(error, Unauthorized | Rejected)
-
-
 class VerdictReader:
     """Reads the health of the data stores' rings for ``trex status``, with the credentials in
     ``folder``."""
@@ -89,17 +84,14 @@ class VerdictReader:
         self._last = RingVerdicts()
         self._fresh_until_s = 0.0
 
-    async def read(
-        self, cluster: ClusterConfig, found: Mapping[int, Status | Unavailable], judged: Health
-    ) -> RingVerdicts:
-        """The verdicts on the cluster's rings. ``found`` has each voter's status or error. The
-        rings are read at most once in FRESH_S, and count as unknown if ``judged`` says that the
-        cluster does not serve."""
-        statuses = [each for each in found.values() if isinstance(each, Status)]
+    async def read(self, cluster: ClusterConfig, evidence: Evidence) -> RingVerdicts:
+        """The verdicts on the cluster's rings. They are read at most once in FRESH_S, and count as
+        unknown if the cluster does not serve."""
+        statuses = evidence.statuses.values()
         is_too_old = bool(statuses) and all(each.level < NODES_LEVEL for each in statuses)
         if is_too_old or has_own_machine(statuses):
             return RingVerdicts()
-        if not judged.serves:
+        if not evidence.health.serves:
             return RingVerdicts(None)
         if time.monotonic() >= self._fresh_until_s:
             self._last = await self._read(cluster)
@@ -134,3 +126,27 @@ class VerdictReader:
             config |= {each.key: each for each in await client.list(FETCHED_PREFIX + info.prefix)}
         settings = RingSettings(info.replication_factor, info.spread, info.tokens_per_weight)
         return self._judge.verdict(info.name, specs, settings, members, config)
+
+
+async def probe_rings(
+    cluster: ClusterConfig, credentials: Path, answers: dict[int, Status], deadline_s: float
+) -> tuple[tuple[RingReport, ...], RingVerdicts]:
+    """Read the rings that may have a problem.
+
+    Returns the reports, and why rings may be missing. Laying out a large ring may take longer than
+    a request, so only single requests have a time limit.
+    """
+    if has_own_machine(answers.values()):
+        return (), RingVerdicts()
+    if not any(each.role == "leader" for each in answers.values()):
+        return (), RingVerdicts(None, "no leader answers")
+    reports: list[RingReport] = []
+    try:
+        async with connect(cluster, credentials, deadline_s=deadline_s) as client:
+            names = await active_rings(client)
+            for name in names:
+                reports.append(await read_report(client, name))  # noqa: PERF401 - keep a part
+            is_blind = not names and grant_held_by(client.driver).read_prefixes
+    except TrexError as error:
+        return tuple(reports), RingVerdicts(None, str(error), is_failure(error))
+    return tuple(reports), RingVerdicts(None, NO_RIGHTS if is_blind else "")

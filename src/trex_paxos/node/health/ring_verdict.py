@@ -7,7 +7,7 @@ does not show that every key has enough in-sync owners.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -20,15 +20,11 @@ from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import RingSettings, built
 from trex_paxos.core.metadata.rings.specs import RingSpecs
 from trex_paxos.dashboard.fmt import count, plural
-from trex_paxos.dashboard.health.finding import Finding
-from trex_paxos.node.health.ring_report import command
 from trex_paxos.node.health.ring_sentences import NOT_FORMED
-from trex_paxos.node.health.ring_words import CHECK, percent, subject_of
+from trex_paxos.node.health.ring_words import percent
 
 RingState: TypeAlias = Literal["healthy", "degraded", "unwritable", "unreadable"]
 """"unwritable" and "unreadable" mean that some keys cannot be written, or cannot be read."""
-CODE: Final = "ring"
-"""The ``code`` of the findings about rings."""
 
 
 class RingVerdict(msgspec.Struct, frozen=True):
@@ -42,13 +38,6 @@ class RingVerdict(msgspec.Struct, frozen=True):
     def stops_requests(self) -> bool:
         """True if some keys cannot be read or written."""
         return self.state in ("unwritable", "unreadable")
-
-    @property
-    def finding(self) -> Finding:
-        """The verdict as a finding. Meaningful only if the ring is not healthy."""
-        subject, advice = subject_of(self.ring), f"`{command(self.ring)}` says what to do."
-        level: Literal["bad", "warn"] = "bad" if self.stops_requests else "warn"
-        return Finding(CHECK, level, subject, self.why, advice, CODE)
 
 
 class RingJudge:
@@ -126,7 +115,7 @@ def _loss(view: NodeRing, failing: Sequence[str]) -> tuple[RingState, str]:
 
 
 class RingVerdicts(msgspec.Struct, frozen=True):
-    """What ``trex status`` knows of the health of the data stores' rings.
+    """What a tool knows of the health of the data stores' rings.
 
     ``rings`` is None if nothing is known. ``unread`` says why some rings may be missing.
     ``has_failed`` is True if the voters did not answer.
@@ -140,18 +129,6 @@ class RingVerdicts(msgspec.Struct, frozen=True):
     def is_bad(self) -> bool:
         """True if some keys cannot be read or written, or if the voters did not answer."""
         return self.has_failed or any(each.stops_requests for each in self.rings or ())
-
-    def sentences(self) -> list[str]:
-        """One sentence for each ring that is not healthy, the worst ring first."""
-        lines = []
-        for each in sorted(self.rings or (), key=lambda each: not each.stops_requests):
-            if each.state != "healthy":
-                found = each.finding
-                is_so = "does not work" if each.stops_requests else "is degraded"
-                lines.append(f"The {found.subject} {is_so}: {found.words}. {found.advice}")
-        if self.unread:
-            lines.append(f"The rings were not checked: {self.unread}")
-        return lines
 
     def as_json(self) -> list[dict[str, object]] | None:
         """One JSON object for each ring; None if the rings are not known."""

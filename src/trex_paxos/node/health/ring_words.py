@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.nodes.view import NAMES_SHOWN, NodeRing, named
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.specs import key_of
 from trex_paxos.dashboard.fmt import age, one_line, plural
-from trex_paxos.dashboard.health.finding import Finding, Level
+from trex_paxos.dashboard.health.finding import Finding, Level, subject_of
 from trex_paxos.node.health import ring_sentences
 from trex_paxos.node.health.ring_report import (
     RETRIES,
@@ -223,12 +223,15 @@ def _balance(view: NodeRing) -> str:
 def findings(report: RingReport, now_ms: int) -> Iterator[Finding]:
     """What is wrong with a ring, or worth knowing."""
     for level, words, advice in _problems(report, now_ms):
-        yield Finding(CHECK, level, subject_of(report.view.name), words, advice)
-
-
-def subject_of(ring: str) -> str:
-    """The subject of a finding on ``ring``."""
-    return f"ring {ring}" if ring else "default ring"
+        yield Finding(
+            CHECK,
+            level,
+            subject_of(report.view.name),
+            words,
+            advice,
+            "ring_detail",
+            "needs attention",
+        )
 
 
 def _problems(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:

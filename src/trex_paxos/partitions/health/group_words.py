@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
-from trex_paxos.dashboard.health.finding import Finding, Level
-from trex_paxos.dashboard.health.topics import NAMES_SHOWN
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.finding import NAMES_SHOWN, Finding, Level, unchecked, well
 from trex_paxos.partitions.core.view import GroupInfo, PartitionInfo, WorkerInfo
 from trex_paxos.partitions.health import group_advice
 
@@ -16,6 +16,18 @@ CHECK: Final = "partitions"
 CODE: Final = "group"
 HANDOVER_MS: Final = 5_000
 """A partition that has been unowned for less than this is probably moving to the next worker."""
+
+
+def groups(evidence: Evidence) -> Iterator[Finding]:
+    """The rule of health for groups of workers."""
+    for group in evidence.groups:
+        yield from findings(group, evidence.view.now_ms)
+    if evidence.groups_unread:
+        yield unchecked(CHECK, "cluster", f"not checked: {evidence.groups_unread}")
+    if evidence.groups:
+        partitions = plural(sum(group.total for group in evidence.groups), "partition")
+        words = f"{partitions} in {plural(len(evidence.groups), 'group')}, each with an owner"
+        yield well(CHECK, "cluster", words)
 
 
 def findings(group: GroupInfo, now_ms: int) -> Iterator[Finding]:

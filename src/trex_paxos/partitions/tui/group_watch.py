@@ -7,23 +7,19 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.metadata.state import MetadataState
-from trex_paxos.dashboard.health.view import GroupsJudged, View
 from trex_paxos.dashboard.tui.placement import pause_after
+from trex_paxos.dashboard.tui.state.view import GroupsRead, View
 from trex_paxos.partitions.core.observer import GroupObserver, may_have_groups
-from trex_paxos.partitions.health import group_words
 from trex_paxos.runtime.aio.thread_pool import Workers
 
 LOOK_S: Final = 1.0
-"""The minimum time between two readings.
-
-The groups are read again even if the state is unchanged, because the findings contain ages.
-"""
+"""The minimum time between two readings."""
 
 
 class GroupWatch:
-    """Reads the groups of workers, and calls ``tell`` with the groups and their findings."""
+    """Reads the groups of workers, and calls ``tell`` with them."""
 
-    def __init__(self, tell: Callable[[GroupsJudged], None]) -> None:
+    def __init__(self, tell: Callable[[GroupsRead], None]) -> None:
         self._tell = tell
         self._observer: Final = GroupObserver()
         self._thread: Final = Workers("trex-groups")
@@ -47,13 +43,11 @@ class GroupWatch:
         return True
 
     async def judge(self, state: MetadataState, now_ms: int) -> None:
-        """Read the groups of workers in ``state``, and pass them and their findings to ``tell``."""
+        """Read the groups of workers in ``state``, and pass them to ``tell``."""
         began_s = time.monotonic()
         judged = await self._thread.run(self._judged, state, now_ms, abandon_on_cancel=True)
         self._next_s = time.monotonic() + max(LOOK_S, pause_after(time.monotonic() - began_s))
         self._tell(judged)
 
-    def _judged(self, state: MetadataState, now_ms: int) -> GroupsJudged:
-        groups = self._observer.look(state, now_ms)
-        found = (each for group in groups for each in group_words.findings(group, now_ms))
-        return GroupsJudged(now_ms, groups, tuple(found))
+    def _judged(self, state: MetadataState, now_ms: int) -> GroupsRead:
+        return GroupsRead(now_ms, self._observer.look(state, now_ms))

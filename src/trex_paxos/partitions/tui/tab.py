@@ -9,8 +9,9 @@ from textual.app import ComposeResult
 
 from trex_paxos.dashboard.fmt import as_markdown, count, plural
 from trex_paxos.dashboard.health.finding import SIGNS, Finding, Level
-from trex_paxos.dashboard.health.view import View
 from trex_paxos.dashboard.tui.feed import Feed
+from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.columns import Column
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
@@ -147,7 +148,7 @@ group are those that are not simply owned, up to 8 of each kind:
 
 
 def _findings_on(group: str, view: View) -> list[Finding]:
-    return [each for each in view.group_findings if each.subject == f"group {group}"]
+    return [each for each in judgement.findings(view) if each.subject == f"group {group}"]
 
 
 def _rows_of(group: GroupInfo) -> Iterator[tuple[_Key, _Row]]:

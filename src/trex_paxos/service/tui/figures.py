@@ -11,8 +11,9 @@ from rich.cells import cell_len
 from trex_paxos.core.metadata.calls import BUCKETS
 from trex_paxos.core.monitoring.services import unpack_buckets
 from trex_paxos.dashboard.fmt import count, micros, one_line, plural, size
-from trex_paxos.dashboard.health.service_view import MethodView, ServiceView
-from trex_paxos.dashboard.health.view import VOTER_SILENT_MS, View, listener_silent_ms
+from trex_paxos.dashboard.health.evidence.heard import VOTER_SILENT_MS, listener_silent_ms
+from trex_paxos.dashboard.tui.state.service_view import MethodView, ServiceView
+from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.listeners import standing
 from trex_paxos.dashboard.tui.tabs.service import service_name
 from trex_paxos.dashboard.tui.widgets.header import whole_age

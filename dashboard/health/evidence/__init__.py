@@ -1,0 +1,1 @@
+"""What a tool knows of a cluster. Pure. Start with ``evidence``."""

@@ -1,0 +1,1 @@
+"""Collecting evidence: all access to the network and to disks."""

@@ -1,0 +1,331 @@
+"""The rules on listeners."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
+from trex_paxos.core.stream.freshness import OLD_MS
+from trex_paxos.core.stream.listener_faults import Fault, faults_of
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.heard import Heard, ListenerView, lag_slots
+from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
+from trex_paxos.dashboard.health.finding import NAMES_SHOWN, Finding, Level, unchecked, well
+from trex_paxos.dashboard.health.judge.stream import NOT_ALLOWED
+
+ASKS_MANY: Final = 20
+"""A listener that sends this many repair requests a minute has a lossy network."""
+FOUND_MS: Final = 3_000
+"""A listener finds a voter that has started within this time."""
+ETCD_START_S: Final = 30
+"""Seconds that a listener's etcd endpoint may take to start before that is reported."""
+NAMED_MAX: Final = 5
+"""If more listeners than this are in one state, only the count and the worst listener are shown."""
+SAME_MAX: Final = 32
+"""Maximum number of listeners with the same name that are compared."""
+
+
+class Text(NamedTuple):
+    """What the tools say of a fault. ``state`` follows "are", and ``words`` a listener's name."""
+
+    state: str
+    words: str
+    advice: str
+    level: Level = "warn"
+
+
+TEXTS: Final = {
+    Fault.TOO_OLD: Text(
+        "too old for the cluster",
+        "is too old for the cluster's feature level, and cannot follow",
+        "Upgrade TRex in the listener's program, and start the program again.",
+    ),
+    Fault.OLD_RING: Text(
+        "serving an old ring",
+        f"has an old ring: no majority of the voters has confirmed it for over {OLD_MS // 1000} s",
+        "Check the listener's load and its network to the voters. Its log gives the cause.",
+    ),
+    Fault.STORE_STOPPED: Text(
+        "without a working store",
+        "has a store that has stopped, so its SQL queries fail",
+        "Free space on its disk, or repair the disk. The store then goes on by itself.",
+    ),
+    Fault.OLD_FILE: Text(
+        "using an old cluster file",
+        "has a cluster file that names too few of today's voters, and may find none at a restart",
+        "Bring the listener the new cluster file and new credentials, and restart it.",
+    ),
+    Fault.VANISHED: Text(
+        "silent for over a minute",
+        "has been silent for over a minute, and was not stopped cleanly",
+        "If it still runs, it is paused or cut off, and its ring may be old.",
+        level="note",
+    ),
+}
+
+
+def troubles(evidence: Evidence) -> Iterator[Finding]:
+    """Judge each listener by its own reports."""
+    view = evidence.view
+    heard = {name for (name, _), each in view.listeners.items() if not each.silent}
+    silent = [  # leave out the old instance of a listener that was restarted
+        each for (name, _), each in view.listeners.items() if each.silent and name not in heard
+    ]
+    lost = [each for each in view.listeners.values() if _is_lost(view, each)]
+    behind = [
+        each
+        for each in view.listeners.values()
+        if each.lags and not each.silent and not _is_lost(view, each)
+        if each.report.age_ms is None  # with an age, the finding is an old ring
+    ]
+    running = [each for each in view.listeners.values() if not each.silent]
+    yield from _faulty_listeners(view, running + silent)
+    yield from _listeners(
+        [each for each in view.listeners.values() if each.report.differs_since and not each.silent],
+        "listener_diverged",
+        "diverged",
+        lambda each: alarms.listener_words(each.report.differs_since),
+        alarms.LISTENER_ADVICE,
+    )
+    yield from _listeners(
+        [each for each in lost if each.report.lacks_keys],
+        "listener_lacks_keys",
+        "without the voters' keys",
+        lambda each: (
+            f"is stuck at slot {fmt.count(each.report.applied)}: its keys.toml lacks the keys of "
+            "today's voters"
+        ),
+        "Copy the folder of its credentials again from where the authority is. It then continues "
+        "by itself.",
+    )
+    yield from _listeners(
+        [each for each in lost if not each.report.lacks_keys],
+        "listener_lost",
+        "stuck",
+        lambda each: f"is stuck at slot {fmt.count(each.report.applied)}: it can follow no voter",
+        "Its log and `trouble` in its status.json say why. If the voters were changed or moved, "
+        "bring it the new cluster file and new credentials, and restart it.",
+    )
+    for port, child in (("etcd", "etcd endpoint"), ("http", "HTTP service")):
+        for state, (words, advice) in ETCD_TROUBLES.items():
+            yield from _listeners(
+                [each for each in view.listeners.values() if _child_state(each, port) == state],
+                f"listener_{port}",
+                f"without a working {child}",
+                f"has an {child} that {words}",
+                advice,
+            )
+    yield from _listeners(
+        sorted(silent, key=lambda each: each.heard_ms),
+        "listener_silent",
+        "silent",
+        lambda each: f"has not been heard from for {fmt.age(view.now_ms - each.heard_ms)}",
+        "Check that its process runs and that its machine is reachable. No commit waits for it.",
+    )
+    yield from _listeners(
+        sorted(behind, key=lambda each: -lag_slots(view, each)),
+        "listener_behind",
+        "behind",
+        lambda each: (
+            f"is {fmt.plural(lag_slots(view, each), 'slot')} behind, for "
+            f"{fmt.age(each.report.behind_ms)}"
+        ),
+        "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "
+        "overloaded or loses packets: check its CPU and net.core.rmem_max.",
+    )
+
+
+def losses(evidence: Evidence) -> Iterator[Finding]:
+    """Name the listeners that need many repairs."""
+    view = evidence.view
+    lossy = [
+        each
+        for each in view.listeners.values()
+        if each.asks_per_min >= ASKS_MANY and not each.silent and not each.lags
+    ]
+    for each in sorted(lossy, key=lambda each: -each.asks_per_min)[:NAMED_MAX]:
+        yield Finding(
+            "listeners", "note", f"listener {each.report.name}",
+            f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
+            "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
+            "loses packets, or the machine drops them because net.core.rmem_max is too small.",
+            "listener_lossy", "loses packets",
+        )  # fmt: skip
+
+
+def shared_names(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of listeners that run under one name."""
+    view = evidence.view
+    names: dict[str, list[ListenerView]] = {}
+    for (name, _), each in view.listeners.items():
+        if not each.silent:
+            names.setdefault(name, []).append(each)
+    for name in sorted(name for name, same in names.items() if len(same) > 1):
+        number = _at_once(names[name])
+        if number > 1:
+            yield Finding(
+                "listeners", "warn", f"listener {name}",
+                f"is the name of {number} listeners that run at the same time",
+                "Give each its own name. Otherwise nobody can tell their rows apart.",
+                "listener_twice", "used by several listeners",
+            )  # fmt: skip
+
+
+def known_to_voters(evidence: Evidence) -> Iterator[Finding]:
+    """The faults that the voters have heard of. Of many listeners, only some are named."""
+    statuses = evidence.statuses.values()
+    reported = [each for status in statuses for each in status.listener_faults]
+    for fault, text in TEXTS.items():
+        same = [each for each in reported if each.fault == fault]
+        names = sorted({name for each in same for name in each.names})
+        code = f"listener_{fault}"
+        for name in names:
+            subject = f"listener {name}"
+            yield Finding(
+                "listeners", text.level, subject, text.words, text.advice, code, text.state
+            )
+        total = max((each.total for each in same), default=0)
+        if total > len(names):
+            words = f"the cluster has {plural(total, 'listener')} {text.state}"
+            yield Finding(
+                "listeners", text.level, "cluster", words, "`trex listeners` shows them.", code
+            )
+    differing = dict(pair for each in statuses for pair in each.differing_listeners)
+    for name, since in sorted(differing.items()):
+        yield Finding(
+            "listeners", "warn", f"listener {name}", alarms.listener_words(since),
+            alarms.LISTENER_ADVICE, "listener_diverged", "diverged",
+        )  # fmt: skip
+    words, advice = ETCD_TROUBLES[EtcdState.SILENT]
+    for name, port in sorted({pair for each in statuses for pair in each.down_ports}):
+        child = "etcd endpoint" if port == "etcd" else "HTTP service"
+        yield Finding(
+            "listeners", "warn", f"listener {name}", f"has an {child} that {words}", advice,
+            f"listener_{port}", f"without a working {child}",
+        )  # fmt: skip
+
+
+def plain_text(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of listeners that serve other machines without TLS."""
+    if plain := sorted(each.name for each in evidence.listeners if each.is_plain):
+        yield Finding(
+            "listeners", "warn", "cluster",
+            f"{plural(len(plain), 'listener')} without TLS on an address that other machines "
+            f"reach: {', '.join(plain[: NAMES_SHOWN])}",
+            "Keys, values and passwords travel in plain text. Unless the network is private, "
+            "remove --etcd-insecure and --http-insecure.",
+            "listeners_plain", "listeners without TLS",
+        )  # fmt: skip
+
+
+def totals(evidence: Evidence) -> Iterator[Finding]:
+    """Count the listeners."""
+    digests = [each.digest.listeners for each in evidence.view.voters if each.digest is not None]
+    if not digests:
+        why = NOT_ALLOWED if evidence.no_stream else "not known: no voter sends heartbeats"
+        yield unchecked("listeners", "cluster", why)
+        return
+    seen = len(evidence.view.listeners)
+    most = max(digests, key=lambda each: each.known)
+    if most.known <= seen:
+        yield well("listeners", "cluster", f"{plural(seen, 'listener')} known")
+        return
+    # The heartbeats could not list all listeners in that time, so use a voter's totals.
+    words = f"{plural(most.known, 'listener')} known, {most.behind} behind, {most.silent} silent"
+    level: Level = "ok"
+    if most.behind:
+        level = "warn"
+    elif most.silent:
+        level = "note"
+    yield Finding(
+        "listeners", level, "cluster", words, "`trex listeners` lists them.", "listener_totals"
+    )
+
+
+def _faulty_listeners(view: Heard, listeners: Iterable[ListenerView]) -> Iterator[Finding]:
+    level = view.followed.level if view.followed else 0
+    faulty: dict[Fault, list[ListenerView]] = {fault: [] for fault in Fault}
+    for each in listeners:
+        for fault in faults_of(each.report, level, is_silent=each.silent):
+            faulty[fault].append(each)
+    for fault, which in faulty.items():
+        which.sort(key=lambda each: (each.report.applied, each.report.name))
+        text = TEXTS[fault]
+        yield from _listeners(which, f"listener_{fault}", text.state, text.words, text.advice)
+
+
+def _child_state(listener: ListenerView, port: str) -> int:
+    """The state of the listener's child process that serves ``port``, as an ``EtcdState``. ``port``
+    is the name of a field in the listener's report.
+
+    Returns 0 if there is no such child, the listener is silent, or the child may still be starting.
+    """
+    state: int = getattr(listener.report, port)
+    starts = state in (EtcdState.STARTS, EtcdState.SILENT)
+    return 0 if listener.silent or (starts and listener.report.uptime_s < ETCD_START_S) else state
+
+
+def _is_lost(view: Heard, listener: ListenerView) -> bool:
+    """True if ``listener`` reports that it can follow no voter, although a voter is running.
+
+    That voter must have run for ``FOUND_MS`` before the report, unless the listener reports that it
+    lacks a voter's public key.
+    """
+    if not listener.report.lost or listener.silent:
+        return False
+    before_ms = view.now_ms - listener.heard_ms + FOUND_MS
+    return any(
+        each.digest is not None
+        and heard_now(view, each)
+        and (listener.report.lacks_keys or each.digest.uptime_s * 1_000 > before_ms)
+        for each in view.voters
+    )
+
+
+def _at_once(same: Sequence[ListenerView]) -> int:
+    """How many of these listeners, which share a name, ran at the same time.
+
+    Two listeners overlap if each was heard from after the other started. A listener that was killed
+    and restarted does not overlap itself.
+    """
+    live = same[:SAME_MAX]
+    begun = {
+        each.report.instance: each.heard_ms - max(0, each.report.uptime_s) * 1_000 for each in live
+    }
+    return sum(
+        any(
+            one is not other
+            and one.heard_ms > begun[other.report.instance]
+            and other.heard_ms > begun[one.report.instance]
+            for other in live
+        )
+        for one in live
+    )
+
+
+def _listeners(
+    which: Sequence[ListenerView],
+    code: str,
+    state: str,
+    words: str | Callable[[ListenerView], str],
+    advice: str,
+) -> Iterator[Finding]:
+    describe = words if callable(words) else lambda _: words
+    if len(which) > NAMED_MAX:
+        worst = which[0]
+        yield Finding(
+            "listeners", "warn", "listeners",
+            f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, "
+            f"{describe(worst)}",
+            advice,
+            code, f"{fmt.count(len(which))} {state}",
+        )  # fmt: skip
+        return
+    for each in which:
+        yield Finding(
+            "listeners", "warn", f"listener {each.report.name}", describe(each), advice, code, state
+        )

@@ -1,0 +1,244 @@
+"""The rules on the replicated state: whether its copies agree, its quotas, and versions.
+
+The voters compare themselves (``core.monitoring.comparison``). The absence of an alarm does not
+prove that they agree, so the rules also say what is left uncompared.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.core.machine import METADATA
+from trex_paxos.core.metadata.state import QUOTAS
+from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.wire.messages import ComparedSoFar, Divergence, Status
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import count
+from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
+from trex_paxos.dashboard.health.evidence.majority import listed
+from trex_paxos.dashboard.health.finding import HERE, Finding, Level, first_of, well
+from trex_paxos.dashboard.health.judge import feature_levels
+from trex_paxos.voters.machines import machine_of_cluster
+
+QUOTA_PERCENT: Final = 80
+"""From this share on, the use of a quota is a warning."""
+WHY_BYTES_MAX: Final = 4000
+"""Maximum length at which the error of a voter's failed snapshot is shown. Voters send less."""
+TEXT_BYTES_MAX: Final = 2000
+"""Maximum length at which a voter's versions, or its reason for not comparing states, are shown."""
+
+
+def comparison(evidence: Evidence) -> Iterator[Finding]:
+    """Report whether the states of the voters and listeners have been compared for divergence.
+
+    A missing comparison is only a note, so that an upgrade changes no exit code.
+    """
+    found = gaps(evidence.statuses)
+    yield from found
+    names = sorted({report.name for report in evidence.listeners if report.is_uncompared})
+    for name in names:
+        yield Finding(
+            "replicas", "note", f"listener {name}", alarms.UNCOMPARED_WORDS,
+            alarms.UNCOMPARED_ADVICE, "not_compared",
+        )  # fmt: skip
+    if names or found:
+        return
+    known = [each.digest.agreed for each in evidence.view.voters if each.digest is not None]
+    slots = [slot for each in known if each for slot, _ in each.states]
+    slots += [each.compared.states for each in evidence.statuses.values() if each.compared]
+    words = "; their states have not been compared"
+    if any(slots):
+        words = f"; the states of a majority were last equal at slot {count(max(slots))}"
+    yield well("replicas", "cluster", f"no voter reports a difference{words}")
+
+
+def quotas(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of each quota that is nearly used up, in the newest state that a voter reports."""
+    known = [each for each in evidence.reports.values() if each.used]
+    newest = max(known, key=lambda each: each.applied).used if known else ()
+    for quota, used in zip(QUOTAS, newest, strict=False):
+        if (percent := 100 * used // quota.limit) >= QUOTA_PERCENT:
+            yield Finding(
+                "quotas", "warn", "cluster",
+                f"the cluster has {fmt.count(used)} of at most {fmt.count(quota.limit)} "
+                f"{quota.what} ({percent} %)",
+                "Writes that would exceed the limit are rejected, and no setting raises it. Remove "
+                "what is no longer needed.",
+                f"quota_{quota.name}", f"{percent} % of the limit of {quota.name} used",
+            )  # fmt: skip
+
+
+def versions(evidence: Evidence) -> Iterator[Finding]:
+    """Yield a note if versions differ, or if a higher feature level can be used.
+
+    The code is "versions" if the voters differ among themselves, which makes the cluster degraded,
+    and "node_versions" otherwise.
+    """
+    if not (nodes := list(_node_versions(evidence))):
+        return
+    subjects: dict[str, list[str]] = {}
+    for subject, version in nodes:
+        subjects.setdefault(version, []).append(subject)
+    words = f"{nodes[0][1]} everywhere" if len(subjects) == 1 else "an upgrade is under way"
+    if upgrade := feature_levels.ready({each.voter: each.status for each in evidence.replies}):
+        yield Finding("versions", "note", "cluster", words, upgrade, "level_unused")
+    if len(subjects) < 2:
+        yield well("versions", "cluster", words)
+        return
+    listed = "; ".join(
+        f"{version}: {first_of(names)}" for version, names in sorted(subjects.items())
+    )
+    code, short = "node_versions", ""
+    voters = Counter(version for subject, version in nodes if subject.startswith("voter "))
+    if len(voters) > 1:
+        several = ", ".join(f"{version} ({number})" for version, number in voters.most_common())
+        code, short = "versions", f"voters run different versions: {several}"
+    yield Finding(
+        "versions", "note", "cluster", f"the versions differ. {listed}",
+        "This is fine during an upgrade. Finish it.", code, short,
+    )  # fmt: skip
+
+
+def _node_versions(evidence: Evidence) -> Iterator[tuple[str, str]]:
+    if evidence.here:
+        yield HERE, evidence.here.version
+    last = {each.voter: each.digest for each in evidence.view.voters if each.digest}
+    for voter, report in sorted({**last, **evidence.reports}.items()):
+        yield f"voter {voter}", report.version
+    for each in evidence.view.listeners.values():
+        yield f"listener {each.report.name}", each.report.version
+
+
+def _divergence(report: Report) -> Divergence | None:
+    """How the reporting voter differs from other voters; None if it reports no difference.
+
+    ``outvoted`` (a majority agrees against the voter) is cleared for a voter of an older version.
+    Such a voter ignores that restoring a snapshot may cause a difference, so its flag proves
+    nothing.
+    """
+    found = report.divergence
+    return replace(found, outvoted=False) if found and found.restored is None else found
+
+
+def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
+    """Report each voter whose state differs, or whose snapshots, archive or credentials fail.
+
+    Unlike other problems, an alarm does not keep a voter from voting. A voter gets no alarm for
+    differing only from outvoted voters (those against which a majority agrees), because those
+    voters are at fault.
+    """
+    reports = evidence.reports
+    outvoted = {v for v, each in reports.items() if (found := _divergence(each)) and found.outvoted}
+    for voter, report in reports.items():
+        who, found = f"voter {voter}", _divergence(report)
+        if found and (found.outvoted or not outvoted.issuperset(found.voters)):
+            code, short = "voters_differ", "state differs"
+            if found.only_bytes:
+                code, short = "snapshots_differ", "snapshots differ"
+            elif found.outvoted:
+                code, short = "voter_diverged", "diverged"
+            advice = alarms.divergence_advice(found, voter, report.machine)
+            level: Level = "warn" if found.only_bytes else "bad"
+            words = alarms.divergence_words(found)
+            yield Finding("replicas", level, who, words, advice, code, short)
+        if report.snapshot_error:
+            # Older voters send the text unsanitised.
+            why = alarms.one_line(report.snapshot_error, WHY_BYTES_MAX)
+            words = f"cannot write a snapshot: {why.rstrip('.')}"
+            advice = alarms.SNAPSHOT_ADVICE.format(voter)
+            yield Finding("snapshots", "warn", who, words, advice, "snapshot_failed", "no snapshot")
+        if report.is_archive_down:
+            words = "has lost its archive process, which serves catch-up, backups and its metrics"
+            advice = (
+                "The voter keeps trying to start that process. If this stays, see "
+                "`voter.archive.ended` in the voter's log."
+            )
+            yield Finding("archives", "warn", who, words, advice, "archive_down", "archive down")
+        if report.are_credentials_refused:
+            words = "cannot use the files in its folder of credentials, and may not start again"
+            advice = "`voter.credentials.refused` in the voter's log says what to mend."
+            code, short = "credentials_refused", "credentials refused"
+            yield Finding("certificates", "warn", who, words, advice, code, short)
+
+
+def gaps(statuses: Mapping[int, Status]) -> list[Finding]:
+    """Why the states of these voters are not known to be equal at their newest slot. Empty if there
+    is no such reason. While a voter reports a divergence, a comparison that is only late is left
+    out."""
+    compared = {voter: each.compared for voter, each in statuses.items() if each.compared}
+    if lasting := [*_without_hash(statuses, compared), *_apart(compared)]:
+        return lasting
+    if any(each.divergence for each in statuses.values()):
+        return []
+    return list(_behind(statuses, compared))
+
+
+def _gap(words: str, advice: str, code: str = "not_compared") -> Finding:
+    return Finding("replicas", "note", "cluster", words, advice, code)
+
+
+def _without_hash(
+    statuses: Mapping[int, Status], compared: Mapping[int, ComparedSoFar]
+) -> Iterator[Finding]:
+    voters: dict[str, list[int]] = {}
+    for voter, each in compared.items():
+        if statuses[voter].snapshot_error:
+            why = "That needs a snapshot, and none can be written. Repair that first."
+            voters.setdefault(why, []).append(voter)
+        elif each.why_not:
+            voters.setdefault(alarms.one_line(each.why_not, TEXT_BYTES_MAX), []).append(voter)
+    for why, ids in voters.items():
+        yield _gap(f"the state of {listed(ids)} is not compared, only the results", why)
+
+
+def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Finding]:
+    """One sentence for each set of voters whose states cannot be compared with those of the same
+    other voters."""
+    sides: dict[tuple[int, ...], list[int]] = {}
+    for voter, each in sorted(compared.items()):
+        if each.apart:
+            sides.setdefault(each.apart, []).append(voter)
+    for others, voters in sides.items():
+        if list(others) < voters and sides.get(tuple(voters)) == list(others):
+            continue  # already reported for the other side
+        what = "results and states" if compared[voters[0]].results_apart else "states"
+        yield _gap(
+            f"the {what} of {listed(voters)} are not compared with those of {listed(others)}: "
+            + _other_versions(compared, sorted([*voters, *others])),
+            "A difference between them may stay unseen. This is fine during an upgrade. Finish it, "
+            "so that all voters run the same versions.",
+        )
+
+
+def _other_versions(compared: Mapping[int, ComparedSoFar], voters: list[int]) -> str:
+    versions = {voter: set(compared[voter].versions) for voter in voters if voter in compared}
+    common = set.intersection(*versions.values())
+    having: dict[str, list[int]] = {}
+    for voter, each in versions.items():
+        if own := ", ".join(sorted(each - common)):
+            having.setdefault(alarms.one_line(own, TEXT_BYTES_MAX), []).append(voter)
+    if not having:
+        return "they run different versions of the service's class or of TRex"
+    each_side = "; ".join(f"{own} at {listed(ids)}" for own, ids in having.items())
+    return f"their snapshots depend on versions that differ ({each_side})"
+
+
+def _behind(
+    statuses: Mapping[int, Status], compared: Mapping[int, ComparedSoFar]
+) -> Iterator[Finding]:
+    behind = [voter for voter, each in compared.items() if each.states < statuses[voter].applied]
+    if behind:
+        slot = min(compared[voter].states for voter in behind)
+        when = f"after slot {slot:,}" if slot else "yet"
+        # The built-in machine runs no user code, so there a late comparison is no news.
+        is_built_in = machine_of_cluster(statuses.values()) == METADATA
+        yield _gap(
+            f"the state of {listed(behind)} has not been compared with a majority {when}",
+            "Voters do that by themselves, soonest when writes pause. To do it now, pause the "
+            "writes and run `trex snapshot --voter N` for each voter.",
+            "unchecked" if is_built_in else "not_compared",
+        )

@@ -1,0 +1,93 @@
+"""The one list of rules, which ``trex status``, ``trex doctor`` and the dashboard all apply.
+
+A rule is a pure function from evidence to findings. It finds no fault where its evidence is
+missing. Warnings use the thresholds of ``deploy/prometheus/alerts.yml``: change both together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.finding import LEVELS, Finding
+from trex_paxos.dashboard.health.judge import (
+    add_ons,
+    certificates,
+    disks,
+    leadership,
+    listeners,
+    members,
+    replicas,
+    stream,
+    this_machine,
+    voters,
+)
+from trex_paxos.node.health.rules import rings
+from trex_paxos.partitions.health.group_words import groups
+
+RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
+    stream.arrival,
+    stream.repair,
+    stream.freshness,
+    leadership.quorum,
+    leadership.leader,
+    leadership.heartbeats,
+    leadership.elections,
+    voters.answers,
+    voters.causes,
+    voters.links,
+    voters.change,
+    voters.machines,
+    voters.archives,
+    voters.lag,
+    voters.leases,
+    voters.load,
+    replicas.voter_alarms,
+    replicas.comparison,
+    replicas.quotas,
+    replicas.versions,
+    disks.space,
+    disks.speed,
+    disks.journal,
+    certificates.own_ends,
+    certificates.other_ends,
+    certificates.revocations,
+    certificates.authorities,
+    certificates.shut_out,
+    this_machine.buffers,
+    this_machine.process,
+    this_machine.host_names,
+    this_machine.clocks,
+    listeners.troubles,
+    listeners.known_to_voters,
+    listeners.losses,
+    listeners.shared_names,
+    listeners.plain_text,
+    listeners.totals,
+    members.troubles,
+    members.suspects,
+    members.single,
+    add_ons.etcd_endpoints,
+    add_ons.service_warnings,
+    rings,
+    groups,
+)
+
+
+def apply_rules(evidence: Evidence) -> list[Finding]:
+    """The findings of all rules, the most severe first.
+
+    Two rules may find the same fault in different evidence. Then the earlier rule reports it.
+    """
+    found: list[Finding] = []
+    told: set[tuple[str, str, str]] = set()
+    for rule in RULES:
+        new = [each for each in rule(evidence) if _fault(each) not in told]
+        told.update(map(_fault, new))
+        found += new
+    return sorted(found, key=lambda each: -LEVELS.index(each.level))
+
+
+def _fault(finding: Finding) -> tuple[str, str, str]:
+    return finding.check, finding.subject, finding.code

@@ -1,0 +1,235 @@
+"""The rules on how the voters' stream reaches this machine."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from trex_paxos.core.addresses import with_port
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reception
+from trex_paxos.dashboard.health.evidence.heard import behind_slots
+from trex_paxos.dashboard.health.evidence.heartbeats import HERE_SILENT_MS, is_waking, last_heard_ms
+from trex_paxos.dashboard.health.evidence.majority import listed
+from trex_paxos.dashboard.health.finding import Finding, unchecked, well
+
+NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
+
+
+def arrival(evidence: Evidence) -> Iterator[Finding]:
+    """Check whether and how the stream reaches this machine.
+
+    If the stream does not arrive, the replies over TCP show whether the voters or the network are
+    at fault.
+    """
+    reception, here = evidence.reception, evidence.here
+    if reception is None or here is None:
+        return
+    name = "multicast stream"
+    if evidence.no_stream:
+        yield unchecked(name, "here", NOT_ALLOWED, evidence.no_stream)
+        return
+    if reception.key_trouble and not evidence.heard:
+        yield Finding(
+            name, "bad", "here",
+            f"this process cannot decrypt the stream: {reception.key_trouble}",
+            "Until a leader gives the stream key, listeners with these credentials are late: they "
+            "only catch up.",
+            "no_stream_key", "no stream key",
+        )  # fmt: skip
+        return
+    if reception.has_old_key:
+        yield Finding(
+            "stream key", "note", "here",
+            "the stream key in keys.toml is outdated, and the voters gave the current one",
+            "Only a voter, or a process of 0.5.0 or older, needs a new copy of its folder.",
+            "old_stream_key",
+        )  # fmt: skip
+    if reception.unicast or reception.stream.mode == "unicast":
+        yield from _by_unicast(evidence, reception, name)
+    elif here.trouble:
+        yield Finding(name, "bad", "here", here.trouble, "", "no_stream", "no stream")
+        return
+    else:
+        yield from _by_multicast(evidence, reception, name)
+    if reception.has_copy:
+        yield Finding(
+            name, "note", "cluster",
+            "a copy of this cluster uses the same multicast group. The processes of this cluster "
+            "ignore it",
+            "To keep the two apart, give the copy another [stream] group in its cluster file.",
+            "cluster_copy",
+        )  # fmt: skip
+    if here.drops:
+        yield Finding(
+            name, "warn", "here",
+            f"this machine dropped {count(here.drops)} datagrams while the doctor ran, "
+            "because a receive buffer was full",
+            "A process here reads too slowly, or its buffer is too small. Raise net.core.rmem_max.",
+            "datagrams_dropped", "drops datagrams",
+        )  # fmt: skip
+
+
+def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterator[Finding]:
+    stream = reception.stream
+    group = with_port(stream.group, stream.port)
+    heard, answered = set(evidence.heard), set(evidence.statuses)
+    listened = age(reception.listened_ms)
+    check = (
+        f"check [stream] interface ({stream.interface}) and ttl ({stream.ttl}) in the cluster file "
+        "of both machines, and that the switches between them forward the group (IGMP snooping "
+        "needs a querier)"
+    )
+    if not heard and not answered:
+        yield Finding(
+            name,
+            "bad",
+            "here",
+            f"nothing was received from {group} in {listened}, and no voter answers",
+            "",
+            "cut_off",
+            "disconnected from the voters",
+        )
+    elif not heard:
+        others = reception.unfollowed and f". Unicast failed, too: {reception.unfollowed}"
+        yield Finding(
+            name, "bad", "here",
+            f"nothing was received from {group} in {listened}, although {listed(sorted(answered))} "
+            f"{_answer(answered)} over TCP: multicast does not reach this machine{others}",
+            "Until this is repaired, listeners here are late: they only catch up over TCP. "
+            f"{check[0].upper()}{check[1:]}.",
+            "no_stream", "no stream",
+        )  # fmt: skip
+    else:
+        for voter in sorted(answered - heard):
+            yield Finding(
+                name, "warn", f"voter {voter}",
+                f"it answers over TCP, but no heartbeat of it came from {group} in {listened}",
+                f"While it leads, listeners here receive nothing. {check[0].upper()}{check[1:]}.",
+                "no_heartbeat", "no heartbeats",
+            )  # fmt: skip
+    if heard:
+        words = f"heartbeats of {listed(sorted(heard))} received from {group}"
+        yield well(name, "cluster", words)
+
+
+def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator[Finding]:
+    """Check how the voters' stream arrives by unicast, which is either configured or used because
+    multicast is incomplete. ``name`` is the name of the check in the findings."""
+    heard, answered = set(evidence.heard), set(evidence.statuses)
+    ports = "Check the firewall, and archive_port in the cluster file."
+    if not heard:
+        although = f"although {listed(sorted(answered))} {_answer(answered)}" if answered else ""
+        yield Finding(
+            name, "bad", "here",
+            f"nobody could be followed, {although or 'and no voter answers'}: "
+            f"{reception.unfollowed or 'nothing came'}",
+            f"Until this is repaired, listeners here are late: they only catch up. {ports}",
+            "no_stream", "no stream",
+        )  # fmt: skip
+        return
+    for voter in sorted(answered - heard):
+        yield Finding(
+            name, "warn", f"voter {voter}",
+            f"it answers over TCP, but no heartbeat of it came by {reception.unicast}",
+            "While it leads, listeners here are late. Check that the other voters reach its "
+            "archive_port.",
+            "no_heartbeat", "no heartbeats",
+        )  # fmt: skip
+    came = f"heartbeats of {listed(sorted(heard))} received by {reception.unicast}"
+    if reception.stream.mode == "unicast":
+        yield well(name, "cluster", f'not used, since [stream] mode is "unicast"; {came}')
+        return
+    yield Finding(
+        name, "note", "here",
+        f"multicast of {listed(sorted(heard - reception.multicast))} does not reach this machine; "
+        f"{came}",
+        "Listeners here follow by unicast. That costs the voters' machines more with each "
+        'listener. If this network has no multicast, write mode = "unicast" in [stream]; else '
+        "check interface and ttl there, and that the switches forward the group.",
+        "no_multicast",
+    )  # fmt: skip
+
+
+def _answer(voters: Collection[int]) -> str:
+    return "answers" if len(voters) == 1 else "answer"
+
+
+def repair(evidence: Evidence) -> Iterator[Finding]:
+    """Check that this machine can multicast its requests for repair."""
+    reception, here = evidence.reception, evidence.here
+    if reception is None or here is None:
+        return
+    name = "multicast repair"
+    stream = reception.stream
+    if evidence.no_stream:
+        yield unchecked(name, "here", NOT_ALLOWED)
+        return
+    if reception.unicast or stream.mode == "unicast":
+        yield well(name, "here", "not needed: the stream comes by unicast")
+        return
+    direct = [each for each in evidence.view.listeners.values() if each.direct]
+    if here.trouble:
+        yield Finding(
+            name, "bad", "here", "the group cannot be joined", "", "no_stream", "no stream"
+        )
+        return
+    if here.looped is False:
+        yield Finding(
+            name, "warn", "here",
+            f"a test datagram to {stream.group} did not come back",
+            f"This machine cannot multicast on its interface ({stream.interface}). Check that this "
+            "interface is up, and that no firewall drops what goes to the group.",
+            "cannot_multicast", "cannot multicast",
+        )  # fmt: skip
+        return
+    own = "a test datagram came back" if here.looped else "not tested"
+    others = f"; {plural(len(direct), 'listener')} heard directly" if direct else ""
+    yield well(name, "here", own + others)
+
+
+def freshness(evidence: Evidence) -> Iterator[Finding]:
+    """Warn if what the tool has heard is old."""
+    view = evidence.view
+    newest_ms = last_heard_ms(view)
+    if view.trouble:
+        yield Finding(
+            "multicast stream", "bad", "here", view.trouble, "What is shown may be old.", "feed"
+        )
+    silent_ms = view.now_ms - (view.since_ms if newest_ms is None else newest_ms)
+    is_explained = evidence.statuses or (evidence.reception and not evidence.heard)  # by `arrival`
+    if is_waking(view):
+        yield Finding(
+            "this machine", "note", "here",
+            f"this machine was paused for {fmt.age(view.paused_ms)} and is waiting for the "
+            "heartbeats of the voters",
+            "This takes about a second. The voters did not notice it.",
+            "paused",
+        )  # fmt: skip
+    elif silent_ms > HERE_SILENT_MS and not is_explained:
+        yield Finding(
+            "multicast stream", "bad", "here",
+            f"no voter has been heard from for {fmt.age(silent_ms)}. Either all are down or this "
+            "machine is disconnected. The data shown is that old",
+            "Ask the voters themselves: `trex status`. If they answer, multicast does not reach "
+            "this machine, and `trex doctor` says what to check. If they do not, start them. "
+            "After a restore, start trex-dash again with the new cluster file.",
+            "cut_off", "disconnected from the voters",
+        )  # fmt: skip
+    own = view.followed
+    if own is not None and newest_ms is not None and silent_ms <= HERE_SILENT_MS:
+        lag = own.tip - own.applied
+        if lag > behind_slots(view):
+            yield Finding(
+                "this machine", "warn", "here",
+                f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
+                "Members, ring and SQL here are that old. What is shown of the voters is current.",
+                "here_behind", "the listener of this dashboard is behind",
+            )  # fmt: skip
+        elif not own.ready:
+            yield Finding(
+                "this machine", "note", "here",
+                "the listener of this dashboard has not caught up yet",
+                "", "here_starting",
+            )  # fmt: skip

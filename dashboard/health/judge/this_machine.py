@@ -1,0 +1,114 @@
+"""The rules on the machine where the tool runs, and on its clock beside those of the voters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from statistics import median_low
+from typing import Final
+
+from trex_paxos.dashboard import fmt
+from trex_paxos.dashboard.fmt import age, count, plural, size
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.finding import HERE, Finding, unchecked, well
+
+FILES_MIN: Final = 1_024
+"""The lowest acceptable limit on the open files of a process."""
+CLOCK_APART_MS: Final = 1_000
+"""Wall clocks that differ by more than this get a note.
+
+Clocks decide nothing, but a difference makes logs hard to read.
+"""
+
+
+def buffers(evidence: Evidence) -> Iterator[Finding]:
+    """Check the receive buffer that the kernel grants."""
+    if (here := evidence.here) is None:
+        return
+    if not here.buffer_wanted:
+        yield unchecked("receive buffer", "here", "not measured: the socket could not be opened")
+    elif here.buffer_bytes < here.buffer_wanted:
+        yield Finding(
+            "receive buffer", "note", "here",
+            f"a listener asks for {size(here.buffer_wanted)}, and the kernel allows only "
+            f"{size(here.buffer_bytes)}",
+            f"Run `sysctl -w net.core.rmem_max={here.buffer_wanted}`. With a larger buffer a "
+            "listener that pauses loses less.",
+            "small_buffer",
+        )  # fmt: skip
+    else:
+        yield well("receive buffer", "here", f"the kernel allows {size(here.buffer_bytes)}")
+
+
+def process(evidence: Evidence) -> Iterator[Finding]:
+    """Check the limits of a process."""
+    if (here := evidence.here) is None:
+        return
+    if 0 < here.files_max < FILES_MIN:
+        yield Finding(
+            "this machine", "note", "here",
+            f"a process here may open {count(here.files_max)} files",
+            f"A voter needs one for each client and segment. Allow more: `ulimit -n {FILES_MIN}`.",
+            "few_files",
+        )  # fmt: skip
+    running = "; python -O: assertions are off, checks of data are not" if here.optimized else ""
+    files = f"{count(here.files_max)} files may be open" if here.files_max else "not looked at"
+    yield well("this machine", "here", files + running)
+
+
+def host_names(evidence: Evidence) -> Iterator[Finding]:
+    """Name the voters of this machine that others cannot reach."""
+    for voter, why in evidence.here.unreachable.items() if evidence.here else ():
+        yield Finding("voters", "warn", f"voter {voter}", why, "", "on_loopback", "on loopback")
+
+
+def clocks(evidence: Evidence) -> Iterator[Finding]:
+    """Compare the wall clocks."""
+    if evidence.here and evidence.here.synchronised is False:
+        yield Finding(
+            "clock", "note", "here",
+            "the clock of this machine is not synchronised, says the kernel",
+            "Run chrony, ntpd or systemd-timesyncd. A virtual machine may get its time from its "
+            "host.",
+            "clock_unsynchronised",
+        )  # fmt: skip
+    offsets = evidence.offsets_ms
+    if not offsets:
+        yield unchecked("clock", "cluster", "not compared: no voter has reported its time")
+        return
+    yield from _apart_clocks(offsets)
+    worst = max(abs(each) for each in offsets.values())
+    yield well(
+        "clock", "cluster",
+        f"{plural(len(offsets), 'clock')} of voters within {age(worst)} of the one here",
+    )  # fmt: skip
+
+
+def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
+    """Name each wall clock that is off. ``offsets_ms`` has how far each voter's clock is ahead of
+    this machine's. The median of the voters' clocks is the reference, so a wrong clock on this
+    machine is not blamed on the voters."""
+    usual_ms = median_low(offsets_ms.values())
+    here_is_off = abs(usual_ms) > CLOCK_APART_MS
+    if here_is_off:
+        yield Finding(
+            "clock", "note", HERE, f"the clock here is {_apart(-usual_ms)} the voters'",
+            "No decision of the cluster depends on it, but times in logs and tables differ.",
+            "clock",
+        )  # fmt: skip
+    for voter, offset_ms in sorted(offsets_ms.items()):
+        if abs(offset_ms - usual_ms) > CLOCK_APART_MS:
+            apart = f"{_apart(offset_ms - usual_ms)} the others'"
+        elif abs(offset_ms) > CLOCK_APART_MS and not here_is_off:
+            apart = f"{_apart(offset_ms)} the one here"
+        else:
+            continue
+        yield Finding(
+            "clock", "note", f"voter {voter}", f"has a clock that is {apart}",
+            "No decision of the cluster depends on it, but the times of what it proposes are "
+            "wrong (commits.time). Synchronise its clock.",
+            "clock",
+        )  # fmt: skip
+
+
+def _apart(ahead_ms: int) -> str:
+    return f"{fmt.age(abs(ahead_ms))} {'ahead of' if ahead_ms > 0 else 'behind'}"

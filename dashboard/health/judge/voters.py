@@ -1,0 +1,251 @@
+"""The rules on single voters: whether each answers, counts and keeps up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from trex_paxos.core.monitoring import alarms
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
+from trex_paxos.core.request_errors import Unavailable
+from trex_paxos.core.wire.messages import Eras, Status
+from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reply
+from trex_paxos.dashboard.health.evidence.heard import Heard, awaited_ms, silent_after_ms
+from trex_paxos.dashboard.health.evidence.heartbeats import is_waking
+from trex_paxos.dashboard.health.evidence.majority import RENEW, REPAIR_CUT, Health, listed
+from trex_paxos.dashboard.health.finding import Finding, Level, unchecked, well
+from trex_paxos.dashboard.health.judge.stream import NOT_ALLOWED
+from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
+
+TCP_MS_MAX: Final = 300
+"""A voter that takes longer than this to send its status is reported as slow."""
+START: Final = (
+    "Check that its machine is up, and start the voter with {}. If the voter has a systemd unit, "
+    "start that instead. The end of its log says why it stopped."
+)
+_LEVELS_OF: Final[dict[str, Level]] = {
+    "disk_full": "bad",
+    "disk_stalled": "bad",
+    "rolled_back": "bad",
+    "certificate_ended": "bad",
+    "voter_starting": "note",
+}
+"""The severity of a voter's problem, by the problem's code. The default is a warning."""
+_CHECKS_OF: Final = {
+    "voter_behind": "lag of voters",
+    "disk_full": "disk room",
+    "certificate_ended": "certificates",
+    "certificate_revoked": "certificates",
+}
+"""The heading under which ``trex doctor`` lists a voter's problem, by the problem's code. The
+default is "voters"."""
+
+
+def answers(evidence: Evidence) -> Iterator[Finding]:
+    """Compare the replies over TCP with the heartbeats, to tell a dead voter from a closed port."""
+    if evidence.reception is None:
+        return
+    heard = set(evidence.heard)
+    is_deaf = evidence.no_stream or (evidence.reception.key_trouble and not heard)
+    for reply in evidence.replies:
+        where = reply.address
+        subject = f"voter {reply.voter}"
+        if reply.status is not None:
+            if reply.took_ms > TCP_MS_MAX:
+                yield Finding(
+                    "voters", "warn", subject,
+                    f"it takes {age(reply.took_ms)} to answer at {where}",
+                    "The voter is overloaded, or its disk or network is slow. Check its load.",
+                    "voter_slow", "slow to answer",
+                )  # fmt: skip
+        elif reply.voter in heard:
+            code, short = "voter_unreachable", "does not answer"
+            if evidence.health.voter(reply.voter).is_silent:
+                code, short = "voter_silent", "silent"
+            yield Finding(
+                "voters", "warn", subject,
+                f"it sends heartbeats, but does not answer at {where}: {reply.why}"
+                if reply.voter in evidence.heard_now
+                else f"it stopped a moment ago, and does not answer at {where}: {reply.why}",
+                _open(evidence, reply),
+                code, short,
+            )  # fmt: skip
+        else:
+            yield Finding(
+                "voters", "warn", subject,
+                f"it does not answer at {where} ({reply.why})"
+                + ("" if is_deaf else " and sends no heartbeats"),
+                _start(evidence, reply.voter),
+                "voter_silent", "silent",
+            )  # fmt: skip
+    answered = evidence.statuses
+    if len(answered) == len(evidence.replies):
+        slowest = max((each.took_ms for each in evidence.replies), default=0)
+        yield well(
+            "voters", "cluster",
+            f"{len(answered)} of {plural(len(evidence.replies), 'voter')} answer over TCP, the "
+            f"slowest after {age(slowest)}",
+        )  # fmt: skip
+    elif not answered and not heard:
+        yield Finding(
+            "voters", "bad", "cluster",
+            "no voter answers, and none sends heartbeats",
+            "Either all of them are down, or this machine is disconnected. Try from another one.",
+            "no_voter", "no voter answers",
+        )  # fmt: skip
+
+
+def _start(evidence: Evidence, voter: int) -> str:
+    """What to do about a voter that does not run."""
+    machine = machine_of_cluster(evidence.statuses.values()) or evidence.machine
+    return START.format(how_to_start(machine, voter)) + evidence.health.if_lost(voter)
+
+
+def _open(evidence: Evidence, reply: Reply) -> str:
+    """What to do about a voter that sends heartbeats and does not answer over TCP."""
+    if reply.voter not in evidence.heard_now:
+        return _start(evidence, reply.voter)
+    if reply.silence != "expired":
+        return "Check the firewall, and client_port in the cluster file."
+    report = evidence.reports.get(reply.voter)
+    reported = report and report.certificate_until_s
+    return "" if reported else RENEW  # else the certificate check advises
+
+
+def causes(evidence: Evidence) -> Iterator[Finding]:
+    """Say why a voter does not count towards a majority."""
+    view, judged = evidence.view, evidence.health
+    left = _what_is_left(judged)
+    for voter in judged.voters:
+        name = f"voter {voter.voter}"
+        for cause in voter.causes:
+            if cause.code == "voter_silent" and (is_waking(view) or _is_new(view, voter.voter)):
+                continue
+            level = _LEVELS_OF.get(cause.code, "warn")
+            advice = f"{cause.advice} {left}" if left and level != "note" else cause.advice
+            check = _CHECKS_OF.get(cause.code, "voters")
+            yield Finding(check, level, name, cause.words, advice, cause.code, cause.short)
+
+
+def _is_new(view: Heard, voter_id: int) -> bool:
+    """True if it is too early to expect the voter's first heartbeat."""
+    if (voter := view.voter(voter_id)) is None:
+        return False
+    unheard_ms = view.now_ms - awaited_ms(view, voter)
+    return voter.heard_ms is None and unheard_ms <= silent_after_ms(voter)
+
+
+def _what_is_left(judged: Health) -> str:
+    if judged.state == "unknown":
+        return ""
+    if judged.leader == 0 or judged.writes is False:
+        return "Nothing is lost, but no write succeeds until more voters are well."
+    if judged.can_lose:
+        return f"Nothing is lost, and the cluster can lose {judged.can_lose} more."
+    return "Nothing is lost, but the cluster can lose no more voters: repair this first."
+
+
+def links(evidence: Evidence) -> Iterator[Finding]:
+    """Name the followers that cannot reach each other."""
+    for cut in evidence.health.cuts:
+        yield Finding("voters", "warn", "cluster", cut, REPAIR_CUT, "link_cut")
+
+
+def change(evidence: Evidence) -> Iterator[Finding]:
+    """Note a change of voters that is under way."""
+    for words in coming(eras_of(evidence.statuses)):
+        yield Finding("voters", "note", "cluster", words, "", "voters_change")
+
+
+def eras_of(found: Mapping[int, Status] | Mapping[int, Status | Unavailable]) -> Eras | None:
+    """The voter sets that the most up-to-date voter reports.
+
+    None if no voter reports any, as with older versions.
+    """
+    known = [each for each in found.values() if isinstance(each, Status) and each.eras is not None]
+    return max(known, key=lambda each: each.fixed).eras if known else None
+
+
+def coming(eras: Eras | None) -> Iterator[str]:
+    """A sentence about the change of voters that is under way, if any, without a full stop."""
+    if eras is not None and eras.coming is not None:
+        voters = listed(eras.coming.voters)
+        yield f"The voters are being changed: from slot {eras.coming.first:,} on {voters} vote"
+
+
+def machines(evidence: Evidence) -> Iterator[Finding]:
+    """Name each voter that runs another state machine than the cluster."""
+    name = machine_of_cluster(evidence.statuses.values())
+    for voter, status in evidence.statuses.items():
+        if (its := machine_of(status)) not in ("", name):
+            words = f"runs {in_words(its)} instead"
+            advice = f"Restart it with {how_to_start(name, voter)}."
+            yield Finding("voters", "note", f"voter {voter}", words, advice, "other_machine")
+
+
+def archives(evidence: Evidence) -> Iterator[Finding]:
+    """Name each archive that did not answer."""
+    if evidence.reception is None:
+        return
+    if evidence.no_stream:
+        yield unchecked("archives", "here", NOT_ALLOWED)
+        return
+    for reply in evidence.replies:
+        # An archive that the voter reports as down has an alarm of its own.
+        if reply.archive and not (reply.status and reply.status.is_archive_down):
+            yield Finding(
+                "archives", "warn", f"voter {reply.voter}",
+                f"its archive does not answer {reply.archive}",
+                "Voters and listeners that are behind download missing slots from this port. Any "
+                "voter's archive will do. Check the firewall and archive_port.",
+                "archive_silent", "archive does not answer",
+            )  # fmt: skip
+    answered = sum(not each.archive for each in evidence.replies if each.status is not None)
+    if answered:
+        yield well("archives", "cluster", f"{plural(answered, 'archive')} answered")
+    elif not evidence.statuses:
+        yield unchecked("archives", "cluster", "not checked: no voter answers")
+
+
+def lag(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of each voter that applies its committed slots too slowly."""
+    known = evidence.reports
+    if not known:
+        yield unchecked("lag of voters", "cluster", "not known: no voter answers")
+        return
+    newest = max(each.fixed for each in known.values())
+    for voter, each in known.items():
+        if each.fixed - each.applied > BEHIND_SLOTS:
+            yield Finding(
+                "lag of voters", "warn", f"voter {voter}",
+                f"has applied {count(each.applied)} of {count(each.fixed)} committed slots",
+                "Its processor is overloaded.",
+                "applies_slowly", "applies too slowly",
+            )  # fmt: skip
+    worst = newest - min(each.fixed for each in known.values())
+    yield well(
+        "lag of voters", "cluster",
+        f"committed up to slot {count(newest)}; the last voter lacks {plural(worst, 'slot')}",
+    )  # fmt: skip
+
+
+def leases(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of leases that have lasted much longer than their time to live."""
+    for voter, status in {**evidence.reports, **evidence.statuses}.items():
+        if status.late_leases:
+            words = f"{alarms.LATE_LEASE_WORDS} ({count(status.late_leases)} in the last 5 minutes)"
+            advice = alarms.LATE_LEASE_ADVICE
+            yield Finding(
+                "leases", "warn", f"voter {voter}", words, advice, "leases_late", "late leases"
+            )
+
+
+def load(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of each voter that refuses or puts off work."""
+    for voter, status in {**evidence.reports, **evidence.statuses}.items():
+        if found := status.overload:
+            words, advice = alarms.overload_words(found), alarms.overload_advice(found)
+            yield Finding(
+                "load", "warn", f"voter {voter}", words, advice, "voter_overloaded", "overloaded"
+            )

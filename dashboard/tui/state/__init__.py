@@ -1,0 +1,1 @@
+"""The dashboard's own state. Pure. Start with ``view``."""

@@ -1,0 +1,65 @@
+"""The dashboard's view as evidence, and what the rules of health make of it."""
+
+from __future__ import annotations
+
+import functools
+
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
+from trex_paxos.dashboard.health.evidence.majority import Health
+from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.judge.rules import apply_rules
+from trex_paxos.dashboard.health.judge.verdict import Verdict, noteworthy, sum_up
+from trex_paxos.dashboard.tui.state.view import View
+
+
+def evidence_in(view: View) -> Evidence:
+    """What the dashboard knows."""
+    offsets_ms = {
+        each.voter: each.digest.time_ms - each.heard_ms
+        for each in view.voters
+        if each.digest and each.digest.time_ms and each.heard_ms and heard_now(view, each)
+    }
+    return Evidence(
+        view=view,
+        offsets_ms=offsets_ms,
+        suspects=view.rings.suspects,
+        stores=view.rings.stores,
+        groups=view.groups,
+    )
+
+
+class _ById:
+    """A cache key that compares views by identity. That is enough, because views are immutable."""
+
+    __slots__ = ("view",)
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _ById) and other.view is self.view
+
+    def __hash__(self) -> int:
+        return id(self.view)
+
+
+@functools.lru_cache(maxsize=2)
+def _cached(view: _ById) -> tuple[Health, tuple[Finding, ...]]:
+    evidence = evidence_in(view.view)
+    return evidence.health, noteworthy(apply_rules(evidence))
+
+
+def health_of(view: View) -> Health:
+    """The judgement of the cluster, based on the heartbeats."""
+    return _cached(_ById(view))[0]
+
+
+def findings(view: View) -> tuple[Finding, ...]:
+    """All findings for a view, the most severe first."""
+    return _cached(_ById(view))[1]
+
+
+def verdict(view: View) -> Verdict:
+    """The one-line summary of a view."""
+    return sum_up(*_cached(_ById(view)))

@@ -1,0 +1,32 @@
+"""The rule of health for stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trex_paxos.dashboard.fmt import plural
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.finding import Finding, Level, subject_of, well
+from trex_paxos.node.health.ring_report import command
+from trex_paxos.node.health.ring_words import CHECK, findings
+
+
+def rings(evidence: Evidence) -> Iterator[Finding]:
+    """Report each ring that is not healthy, in detail if the whole ring was read."""
+    stores = evidence.stores
+    level: Level
+    for each in stores.rings or ():
+        if each.state != "healthy":
+            level = "bad" if each.stops_requests else "warn"
+            is_so = "does not work" if each.stops_requests else "is degraded"
+            words, advice = f"{is_so}: {each.why}", f"`{command(each.ring)}` says what to do."
+            yield Finding(CHECK, level, subject_of(each.ring), words, advice, "ring", each.why)
+    for report in evidence.rings:
+        yield from findings(report, evidence.view.now_ms)
+    if stores.unread:
+        level = "warn" if stores.has_failed else "note"
+        words = f"the rings were not checked: {stores.unread}"
+        yield Finding(CHECK, level, "cluster", words, "", "rings_unread", "rings not checked")
+    nodes = sum(len(report.view.nodes) for report in evidence.rings)
+    words = f"{plural(nodes, 'node')}, all current" if nodes else "no nodes of a store"
+    yield well(CHECK, "cluster", f"{words}; no plan waits")
