@@ -133,6 +133,9 @@ KNOWN = {
     "trex_core/access/outside.py": "outside.parse_rule",
     "trex_core/access/outside_certificates.py": "outside.",
     "listeners/source/key_fetcher.py": "keys.GivenKeys",
+    "trex_core/engine/messages.py": "engine.envelope",
+    "trex_core/engine/records.py": "engine.records",
+    "trex_core/engine/leading.py": None,  # the owner of a session, which a leader has packed
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
