@@ -27,6 +27,6 @@ async def test_a_listener_tells_the_ipv6_address_at_which_it_helps():
         one.report(report)
         assert await messages(two, 1) == [(0, report)]
         assert one.helps.startswith("[fd00::1]:")
-        assert two.addresses == {one.instance: split_port(one.helps)}
+        assert two.forwarding.addresses == {one.instance: split_port(one.helps)}
         one.close()
         two.close()
