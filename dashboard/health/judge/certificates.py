@@ -156,7 +156,7 @@ def revocations(evidence: Evidence) -> Iterator[Finding]:
         "if it runs where the authority is and all voters answer. To do that now, repeat one: "
         f"`trex cert revoke {quoted(min(serials))}`. Certificates with fewer --days leave sooner, "
         "and all leave after a restore.",
-        "many_revoked", "many revoked certificates",
+        "many_revoked", "the list of revocations is filling up",
     )  # fmt: skip
 
 

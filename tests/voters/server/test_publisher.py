@@ -29,6 +29,7 @@ from trex_paxos.core.wire.messages import (
     DATAGRAM_BYTES_MAX,
     ListenerReport,
     MissingVote,
+    Overload,
     StreamPart,
     StreamRun,
     StreamTip,
@@ -238,11 +239,13 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
         used=(1 << 31,) * 6,
         machine=service_machine("n" * NAME_CHARS_MAX),
         waits=Waits(MOST, MOST, (MissingVote(0xFFFF, MOST, 1 << 21),) * 6),
+        late_leases=1 << 31,
+        overload=Overload(MOST, "connections", "n" * 512),
     )
     stream.publisher.tip(WORST_BALLOT, True, digest, lambda most: some_roster().digest(0, most))
     (tip,) = stream.sent()
     told = replace(tip.digest, listeners=digest.listeners)
-    assert told == replace(digest, transitions=(), used=(), agreed=None)
+    assert told == replace(digest, transitions=(), overload=None, used=(), agreed=None)
 
 
 def test_old_role_changes_never_crowd_out_the_listeners():

@@ -1014,6 +1014,8 @@ async def test_a_lease_waits_for_a_connection_that_is_not_read_and_is_reported(
                 assert not has_ended()
                 assert leader.counters["lease.uncounted_ms"] > 0
                 assert leader.status().late_leases == 1
+                digest = leader._report.digest(leader.state, leader._turns.now_s, (0, 0))
+                assert digest.late_leases == 1, "for the dashboard"
                 assert "voter.leases.late" in caplog.text
                 monkeypatch.setattr(clients.submits, "has_capacity", lambda _client: True)
                 await leader.until(has_ended, SOON_S)
