@@ -6,6 +6,7 @@ nothing of marks still see whether the member is up.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Mapping
 from typing import Final, Literal, TypeAlias, get_args
 
@@ -28,6 +29,20 @@ NAMES: Final = frozenset({GRACE, LEASE, DOWN, SINCE, ERROR, SET_STATE, SET_AT})
 _WHYS: Final[Mapping[str, Why]] = {why: why for why in get_args(Why)}
 _SET_STATES: Final = ("joining", "draining", "down")
 _DIGITS_MAX: Final = 18
+
+
+class Cause(enum.Enum):
+    """Why a check keeps its member *stopped*, which gets no requests from any listener. The value
+    begins the member's error, so the cause takes none of the user's attributes."""
+
+    OVERDUE = "has never passed: "
+    """As STARTING, but the check has failed for minutes."""
+    STANDBY = "on standby: "
+    """A strict check says no."""
+    BROKEN = "out of order: "
+    """The member's port is closed, or a strict check gets no answer."""
+    STARTING = ""
+    """The check of this process has not passed yet. This comes last, because it fits any error."""
 
 
 class Marks(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,6 +71,14 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True):
             return self.set_state
         return "down" if self.down else "up"
 
+    @property
+    def cause(self) -> Cause | None:
+        """None unless the member is stopped by its check."""
+        if self.down != "stopped" or not self.error:
+            return None
+        fitting = [cause for cause in Cause if self.error.startswith(cause.value)]
+        return fitting[0]
+
 
 def marks_of(member: Member) -> Marks | None:
     """The marks of ``member``; None if it has neither a check nor a grace time. Any writer can
@@ -73,6 +96,14 @@ def marks_of(member: Member) -> Marks | None:
         set_state=set_state if set_state in _SET_STATES else "",
         set_at_ms=_number(attributes.get(SET_AT, "")),
     )
+
+
+def unless_undone(marks: Marks, member: Member) -> Marks:
+    """``marks``, but without an operator's state if ``member`` is up. That is how a writer that
+    knows no marks ends a drain."""
+    if member.state != "up":
+        return marks
+    return msgspec.structs.replace(marks, set_state="", set_at_ms=0)
 
 
 def _number(text: str) -> int:
