@@ -16,6 +16,7 @@ from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
 from trex_paxos.dashboard.render.members import Absent, TemplateMember
+from trex_paxos.dashboard.render.silent_rings import SilentRings
 
 
 class RenderError(Exception):
@@ -91,6 +92,7 @@ class FileTemplate:
         self._name = name
         self._allow_empty = allow_empty
         self._reads = _Reads()
+        self._silent_rings = SilentRings()
         self.left_out: dict[str, str] = {}
         """The members that the last text lacks, each with the reason."""
 
@@ -151,7 +153,8 @@ class FileTemplate:
         if name != "" and name not in rings:
             raise RenderError(no_ring(name))
         self._reads.prefixes.add(rings[name].prefix if name else "")
-        return [each for each in facts.members.values() if ring_name_of(rings, each.id) == name]
+        found = [each for each in facts.members.values() if ring_name_of(rings, each.id) == name]
+        return self._silent_rings.whole(name, found)
 
     def _listed(self, members: Iterable[Member], call: str) -> list[TemplateMember]:
         listed = [

@@ -101,10 +101,10 @@ class Replica(MachineReplica[Machine]):
         self.member_watch: Final = MemberWatch(self.metadata)
         self.marks = self._marks_in_state()
         self.marked_changed: Sequence[str] = ()
-        """The marked members whose row or lease the newest slot has changed."""
+        """The marked members whose row, lease or ring's silence the newest slot has changed."""
 
     def _marks_in_state(self) -> MarkMemory:
-        return MarkMemory(() if self.metadata is None else self.metadata.members.values())
+        return MarkMemory() if self.metadata is None else MarkMemory(self.metadata.state)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the whole state, and the memory of marks, with what ``snapshot`` has."""
@@ -125,7 +125,7 @@ class Replica(MachineReplica[Machine]):
             self.marked_changed = ()
             if machine.members is not members or machine.leases is not leases:
                 members, leases = machine.members, machine.leases
-                self.marked_changed = self.marks.note(machine.changes, leases)
+                self.marked_changed = self.marks.note(machine.changes, machine.state)
                 self.member_watch.applied(self.value)
             yield applied
 

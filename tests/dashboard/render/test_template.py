@@ -151,3 +151,34 @@ def test_only_changes_of_what_was_read_matter():
     assert matter == ["a", "b", "ring/web/prefix", "web/7"]
     listing = for_each("{{ m }}", "config")
     assert listing.text(facts(b="", a="")) == b"a\nb\n" and listing.depends_on(changes[2])
+
+
+def down(why, *numbers):
+    marks = with_marks({}, Marks(grace_ms=1, down=why))
+    return [member(f"web/{number}", state="down", attributes=marks) for number in numbers]
+
+
+@pytest.mark.parametrize("call", ["serving('web')", "members('web')"])
+def test_a_list_stays_whole_while_silence_empties_its_ring(call):
+    template, silent = for_each("{{ m.id }}", call), down("silent", 1, 2, 3)
+    for left in (3, 2, 1):
+        assert template.text(facts(*silent[:left])) == b"web/1\nweb/2\nweb/3\n"
+    with pytest.raises(RenderError, match="is empty"):
+        template.text(facts())
+
+
+@pytest.mark.parametrize(
+    ("silent", "then", "text"),
+    [
+        ((1, 2, 3), [member(), *down("silent", 2)], b"web/1\n"),
+        ((1, 2, 3), down("failing", 1), b"web/1\n"),
+        ((1, 2, 3), down("silent", 1) + down("stopped", 2), b"web/1\nweb/3\n"),
+        ((1, 2, 3), [], b""),
+        ((1, 2), down("silent", 1), b"web/1\n"),
+    ],
+)
+def test_a_list_follows_all_but_the_removals_in_a_total_silence(silent, then, text):
+    template = for_each("{{ m.id }}", allow_empty=True)
+    template.text(facts(*down("silent", *silent)))
+    assert template.text(facts(*then)) == text
+    assert template.text(facts(*then)) == text

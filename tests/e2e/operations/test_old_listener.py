@@ -68,6 +68,24 @@ async def let_a_grace_time_end(_cluster, client):
     return state_is("removed")
 
 
+async def let_a_whole_ring_fall_silent(_cluster, client):
+    await client.rings.create("far", prefix="far/")
+    lease = (await client.grant(600_000)).slot
+    for name in ("far/1", "far/2", "far/3"):
+        await client.execute(joining(name, kept(lease, grace_ms=1500)))
+    await client.execute(joining("far/stopped", kept(lease, grace_ms=2000, down="stopped")))
+    await client.revoke(lease)
+    await until_state(client, "far/stopped", None)  # so the others' grace time is over too
+    return "SELECT state FROM members WHERE id LIKE 'far/%'", [("down",)] * 3
+
+
+async def replace_the_silent_ring(_cluster, client):
+    await client.join("far/new")
+    for name in ("far/1", "far/2", "far/3"):
+        await until_state(client, name, None)
+    return "SELECT id FROM members WHERE id LIKE 'far/%'", [("far/new",)]
+
+
 async def trust_an_authority_and_shut_out_a_name(cluster, _client):
     issuer, bundle = Issuer(), cluster.directory / "company.pem"
     bundle.write_bytes(issuer.root_pem)
@@ -89,6 +107,8 @@ STEPS = (
     drain_a_member,
     let_a_member_fall_silent,
     let_a_grace_time_end,
+    let_a_whole_ring_fall_silent,
+    replace_the_silent_ring,
     trust_an_authority_and_shut_out_a_name,
 )
 

@@ -45,7 +45,7 @@ class ControllingVoters(Voters):
 
     def _applied(self, sender, _command, changes):
         self._fleet.judge.applied(sender, changes)
-        concerned = self._memory.note(changes, self.state.leases)
+        concerned = self._memory.note(changes, self.state)
         if self._controller:
             self._controller.changed(self.state, concerned)
             self._propose()

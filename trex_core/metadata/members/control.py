@@ -2,7 +2,7 @@
 
 - K1. A kept member whose holder's lease has ended is silent. A stopped member stays stopped.
 - K2. A kept member that has had no holder for its grace time is removed, unless an operator has
-  drained it or set it down.
+  drained it or set it down. The rules of ``silence`` can delay that.
 - K3. Marks that were erased or damaged are put back, and a member is up only if its marks say so.
 - K4. A step compares the member's slot, and that the lease has ended. So a step that comes late, or
   twice, does nothing.
@@ -47,7 +47,7 @@ def steps_for(
 ) -> list[Command]:
     """The commands of which one should be applied to ``member``, the best first; none if the member
     is as it should be. ``marks`` are the remembered marks, ``absent_ms`` is for how long the grace
-    time has run, and ``time_ms`` is the time of day."""
+    time has run, less any delay, and ``time_ms`` is the time of day."""
     compare: list[MemberCompare | LeaseCompare] = [
         MemberCompare(member.id, slot=member.updated_slot)  # K4
     ]

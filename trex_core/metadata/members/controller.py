@@ -1,7 +1,8 @@
 """When a leader looks at which marked member. ``control`` decides what it then writes.
 
-A member is looked at once by each new leader, after a change of its row or its lease, and when its
-grace time is over. So members at rest cost nothing. The caller passes in the time.
+A member is looked at once by each new leader, after a change of its row, its lease or its ring's
+silence, and when its grace time is over. So members at rest cost nothing. The caller passes in the
+time.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.metadata.members.control import first_accepted, is_in_grace, steps_for
 from trex_paxos.core.metadata.members.memory import MarkMemory
+from trex_paxos.core.metadata.members.silence import DELAY_MS_MAX, FOLLOW_MS
 from trex_paxos.core.metadata.state import MetadataState
 
 LOOKS_PER_TURN: Final = 64
@@ -33,7 +35,7 @@ class _Proposed(NamedTuple):
 
 class MemberController:
     """The controller of one leadership, which begins at ``now_ms``. Like a lease, each grace time
-    begins again with a new leader."""
+    begins again with a new leader, and so does each delay of a removal."""
 
     def __init__(self, memory: MarkMemory, now_ms: int) -> None:
         self.memory: Final = memory
@@ -42,6 +44,7 @@ class MemberController:
         """For how long this leader has led. All times below are on this clock."""
         self._due = OrderedDict.fromkeys(sorted(memory.ids))
         self._absent_since_ms: dict[str, int] = {}
+        self._awaited_since_ms: dict[str, int] = {}
         self._proposed: dict[str, _Proposed] = {}
         self._alarms_ms: dict[str, int] = {}
         self._queue: list[tuple[int, str]] = []
@@ -60,6 +63,8 @@ class MemberController:
             if marks is None or not is_in_grace(state, marks):
                 # At once, because a holder may have come and gone before the next look.
                 self._absent_since_ms.pop(member_id, None)
+            if not self.memory.silence_around(member_id).awaits(member_id):
+                self._awaited_since_ms.pop(member_id, None)
 
     def advance(self, now_ms: int) -> None:
         """Count the time up to ``now_ms``, when a quorum has acknowledged a new heartbeat round."""
@@ -104,6 +109,7 @@ class MemberController:
         since_ms = now_ms
         if in_grace := is_in_grace(state, marks):
             since_ms = self._absent_since_ms.setdefault(member_id, now_ms)
+            since_ms += self._delay_ms(member_id, due_ms=since_ms + marks.grace_ms)
         steps = steps_for(state, member, marks, absent_ms=now_ms - since_ms, time_ms=time_ms)
         if steps:
             self._set_alarm(member_id, now_ms + RETRY_MS)
@@ -112,6 +118,16 @@ class MemberController:
         if command := first_accepted(state, steps):
             self._proposed[member_id] = _Proposed(member.updated_slot, now_ms + RETRY_MS)
         return command
+
+    def _delay_ms(self, member_id: str, due_ms: int) -> int:
+        """For how long a removal waits that is due at ``due_ms``, by the rules of ``silence``."""
+        silence = self.memory.silence_around(member_id)
+        if silence.spares(member_id):  # Q1
+            return DELAY_MS_MAX
+        if silence.awaits(member_id):  # Q2
+            until_ms = self._awaited_since_ms.setdefault(member_id, self._led_ms) + FOLLOW_MS
+            return min(max(0, until_ms - due_ms), DELAY_MS_MAX)
+        return 0  # Q3
 
     def _is_step_on_its_way(self, state: MetadataState, member_id: str) -> bool:
         proposed, member = self._proposed.get(member_id), state.members.get(member_id)

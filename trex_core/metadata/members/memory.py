@@ -6,12 +6,14 @@ the member. The memory is not part of the state: after a snapshot, it begins wit
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Container, Iterable
 
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.members.marks import (
+    DOWN,
     GRACE,
     LEASE,
     SET_AT,
@@ -20,17 +22,24 @@ from trex_paxos.core.metadata.members.marks import (
     marks_of,
     with_marks,
 )
+from trex_paxos.core.metadata.members.silence import RingSilence, Standing, is_silent
+from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
 
 
 class MarkMemory:
-    """The last sound marks of each marked member, beginning with those of ``members``."""
+    """The last sound marks of each marked member, and the silence of each ring, from ``state``
+    on."""
 
-    def __init__(self, members: Iterable[Member] = ()) -> None:
+    def __init__(self, state: MetadataState = EMPTY) -> None:
         self._rows: dict[str, Member] = {}
         """Rows, not marks: reading all marks of a snapshot would hold up the voter."""
         self._by_lease: dict[str, set[str]] = {}
-        for member in members:
+        self._rings = state.rings
+        self._silences: defaultdict[str, RingSilence] = defaultdict(RingSilence)
+        for member in state.members.values():
             self._remember(member)
+            self.silence_around(member.id).note(member.id, self._standing(member))
 
     @property
     def ids(self) -> Collection[str]:
@@ -46,19 +55,49 @@ class MarkMemory:
         """The ids of the kept members whose marks name ``lease``, ascending."""
         return sorted(self._by_lease.get(str(lease), ()))
 
-    def note(self, changes: Iterable[Change], leases: Container[int]) -> list[str]:
-        """Follow the ``changes`` of one slot, after which ``leases`` live. Returns the ids of the
-        marked members that were changed, or whose lease was."""
+    def silence_around(self, member_id: str) -> RingSilence:
+        """The silence of the member's ring."""
+        return self._silences[ring_name_of(self._rings, member_id)]
+
+    def note(self, changes: Iterable[Change], state: MetadataState) -> list[str]:
+        """Follow the ``changes`` of one slot, which have led to ``state``. Returns the ids of the
+        marked members that were changed, or whose lease was, or whose ring's silence was."""
         concerned: list[str] = []
+        changed: list[str] = []
         for change in changes:
             if change.kind == "lease":
                 concerned += self.held_by(int(change.key))
             elif change.kind == "member":
                 was_marked = change.key in self._rows
-                self._follow(change, leases)
+                self._follow(change, state.leases)
+                changed.append(change.key)
                 if was_marked or change.key in self._rows:
                     concerned.append(change.key)
+        return concerned + self._follow_silences(changed, state)
+
+    def _follow_silences(self, changed: list[str], state: MetadataState) -> list[str]:
+        concerned: list[str] = []
+        if state.rings is not self._rings:
+            # No member changes its ring, but one slot may remove a member and then its ring.
+            for member_id in changed:
+                if ring_name_of(state.rings, member_id) != ring_name_of(self._rings, member_id):
+                    concerned += self.silence_around(member_id).note(member_id, "gone")
+            for deleted in self._rings.keys() - state.rings.keys():
+                self._silences.pop(deleted, None)
+            self._rings = state.rings
+        for member_id in changed:
+            standing = self._standing(state.members.get(member_id))
+            concerned += self.silence_around(member_id).note(member_id, standing)
         return concerned
+
+    def _standing(self, member: Member | None) -> Standing:
+        """By the remembered marks, so that damage to one member does not remove all others."""
+        if member is None:
+            return "gone"
+        row = self._rows.get(member.id, member)
+        if member.state == "up" and DOWN not in row.attributes:
+            return "up"
+        return "silent" if is_silent(row) else "other"
 
     def _follow(self, change: Change, leases: Container[int]) -> None:
         member, known = change.new, self._rows.get(change.key)
@@ -72,7 +111,8 @@ class MarkMemory:
 
     def _remember(self, member: Member) -> None:
         if GRACE in member.attributes and member.node is None:
-            self._rows[member.id] = member
+            is_undone = member.state == "up" and SET_STATE in member.attributes
+            self._rows[member.id] = _with_drain_of(member, member) if is_undone else member
             if lease := member.attributes.get(LEASE):
                 self._by_lease.setdefault(lease, set()).add(member.id)
 
@@ -93,10 +133,11 @@ def _with_drain_of(damaged: Member, known: Member) -> Member:
     """``known`` after an operator has drained the ``damaged`` member, or has undone that. A write
     of attributes leaves the state alone, so the state tells even while the marks are damaged."""
     attributes = dict(known.attributes)
+    lacks_drain = attributes.get(SET_STATE) == "draining" and SET_STATE not in damaged.attributes
     if damaged.state == "draining":
         attributes[SET_STATE] = "draining"
-    elif attributes.get(SET_STATE) == "draining" and SET_STATE not in damaged.attributes:
-        del attributes[SET_STATE]
+    elif damaged.state == "up" or lacks_drain:
+        attributes.pop(SET_STATE, None)
         attributes.pop(SET_AT, None)
     return replace(known, attributes=attributes)
 

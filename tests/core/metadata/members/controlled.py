@@ -45,7 +45,7 @@ class Controlled:
         for command in commands:
             data = command if isinstance(command, bytes) else encode_command(command)
             self.state, _, changes = apply(self.state, self.state.slot + 1, data)
-            self.controller.changed(self.state, self.memory.note(changes, self.state.leases))
+            self.controller.changed(self.state, self.memory.note(changes, self.state))
         return self.state.slot
 
     def grant(self):

@@ -54,18 +54,19 @@ def test_every_kept_member_becomes_what_it_should_be(damage):
     for down, set_state, dies, is_new in itertools.product(WHYS, SET_STATES, (0, 1), (0, 1)):
         world = Controlled()
         lease = world.hold(own=OWN, down=down, set_state=set_state, since_ms=7 if down else 0)
-        expected = world.marks()
+        lasting = "" if damage == "set up" else set_state
+        expected = replace(world.marks(), set_state=lasting)
         world.apply(DAMAGES[damage](world.state.members["a"].attributes))
         if dies:
             world.apply(c.LeaseExpire(lease))
         if dies and down != "stopped":
-            expected = kept(down="silent", set_state=set_state, since_ms=7 if down else TIME_MS)
+            expected = kept(down="silent", set_state=lasting, since_ms=7 if down else TIME_MS)
         if is_new:
             world.elect()
         assert world.run(GRACE_MS - 500) <= 1
         member = world.state.members["a"]
         assert (member.state, member.attributes) == (expected.state, with_marks(OWN, expected))
-        is_removed = dies and set_state in ("", "joining")
+        is_removed = dies and lasting in ("", "joining")
         assert world.run(500) == is_removed == ("a" not in world.state.members)
         assert world.run(GRACE_MS) == 0
 
@@ -109,6 +110,14 @@ def test_the_step_goes_with_the_expiry_and_before_other_work(world):
     assert world.marks(f"m{len(leases) - 1}") == SILENT
     world.apply(*map(c.LeaseExpire, leases))
     assert len(world.steps()) <= LOOKS_PER_TURN and world.controller.has_work
+
+
+def test_a_snapshot_does_not_bring_back_a_drain_that_an_old_client_has_ended(world):
+    lease = world.hold(set_state="draining", set_at_ms=7)
+    world.apply(c.MemberUpdate("a", state="up"))
+    world.memory = MarkMemory(world.state)
+    world.elect()
+    assert world.settle() == 1 and world.marks() == kept(lease)
 
 
 def test_a_lost_step_is_made_again(world):
@@ -205,7 +214,7 @@ def test_a_restore_stops_marked_members_and_keeps_drains(world):
     world.state = state_from(b"".join(state_chunks(restored)))
     assert world.state.row_bytes == restored.row_bytes
     assert world.marks() == kept(down="stopped", since_ms=TIME_MS)
-    world.memory = MarkMemory(world.state.members.values())
+    world.memory = MarkMemory(world.state)
     world.elect()
     assert world.run(GRACE_MS) == 1
     states = {name: member.state for name, member in world.state.members.items()}

@@ -1,0 +1,30 @@
+"""Keeps the list of a ring whole while a total silence empties that ring.
+
+The leader removes silent members one by one, and an empty list replaces no file. So a file that
+followed each removal would send all requests to the last member, for as long as the fault lasts.
+"""
+
+from __future__ import annotations
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.serving import serving_among
+from trex_paxos.core.metadata.members.silence import SILENT_MIN, is_silent
+
+
+class SilentRings:
+    """The silent members that each ring had when a template last read the ring."""
+
+    def __init__(self) -> None:
+        self._silent: dict[str, list[Member]] = {}
+
+    def whole(self, ring: str, members: list[Member]) -> list[Member]:
+        """The ``members`` of ``ring``, and those that were removed while only silent ones serve."""
+        before = self._silent.pop(ring, [])
+        serving = serving_among(members).members
+        if not serving or not all(map(is_silent, serving)):
+            return members
+        present = {member.id for member in members}
+        removed = [member for member in before if member.id not in present]
+        if removed or len(serving) >= SILENT_MIN:
+            self._silent[ring] = [*serving, *removed]
+        return members + removed
