@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from functools import partial
 from typing import Any, Final
 
 from trex_paxos.dashboard.cli.common import USAGE, end
@@ -20,32 +19,58 @@ def _seconds(text: str, option: str) -> float:
     return seconds
 
 
-def holding_options(
-    *, url: str | None, command: str | None, grace: str | None, linger: str | None
-) -> dict[str, Any]:
-    """The arguments of ``client.registered`` for these flags. Ends the command if one is wrong."""
-    if url is None and command is None and grace is None:
-        if linger is not None:
-            end(USAGE, "--linger needs --check, --check-command or --grace. Add one of them")
-        return {}
-    from trex_paxos.voters.client.holding.checks import check_of_url, run_command
+def _seconds_above_0(text: str, option: str) -> float:
+    return _seconds(text, option) or end(USAGE, f"{option} must be above 0. Give more, or omit it")
 
-    options: dict[str, Any] = {}
+
+def _check(url: str | None, command: str | None) -> object:
+    from trex_paxos.voters.client.holding.probes import Command, parse_url
+
     if command is not None:
         if url is not None:
             end(USAGE, "A member has one check. Omit --check or --check-command")
         if not command.strip():
             end(USAGE, "--check-command is empty, so it would always pass. Give a command")
-        options["check"] = partial(run_command, command)
-    if url is not None:
-        try:
-            options["check"] = check_of_url(url)
-        except ValueError as error:
-            end(USAGE, f"--check: {error}. For a command, use --check-command")
+        return Command(command)
+    try:
+        parse_url(url or "")
+    except ValueError as error:
+        end(USAGE, f"--check: {error}. For a command, use --check-command")
+    return url
+
+
+def holding_options(
+    *,
+    url: str | None,
+    command: str | None,
+    interval: str | None,
+    timeout: str | None,
+    failures: int | None,
+    strict: bool,
+    grace: str | None,
+    linger: str | None,
+) -> dict[str, Any]:
+    """The arguments of ``client.registered`` for these flags. Ends the command if one is wrong."""
+    options: dict[str, Any] = {}
+    if interval is not None:
+        options["check_interval_s"] = _seconds_above_0(interval, "--check-interval")
+    if timeout is not None:
+        options["check_timeout_s"] = _seconds_above_0(timeout, "--check-timeout")
+    if failures is not None:
+        options["check_failures"] = failures
+    if strict:
+        options["strict"] = True
+    if url is not None or command is not None:
+        options["check"] = _check(url, command)
+    elif options:
+        end(USAGE, "--strict and a check's settings need a check. Add --check or --check-command")
     if grace is not None:
-        options["grace_s"] = _seconds(grace, "--grace")
-        if not options["grace_s"]:
-            end(USAGE, "--grace must be above 0. For no grace time, omit it")
+        if strict:
+            why = "A strict member has no grace time, because a silent member may get requests"
+            end(USAGE, f"{why}. Omit --grace")
+        options["grace_s"] = _seconds_above_0(grace, "--grace")
     if linger is not None:
+        if not options:
+            end(USAGE, "--linger needs --check, --check-command or --grace. Add one of them")
         options["linger_s"] = _seconds(linger, "--linger")
     return options

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
@@ -17,10 +17,21 @@ from trex_paxos.dashboard.cli.common import (
     reader_may_leave,
     say,
 )
+from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
 
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
     from trex_paxos.voters.client.registration import MemberEvent, Registration
+
+
+WARNINGS: Final = {
+    "client.member.lost": "trex: ",
+    "client.member.check_passed": "trex: ",
+    "client.member.check_failed": "trex: the check fails: ",
+    "client.member.taken_over": "Warning: ",
+    "client.member.waiting": "Waiting to join: ",
+}
+"""The events that the command prints, each with the beginning of its line."""
 
 
 async def _show_joins(call: Call, kept: Registration) -> None:
@@ -57,12 +68,9 @@ async def keep_member(
     def show(event: MemberEvent, why: str) -> None:
         is_refused = kept is not None and isinstance(kept.error, Unauthorized)
         is_last = is_refused and not outlasts_refusal  # the command's error will say why
-        if event in ("client.member.lost", "client.member.check_passed"):
-            say(f"trex: {why}")
-        elif event == "client.member.check_failed":
-            say(f"trex: the check fails: {why}")
-        elif event == "client.member.waiting" and not is_last:
-            say(f"Waiting to join: {why}")
+        if event in WARNINGS and not (event == "client.member.waiting" and is_last):
+            priority = PREFIXES["WARNING"] if stderr_is_journal() else ""
+            say(priority + WARNINGS[event] + why)
 
     outlasts_refusal = "check" in fields or "grace_s" in fields
     kept: Registration | None = None

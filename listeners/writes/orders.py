@@ -136,11 +136,18 @@ def put_member(
     same = new.weight, new.state, new.attributes
     join = MemberJoin(name, new.address, new.zone, *same, tokens, lease)
     update = MemberUpdate(name, new.address or "", new.zone or "", *same, tokens or (), lease)
-    if found and marks_of(found) and not headers.none_match:
+    if found and (marks := marks_of(found)) and not headers.none_match:
         # A state that was only copied from a GET, with the marks, is no operator's wish.
         copied = marks_of(replace(found, attributes=new.attributes))
         is_given = "state" in msgspec.json.decode(body.decode("utf-8-sig") or "{}")
         state = new.state if is_given and not (copied and copied.state == new.state) else None
+        if is_given and state is None and new.state == "up" and marks.set_state:
+            raise RefusedError(
+                400,
+                "invalid",
+                f"The body is a copy from before {name!r} was set to {marks.set_state}, so it is "
+                "unclear whether that should end. Nothing was changed. Read the member again",
+            )
         return _keep_marks(found, replace(update, state=state, lease=lease or None), headers)
     conditional = _if(headers, MemberRangeCompare, name, update if headers.match else join)
     return conditional or Order(Txn((when.member(name, exists=True),), (update,), (join,)))

@@ -277,6 +277,17 @@ async def test_a_malformed_header_or_time_is_explained_in_words(web):
         assert answer.error == (400, "invalid") and answer.json["message"].startswith(name)
 
 
+async def test_put_that_cannot_end_a_drain_is_refused(web, client):
+    async with client.registered("kept", grace_s=600, linger_s=0, ttl_ms=600_000):
+        old = (await web.get(f"members/kept?at_least={client.slot}")).json
+        slot = (await web.put("members/kept", old | {"state": "draining"})).json["slot"]
+        assert (await web.put("members/kept", old)).error == (400, "invalid")
+        new = (await web.get(f"members/kept?at_least={slot}")).json
+        assert (await web.put("members/kept", new | {"state": "up"})).status == 200
+        assert (await client.member("kept")).state == "up"
+    await client.leave("kept")
+
+
 async def test_put_keeps_the_marks_and_the_drain_of_a_kept_member(web, client):
     async with client.registered("kept", grace_s=600, linger_s=0):
         pass

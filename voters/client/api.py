@@ -28,7 +28,12 @@ from trex_paxos.voters.client.base import BaseClient, encoded
 from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_voters
 from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim, hold
-from trex_paxos.voters.client.marked import LINGER_S
+from trex_paxos.voters.client.marked import (
+    CHECK_FAILURES,
+    CHECK_INTERVAL_S,
+    CHECK_TIMEOUT_S,
+    LINGER_S,
+)
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
 
 if TYPE_CHECKING:
@@ -141,6 +146,10 @@ class Client(BaseClient):
         on_lost: Callback | None = None,
         deadline_s: float | None = None,
         check: str | Callable[[], object] | None = None,
+        check_interval_s: float = CHECK_INTERVAL_S,
+        check_timeout_s: float = CHECK_TIMEOUT_S,
+        check_failures: int = CHECK_FAILURES,
+        strict: bool = False,
         grace_s: float | None = None,
         linger_s: float = LINGER_S,
         wait: bool = True,
@@ -159,8 +168,13 @@ class Client(BaseClient):
 
         With ``check``, the member is up only while the check passes. That is a URL (``http``,
         ``https`` or ``tcp``), or a function, which fails by raising or by returning a false value
-        other than None. With ``grace_s``, the member outlives its process by that time, as down.
-        With either of the two:
+        other than None. A check begins every ``check_interval_s``, and has failed after
+        ``check_timeout_s``. The member goes down after ``check_failures`` failures in a row. A
+        ``strict`` member then gets no requests, even if most of its ring is down. That is for a
+        role, such as a database's primary, and excludes ``grace_s``.
+
+        With ``grace_s``, the member outlives its process by that time, as down. With ``check`` or
+        ``grace_s``:
 
         - The block begins without waiting for the check. With ``wait=False``, it does not wait for
           the join either. It ends with :meth:`Registration.unlist`, which takes ``linger_s``.
@@ -170,7 +184,7 @@ class Client(BaseClient):
         """
         # Not imported at the top: the modules load the rules of nodes and plans, which would slow
         # every command's start.
-        from trex_paxos.voters.client.holding import checks, holder, plain
+        from trex_paxos.voters.client.holding import checks, health, holder, plain
         from trex_paxos.voters.client.holding.options import Options
 
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
@@ -178,7 +192,10 @@ class Client(BaseClient):
         options = Options(
             join=join,
             ttl_ms=ttl_ms,
-            checker=None if check is None else checks.Checker(check),
+            checker=None if check is None else checks.Checker(check, check_timeout_s, address),
+            check_interval_s=check_interval_s,
+            check_timeout_s=check_timeout_s,
+            rules=health.Rules(check_failures, strict),
             grace_s=grace_s,
             linger_s=linger_s,
             wait=wait,

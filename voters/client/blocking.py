@@ -28,7 +28,12 @@ from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
 from trex_paxos.voters.client.locks import TTL_MS, HeldClaim
-from trex_paxos.voters.client.marked import LINGER_S
+from trex_paxos.voters.client.marked import (
+    CHECK_FAILURES,
+    CHECK_INTERVAL_S,
+    CHECK_TIMEOUT_S,
+    LINGER_S,
+)
 from trex_paxos.voters.client.registration import (
     BlockingCallback,
     BlockingRegistration,
@@ -206,6 +211,10 @@ class BlockingClient(Threaded[Client]):
         on_lost: BlockingCallback | None = None,
         deadline_s: float | None = None,
         check: str | Callable[[], object] | None = None,
+        check_interval_s: float = CHECK_INTERVAL_S,
+        check_timeout_s: float = CHECK_TIMEOUT_S,
+        check_failures: int = CHECK_FAILURES,
+        strict: bool = False,
         grace_s: float | None = None,
         linger_s: float = LINGER_S,
         wait: bool = True,
@@ -224,6 +233,10 @@ class BlockingClient(Threaded[Client]):
             on_joined=in_thread(self, on_joined),
             on_lost=in_thread(self, on_lost),
             check=check,
+            check_interval_s=check_interval_s,
+            check_timeout_s=check_timeout_s,
+            check_failures=check_failures,
+            strict=strict,
             grace_s=grace_s,
             linger_s=linger_s,
             wait=wait,

@@ -9,11 +9,21 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import ATTRIBUTES_MAX, Member, MemberUpdate, Reason
-from trex_paxos.core.metadata.members.marks import NAMES, marks_of, own_attributes, with_marks
+from trex_paxos.core.metadata.members.marks import (
+    NAMES,
+    marks_of,
+    own_attributes,
+    unless_undone,
+    with_marks,
+)
 from trex_paxos.core.request_errors import Rejected
 
 LINGER_S: Final = 3.0
 """For how many seconds a program serves on after its member was unlisted, by default."""
+CHECK_INTERVAL_S: Final = 1.0
+CHECK_TIMEOUT_S: Final = 1.25
+CHECK_FAILURES: Final = 3
+"""With these three defaults, a hung program is down within 5 seconds."""
 OWN_ATTRIBUTES_MAX: Final = ATTRIBUTES_MAX - len(NAMES)
 
 
@@ -45,6 +55,7 @@ def keeping_marks(found: Member, update: MemberUpdate) -> MemberUpdate | None:
     if marks is None:
         return None
     _check_stays_with_holder(found, update)
+    marks = unless_undone(marks, found)
     if update.state == "up":
         marks = replace(marks, set_state="", set_at_ms=0)
     elif update.state is not None:

@@ -24,6 +24,8 @@ MemberEvent: TypeAlias = Literal[
     "client.member.lost",
     "client.member.check_failed",
     "client.member.check_passed",
+    "client.member.check_unclear",
+    "client.member.taken_over",
     "client.member.not_left",
 ]
 OnEvent: TypeAlias = Callable[[MemberEvent, str], None]

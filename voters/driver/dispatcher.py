@@ -93,6 +93,7 @@ class Dispatcher:
         """
         self.leader = 0
         """The voter that last answered as the leader; 0 if none has."""
+        self.connections = 0
         self.schedule_send: Callable[[], None] = self._wake_up
         """Sends what is queued, or starts the search for a leader. While there is a connection,
         this is the connection's own method, which saves a call for each command."""
@@ -187,6 +188,7 @@ class Dispatcher:
                         self._end_search()
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
                         self.leader = voter
+                        self.connections += 1
                         if wanted:
                             hint = await self._serve(link, place, topology.mismatch(status))
                     else:

@@ -339,6 +339,12 @@ class Driver:
         return self._dispatcher.leader
 
     @property
+    def connections(self) -> int:
+        """How often this client has connected to a leader. Unlike :attr:`leader`, this also changes
+        when the same voter leads again after an outage."""
+        return self._dispatcher.connections
+
+    @property
     def round_trip_s(self) -> float:
         """The time that a voter needed to answer, on the newest connection; 0 before any
         connection.

@@ -51,8 +51,13 @@ FLAGS: Final = {
     "MEMBER and its weight).",
     "lease": "The member leaves when this lease ends.",
     "check": "With --keep: MEMBER is up only while this URL answers: http://, https:// or "
-    "tcp://HOST:PORT.",
+    "tcp://HOST:PORT. A hung server still passes tcp://.",
     "check-command": "With --keep: MEMBER is up only while this shell command ends with 0.",
+    "check-interval": "The time from the start of one check to the next (default: 1s).",
+    "check-timeout": "A check that takes longer has failed (default: 1.25s).",
+    "check-failures": "MEMBER goes down after this many failed checks in a row (default: 3).",
+    "strict": "MEMBER gets no requests while it is down, even if most of its ring is. For a check "
+    "of a role, such as a database's primary. Not with --grace.",
     "grace": "With --keep: after a stop or a crash, MEMBER is down and keeps its place for this "
     "time, such as 2m.",
     "linger": "With a check or --grace: after a signal, MEMBER goes down, and the command ends "
@@ -203,6 +208,16 @@ def members_join(
     check_command: Annotated[
         str | None, typer.Option("--check-command", help=FLAGS["check-command"])
     ] = None,
+    check_interval: Annotated[
+        str | None, typer.Option("--check-interval", help=FLAGS["check-interval"])
+    ] = None,
+    check_timeout: Annotated[
+        str | None, typer.Option("--check-timeout", help=FLAGS["check-timeout"])
+    ] = None,
+    check_failures: Annotated[
+        int | None, typer.Option("--check-failures", min=1, help=FLAGS["check-failures"])
+    ] = None,
+    strict: Annotated[bool, typer.Option("--strict", help=FLAGS["strict"])] = False,
     grace: Annotated[str | None, typer.Option("--grace", help=FLAGS["grace"])] = None,
     linger: Annotated[str | None, typer.Option("--linger", help=FLAGS["linger"])] = None,
     ring: RingName = None,
@@ -226,7 +241,16 @@ def members_join(
         end(USAGE, "--ttl is for a member that this command keeps. Add --keep")
     if ttl is not None and not 0 < ttl < float("inf"):
         end(USAGE, "--ttl must be a number of seconds above 0")
-    holding = holding_options(url=check, command=check_command, grace=grace, linger=linger)
+    holding = holding_options(
+        url=check,
+        command=check_command,
+        interval=check_interval,
+        timeout=check_timeout,
+        failures=check_failures,
+        strict=strict,
+        grace=grace,
+        linger=linger,
+    )
     if holding and not keep:
         end(USAGE, "A check or a grace time is for a member that this command keeps. Add --keep")
     if holding and state not in (None, "up"):

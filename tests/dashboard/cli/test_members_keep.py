@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
+import shlex
 import signal
 import subprocess
 import sys
 from contextlib import contextmanager
 
+import pytest
+
 from tests.command import Ran
+from tests.waiting import until
 
 SOON_S = 60
 ID = "cache/7"
@@ -96,5 +101,39 @@ def test_drain_says_when_it_cannot_last(trex_client):
 def test_bad_checks_and_times_are_refused(trex_client):
     for more in (("--check", "true"), ("--grace", "0"), ("--grace", "soon"), ("--linger", "1")):
         assert Ran(*KEEP, *more).code == 2, more
+    for more in ("--check-interval=0", "--check-timeout=x", "--check-failures=0", "--grace=1"):
+        ran = Ran(*KEEP, "--check-command", "true", "--strict", more)
+        assert ran.code == 2 and more.partition("=")[0] in ran.err
+    assert "need a check" in Ran(*KEEP, "--strict").err
     assert Ran("members", "join", ID, "--grace", "2m").code == 2
     assert trex_client.member(ID) is None
+
+
+@pytest.mark.parametrize("state", ["draining", "down"])
+def test_successor_says_what_it_keeps_and_undoes(trex_client, caplog, state):
+    with trex_client.registered(ID, grace_s=600, linger_s=0):
+        trex_client.update(ID, state=state, weight=5)
+    with trex_client.registered(ID, grace_s=600, linger_s=0, ttl_ms=600_000):
+        assert f"the weight of member {ID!r} from 5 to 1" in caplog.text
+        _, *advice = shlex.split(caplog.text.split("`")[-2])
+        assert Ran(*advice).code == 0
+        assert trex_client.member(ID).state == "up"
+
+
+def test_output_of_a_check_is_a_warning_in_the_journal_and_not_in_the_cluster(
+    trex_client, tmp_path
+):
+    command = [sys.executable, "-m", "trex_paxos.dashboard.cli", *KEEP, "--strict", "--ttl=600"]
+    command += ["--check-command", "echo replica; exit 2", "--check-failures=1"]
+    command += ["--check-interval=1h", "--check-timeout=1m"]
+    journal = tmp_path / "journal"
+    with journal.open("w") as stream:
+        env = os.environ | {"JOURNAL_STREAM": f"{journal.stat().st_dev}:{journal.stat().st_ino}"}
+        with subprocess.Popen(command, stderr=stream, env=env) as child:
+            try:
+                until(lambda: trex_client.member(ID))
+                error = until(lambda: trex_client.member(ID).attributes.get("trex.error"))
+            finally:
+                child.kill()
+    assert error == "on standby: the command ended with 2"
+    assert journal.read_text() == f"<4>trex: the check fails: {error}. Output: replica\n"

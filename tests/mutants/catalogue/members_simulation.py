@@ -5,7 +5,7 @@ from tests.mutants.tree import Mutant
 
 CONTROL = "trex_core/metadata/members/control.py"
 MEMORY = "trex_core/metadata/members/memory.py"
-DECISIONS = "voters/client/holding/decisions.py"
+HEALTH = "voters/client/holding/health.py"
 HOLDER = "voters/client/holding/holder.py"
 TEST = "tests/simulation/test_members.py::test_"
 STORM = TEST + "the_rules_hold_under_every_kind_of_fault"
@@ -20,8 +20,8 @@ _EDITS = (
     ("2-no-grace", "a member stays for its grace time", CONTROL, (" and absent_ms >= marks.grace_ms", ""), STORM),
     ("3-drained-removed", "a drain outlasts the grace time", CONTROL, ('not in ("draining", "down")', '!= "down"'), DRAIN),
     ("3-drain-unseen", "a drain counts while the marks are erased", MEMORY, ("= _with_drain_of(member, known)", "= known"), DRAIN),
-    ("4-never-fails", "a member whose check fails goes down", DECISIONS, ("failures=self.failures + 1", "failures=1"), STORM),
-    ("5-writes-at-rest", "only a difference is written", HOLDER, ("if (health.down, bool(health.error)) != (before.down, bool(before.error)):", "if health != before:"), ("decisions.with_health(marks, health,", "decisions.with_health(replace(marks, error=health.error), health,"), STORM),
+    ("4-never-fails", "a member whose check fails goes down", HEALTH, ("length=self.length + 1", "length=1"), STORM),
+    ("5-writes-at-rest", "only a difference is written", HEALTH, ("if is_other or (may_rewrite and _has_changed(self.error, errors)):", "if True:"), STORM),
     ("6-silence-is-loss", "silent voters are no loss", HOLDER, (", on_revival=lambda: None", ""), STORM),
 )  # fmt: skip
 

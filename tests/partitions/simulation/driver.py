@@ -42,6 +42,7 @@ class Driver:
 
     def __init__(self, world, process):
         self.leader = 0
+        self.connections = 1
         self.slot = 0
         self.cuts = 0
         self.stalled_until_s = 0.0
@@ -137,6 +138,7 @@ class Driver:
 
     def reconnect(self):
         """Try again with all messages that a cut or an outage has held up."""
+        self.connections += 1
         held_up, self._held_up = self._held_up, []
         for arrive in held_up:
             self._carry(arrive)
@@ -164,6 +166,7 @@ class Driver:
     def _reply(self, request, reply):
         def arrive():
             if not request.reply.done():
+                self.connections += self.leader != self._voters.leader
                 self.leader = self._voters.leader
                 self.slot = max(self.slot, getattr(reply, "slot", 0))
                 request.reply.set_result(reply)

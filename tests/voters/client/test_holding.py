@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import socket
 
 import anyio
 import pytest
@@ -14,12 +15,14 @@ from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of
+from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.voters import Rejected, do
-from trex_paxos.voters.client.holding import checks, holder
+from trex_paxos.voters.client.holding import holder
 
 # ruff: noqa: F811 - the fixture
 pytestmark = pytest.mark.anyio
 KEPT = {"ttl_ms": LONG_MS, "grace_s": 600, "linger_s": 0}
+FAST = {"check_interval_s": 0.005, "check_timeout_s": SOON_S}
 
 
 class Application:
@@ -39,11 +42,6 @@ class Application:
             await self.was_checked.wait()
 
 
-@pytest.fixture(autouse=True)
-def fast_checks(monkeypatch):
-    monkeypatch.setattr(checks, "EVERY_S", 0.005)
-
-
 async def shown_as(client, why):
     with anyio.fail_after(SOON_S):
         while True:
@@ -57,12 +55,13 @@ async def shown_as(client, why):
 async def test_member_follows_its_check_and_rests(here, opened, grace_s):
     app, cleared = Application(), anyio.Event()
     options = KEPT | {"grace_s": grace_s, "check": app.check, "on_lost": lambda _: cleared.wait()}
+    options |= FAST
     reasons = {}
     options["_on_event"] = reasons.setdefault
     async with opened(here) as client:
         async with client.registered(ID, **options) as kept:
             await app.rounds(5)
-            await shown_as(client, "stopped")
+            await shown_as(client, "starting")
             app.is_well = True
             await shown_as(client, "up")
             assert kept.losses == 0
@@ -155,7 +154,8 @@ async def test_lease_that_could_not_be_renewed_in_time_is_no_loss(here, monkeypa
     clock, app = HeldClock(monkeypatch), Application()
     monkeypatch.setattr(holder, "clock_s", lambda: clock.now_s)
     app.is_well = True
-    async with client_of(here) as client, client.registered(ID, check=app.check, **KEPT) as kept:
+    options = KEPT | FAST | {"check": app.check}
+    async with client_of(here) as client, client.registered(ID, **options) as kept:
         before = await shown_as(client, "up")
         clock.now_s += LONG_MS / 1000
         assert not kept.joined
@@ -163,3 +163,54 @@ async def test_lease_that_could_not_be_renewed_in_time_is_no_loss(here, monkeypa
             while not kept.joined:
                 await app.rounds(1)
         assert (kept.losses, await client.member(ID)) == (0, before)
+
+
+async def test_member_with_a_closed_port_is_not_suspect(here):
+    async with client_of(here) as client:
+        with socket.create_server(("127.0.0.1", 0), backlog=4096) as port:
+            address = f"127.0.0.1:{port.getsockname()[1]}"
+            options = KEPT | FAST | {"address": address, "check": f"tcp://{address}"}
+            async with client.registered(ID, **options):
+                await shown_as(client, "up")
+                port.shutdown(socket.SHUT_RDWR)
+                with anyio.fail_after(SOON_S):  # a check may have been reset before the refusals
+                    while is_suspect(found := await shown_as(client, "failing")):
+                        await client.wait_changed(ID, found.updated_slot, table="member")
+                assert marks_of(found).error.startswith("out of order: ConnectionRefusedError")
+
+
+async def test_strict_member_stands_by_and_an_unclear_result_is_reported_once(here):
+    answers, events = ["primary"], []
+    options = KEPT | FAST | {"grace_s": None, "strict": True, "check": lambda: answers[-1]}
+    options["_on_event"] = lambda event, _: events.append(event)
+    async with client_of(here) as client, client.registered(ID, **options):
+        await shown_as(client, "up")
+        answers.append("")
+        assert not is_suspect(await shown_as(client, "standby"))
+    assert events.count("client.member.check_unclear") == 1
+
+
+async def test_up_by_a_tool_that_knows_no_marks_ends_any_set_state(here):
+    async with client_of(here) as client, client.registered(ID, **KEPT):
+        for state in ("draining", "down", "joining"):
+            await client.update(ID, state=state)
+            done = await client.execute(do.update(ID, state="up"))
+            await client.wait_changed(ID, done.slot, table="member", deadline_s=SOON_S)
+            found = await client.member(ID)
+            assert (found.state, marks_of(found).set_state) == ("up", "")
+
+
+async def test_wrong_settings_of_a_check_are_refused(here):
+    async with client_of(here) as client:
+        for wrong in (
+            {"check_interval_s": 0},
+            {"check_timeout_s": float("nan")},
+            {"check_failures": 0},
+            {"check_failures": 1.5},
+            {"strict": True, "grace_s": 5},
+            {"strict": True, "check": None},
+        ):
+            with pytest.raises(ValueError, match=next(iter(wrong))):
+                client.registered(ID, **{"check": bool} | wrong)
+        with pytest.raises(ValueError, match="cannot be checked"):
+            client.registered(ID, check="true")

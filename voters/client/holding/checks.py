@@ -4,53 +4,48 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import http.client
 import inspect
-import os
-import signal
-import socket
-import ssl
-import subprocess
 import threading
 from collections.abc import Callable
-from contextlib import closing, suppress
-from functools import partial
 from typing import Final, TypeAlias
-from urllib.parse import SplitResult, urlsplit
 
 import anyio
 
 from trex_paxos.voters.client.failure_note import error_text
+from trex_paxos.voters.client.holding.health import Outcome, Result
+from trex_paxos.voters.client.holding.probes import CheckFailedError, Command, Url
 
 Check: TypeAlias = str | Callable[[], object]
 
-EVERY_S: Final = 1.0
-"""Seconds from the start of one check to the start of the next."""
-TIMEOUT_S: Final = 1.25
-"""A check that takes longer has failed. So a hung program is down within 5 seconds."""
-POLL_S: Final = 0.01
+CLEAN_UP_S: Final = 1.25
 ERROR_BYTES_MAX: Final = 200
-BODY_BYTES_MAX: Final = 64 << 10
-
-
-class CheckFailedError(Exception):
-    """The text is the whole reason."""
 
 
 class Checker:
-    """Runs ``check``, never twice at a time. Raises ``ValueError`` or ``TypeError`` if that is no
-    check."""
+    """Runs the ``check`` of the member at ``address``, never twice at a time. Raises ``ValueError``
+    or ``TypeError`` if that is no check."""
 
-    def __init__(self, check: Check) -> None:
-        self._function = check_of_url(check) if isinstance(check, str) else check
+    def __init__(self, check: Check, timeout_s: float, address: str | None = None) -> None:
+        self.timeout_s = timeout_s
+        self.last: Result | None = None
+        self.unclear_type = ""
+        """The type of the function's last result that was neither a boolean nor None."""
+        self._function = Url(check, timeout_s, address) if isinstance(check, str) else check
         if not callable(self._function):
             raise TypeError(f"check must be a function or a URL, not {check!r:.100}")
-        self._running: list[asyncio.Future[str] | asyncio.Future[object]] = []
+        self._running: list[asyncio.Future[Result] | asyncio.Future[object]] = []
         """The task of the last check, and the result of its thread."""
 
-    async def error(self) -> str:
-        """Check once. Returns why the check has failed, or "" if it has passed."""
-        with anyio.move_on_after(TIMEOUT_S):
+    async def result(self) -> Result:
+        """Check once. The result is also kept as ``last``."""
+        result = await self._call_in_time()
+        output = self._function.output if isinstance(self._function, Url | Command) else b""
+        text = output.decode(errors="replace")
+        self.last = Result(result.outcome, _short(result.error), _line(text))
+        return self.last
+
+    async def _call_in_time(self) -> Result:
+        with anyio.move_on_after(self.timeout_s):
             await self._wait_idle()
             # A task of its own, because a function may ignore its cancellation.
             task = asyncio.create_task(self._call())
@@ -59,23 +54,25 @@ class Checker:
                 await asyncio.wait([task])
             finally:
                 task.cancel()
-            return "the check was cancelled" if task.cancelled() else _short(task.result())
-        return f"the check has not ended within {TIMEOUT_S:g} s"
+            if task.cancelled():
+                return Result(Outcome.ERROR, "the check was cancelled")
+            return task.result()
+        return Result(Outcome.ERROR, f"the check has not ended within {self.timeout_s:g} s")
 
     async def close(self) -> None:
         """Give a cancelled check time to clean up. A thread cannot be cancelled, and is left."""
         if self._running:
-            await asyncio.wait(self._running[:1], timeout=TIMEOUT_S)
+            await asyncio.wait(self._running[:1], timeout=CLEAN_UP_S)
 
     async def _wait_idle(self) -> None:
         """Wait until the last check has ended."""
         if self._running:
             await asyncio.wait(self._running)
 
-    async def _call(self) -> str:
+    async def _call(self) -> Result:
         try:
-            if inspect.iscoroutinefunction(self._function):
-                result = await self._function()
+            if isinstance(self._function, Command) or inspect.iscoroutinefunction(self._function):
+                result: object = await self._function()
             else:
                 outcome = _in_thread(self._function)
                 self._running.append(outcome)
@@ -83,19 +80,29 @@ class Checker:
                 if inspect.isawaitable(result):
                     result = await result
             if isinstance(result, BaseException):
-                return _why(result)
-            return "" if result is None or result else f"the check returned {result!r}"
+                return _failure(result)
+            if not isinstance(result, bool | None):
+                self.unclear_type = type(result).__name__
+            if result is None or result:
+                return Result(Outcome.PASSED)
+            return Result(Outcome.NO, f"the check returned {result!r}")
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the program raises
-            return _why(error)
+            return _failure(error)
 
 
-def _why(error: BaseException) -> str:
-    return str(error) if isinstance(error, CheckFailedError) else error_text(error)
+def _failure(error: BaseException) -> Result:
+    if isinstance(error, CheckFailedError):
+        return Result(error.outcome, str(error))
+    return Result(Outcome.ERROR, error_text(error))
 
 
 def _short(text: str) -> str:
-    line = " ".join(text.split()).encode(errors="replace")[:ERROR_BYTES_MAX]
-    return "".join(each if each.isprintable() else "?" for each in line.decode(errors="ignore"))
+    start = " ".join(text.split()).encode(errors="replace")[:ERROR_BYTES_MAX]
+    return _line(start.decode(errors="ignore"))
+
+
+def _line(text: str) -> str:
+    return "".join(each if each.isprintable() else "?" for each in " ".join(text.split()))
 
 
 def _in_thread(function: Callable[[], object]) -> asyncio.Future[object]:
@@ -111,69 +118,3 @@ def _in_thread(function: Callable[[], object]) -> asyncio.Future[object]:
 
     threading.Thread(target=run, name="trex-check", daemon=True).start()
     return asyncio.wrap_future(outcome)
-
-
-def check_of_url(text: str) -> Callable[[], object]:
-    """The function that checks the URL ``text``. Raises ``ValueError`` for any other text."""
-    with suppress(ValueError):  # of a malformed host or port
-        url = urlsplit(text)
-        is_plain = text.isascii() and text.isprintable() and " " not in text
-        if is_plain and url.hostname and url.port != 0 and url.username is None:
-            if url.scheme == "tcp" and url.port and url.path in ("", "/"):
-                return partial(_connect, url.hostname, url.port)
-            if url.scheme == "http":
-                return partial(_get, url, None)
-            if url.scheme == "https":
-                return partial(_get, url, ssl.create_default_context())
-    raise ValueError(
-        f"{text!r} cannot be checked. Give http://HOST:PORT/PATH, https://HOST:PORT/PATH or "
-        "tcp://HOST:PORT, in ASCII, without spaces or a user's name"
-    )
-
-
-def _connect(host: str, port: int) -> None:
-    with socket.create_connection((host, port), TIMEOUT_S) as connection, suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)  # a process forked just now has the socket too
-
-
-def _get(url: SplitResult, tls: ssl.SSLContext | None) -> None:
-    """Uses no proxy and follows no redirect: another server's answer says nothing of this one."""
-    connection = (
-        http.client.HTTPSConnection(url.netloc, timeout=TIMEOUT_S, context=tls)
-        if tls
-        else http.client.HTTPConnection(url.netloc, timeout=TIMEOUT_S)
-    )
-    target = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    with closing(connection):
-        connection.request("GET", target, headers={"Connection": "close", "User-Agent": "trex"})
-        with connection.getresponse() as response:
-            if not http.client.OK <= response.status < http.client.MULTIPLE_CHOICES:
-                raise CheckFailedError(f"HTTP status {response.status}")
-            response.read(BODY_BYTES_MAX)  # a server may hang in the middle of its answer
-
-
-async def run_command(command: str) -> None:
-    """A check that passes if the shell's ``command`` ends with 0. No process of it stays behind.
-    Its output is not kept, since every listener can read a member's error."""
-    # asyncio's own call, if cancelled during the start, would leave the shell's children running.
-    process = subprocess.Popen(  # noqa: ASYNC220, S602
-        command,
-        shell=True,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
-        start_new_session=True,
-    )
-    try:
-        if code := await _exit_code(process):
-            raise CheckFailedError(f"the command ended with {code}")
-    finally:
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, signal.SIGKILL)
-        await _exit_code(process)
-
-
-async def _exit_code(process: subprocess.Popen[bytes]) -> int:
-    while (code := process.poll()) is None:
-        await anyio.sleep(POLL_S)
-    return code

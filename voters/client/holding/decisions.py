@@ -1,16 +1,19 @@
-"""What the holder of a member writes. These functions are pure.
+"""What the holder of a member writes, and when it may. These functions are pure.
 
-- H1. A member comes up after one pass, and goes down after three failures in a row. It is stopped
-  until its process has passed once.
+- H1. The marks say what the checks of the holder's own process have shown (``health``).
 - H2. A write compares the member's slot, that the holder's lease lives, and that the lease of the
   holder before has ended. So two processes never hold one id.
-- H3. A holder never changes a state that an operator has set.
-- H4. While a member is down for one reason, its first error stays. So nothing is written at rest.
+- H3. A holder never changes a state that an operator has set. Any writer's "up" ends that state.
+- H4. A wait for the id counts only unbroken time with one leader, because a new leader gives each
+  lease its full time to live. That leader may be the same voter, after a restart.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+import enum
+import shlex
+from collections.abc import Iterator
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,28 +25,48 @@ from trex_paxos.core.metadata.commands import (
     MemberLeave,
     MemberUpdate,
 )
-from trex_paxos.core.metadata.members.marks import Marks, Why, marks_of, with_marks
-
-FAILURES: Final = 3
-
-
-class Health(NamedTuple):
-    """What the checks of one process have shown."""
-
-    down: Why | None = None
-    error: str = ""
-    failures: int = 0
-
-    def after(self, error: str) -> Health:
-        """The health after a check that ended with ``error``, or passed with "" (H1)."""
-        if not error:
-            return Health()
-        if self.failures + 1 < FAILURES:
-            return self._replace(failures=self.failures + 1)
-        return Health(self.down or "failing", error, FAILURES)
+from trex_paxos.core.metadata.members.marks import Cause, Marks, marks_of, unless_undone, with_marks
+from trex_paxos.voters.client.holding.health import STOPPED, Health
 
 
-STOPPED: Final = Health("stopped")
+class Id(enum.Enum):
+    """The states of an id that a process waits for."""
+
+    EXPIRING = enum.auto()
+    """Another process has the id, but may be dead. After its lease's time, the id is IN_USE."""
+    IN_USE = enum.auto()
+    """The other process lives, or the member is on no lease. An awaited first join gives up."""
+    UNMARKED = enum.auto()
+    """This process has held the member, whose marks are erased. If no other holder puts them back
+    in time, the id is FREE."""
+    FREE = enum.auto()
+
+
+class Sighting(NamedTuple):
+    """What a process has read of a member that it may not write."""
+
+    lease: int
+    """The lease of the member's holder; 0 if it names none."""
+    is_own_unmarked: bool
+    connection: int
+    """The number of the connection to the leader."""
+
+
+class Wait(NamedTuple):
+    """A wait for an id. Its first state lasts until ``ends_s``."""
+
+    state: Id
+    seen: Sighting
+    ends_s: float
+
+
+def wait_after(before: Wait | None, seen: Sighting, *, asked_s: float, ends_s: float) -> Wait:
+    """The wait after a read that began at ``asked_s``. A new wait would last until ``ends_s``."""
+    if before is None or before.seen != seen:  # H4
+        return Wait(Id.UNMARKED if seen.is_own_unmarked else Id.EXPIRING, seen, ends_s)
+    if asked_s < before.ends_s:
+        return before
+    return before._replace(state=Id.FREE if seen.is_own_unmarked else Id.IN_USE)
 
 
 def holder_of(member: Member) -> int:
@@ -69,9 +92,7 @@ def marks_to_keep(found: Member, remembered: Marks | None, lease: int, *, serves
     is_own = marks is not None and holder_of(found) == lease
     if remembered and not is_own:
         marks = remembered
-        if marks.set_state == "draining" and found.state == "up":
-            marks = replace(marks, set_state="", set_at_ms=0)  # undone since the damage
-    marks = marks or Marks(grace_ms=0)
+    marks = unless_undone(marks or Marks(grace_ms=0), found)
     if remembered and marks.state != found.state == remembered.state:
         return remembered  # the state is as before, so the marks are an outdated copy
     if found.state in (marks.state, "up"):
@@ -85,9 +106,37 @@ def with_health(marks: Marks, health: Health, time_ms: int) -> Marks:
     """``marks`` of a member whose process has ``health`` at the time of day ``time_ms``."""
     if health.down is None:
         return replace(marks, down=None, since_ms=0, error="")
-    if health.down == marks.down:  # H4
-        return replace(marks, error=health.error and (marks.error or health.error))
-    return replace(marks, down=health.down, since_ms=time_ms, error=health.error)
+    new = replace(marks, down=health.down, error=health.error)  # H1
+    is_same_start = (marks.cause, new.cause) == (Cause.STARTING, Cause.OVERDUE)
+    if is_same_start or (marks.down, marks.cause) == (new.down, new.cause):
+        return new
+    return replace(new, since_ms=time_ms)
+
+
+def surprises(found: Member, fields: MemberJoin, marks: Marks) -> Iterator[str]:
+    """The warnings of a new process that has given ``found`` these ``fields`` and ``marks``."""
+    name, word = f"member {found.id!r}", shlex.quote(found.id)
+    if marks.set_state == "draining":
+        yield (
+            f"{name} starts drained, so it gets no requests. "
+            f"To end that, run `trex members drain {word} --undo`"
+        )
+    elif marks.set_state:
+        yield (
+            f"{name} was set to {marks.set_state}, so it gets no requests. "
+            f"To end that, run `trex members update {word} --state up`"
+        )
+    places = {
+        "weight": (found.weight, fields.weight),
+        "zone": (found.zone or None, fields.zone or None),
+        "tokens": (sorted(found.tokens or ()), sorted(fields.tokens or ())),
+    }
+    for field, (old, new) in places.items():
+        if old != new:
+            yield (
+                f"this process has changed the {field} of {name} from {old!r:.60} to {new!r:.60}. "
+                "To keep the old value, start the process with it"
+            )
 
 
 def fields_of(member: Member) -> MemberJoin:

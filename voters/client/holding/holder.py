@@ -24,10 +24,12 @@ from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters import when
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.holding import checks, decisions
-from trex_paxos.voters.client.holding.decisions import STOPPED, Health, holder_of
+from trex_paxos.voters.client.holding import decisions
+from trex_paxos.voters.client.holding.checks import Checker
+from trex_paxos.voters.client.holding.decisions import Id, Sighting, Wait, holder_of
+from trex_paxos.voters.client.holding.health import STOPPED, Health, Result
 from trex_paxos.voters.client.holding.options import Options
-from trex_paxos.voters.client.holding.pauses import OUTAGE_S_MAX, PAUSE_S_MAX, PAUSE_S_MIN, pause
+from trex_paxos.voters.client.holding.pauses import OUTAGE_S_MAX, PAUSE_S_MIN, pause
 from trex_paxos.voters.client.leases import EXPIRY_S, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.locks import RELEASE_S
 from trex_paxos.voters.client.registration import Registration, call_back
@@ -37,6 +39,8 @@ from trex_paxos.voters.driver.connection_state import clock_s
 
 STATUS_S: Final = 0.5
 """For how long a first join waits for the version of a voter outside the majority."""
+RESTART_S: Final = 60.0
+"""How much longer a first join waits for an id while the voters are away, as for their restart."""
 
 
 class Holder:
@@ -64,9 +68,7 @@ class Holder:
         self._marks = Marks(grace_ms=self._grace_ms)
         self._joined_slot = 0
         """These three describe the member as this process has last held it."""
-        self._awaited: tuple[int | None, int] | None = None
-        self._awaited_since_s = 0.0
-        """Under which leader, for which lease, and since when this process waits for the id."""
+        self._awaited: Wait | None = None
         self._losses_told = 0
         """The number of losses after which ``on_lost`` has returned."""
         self._on_joined_scope = anyio.CancelScope()
@@ -84,18 +86,29 @@ class Holder:
 
     # --- checks and callbacks ---------------------------------------------------------------
 
-    async def _keep_checking(self, checker: checks.Checker) -> None:
+    async def _keep_checking(self, checker: Checker) -> None:
         while not (self._is_stopping or self.registration.is_removed):
-            next_s = anyio.current_time() + checks.EVERY_S
-            before = self._health
-            self._health = health = before.after(await checker.error())
-            if (health.down, bool(health.error)) != (before.down, bool(before.error)):
-                self._wake.set()
-                if health.error:
-                    self._report("client.member.check_failed", health.error)
-                elif before.error:
-                    self._report("client.member.check_passed", "the check passes")
+            next_s = anyio.current_time() + self._options.check_interval_s
+            has_warned = bool(checker.unclear_type)
+            self._note_result(await checker.result())
+            if checker.unclear_type and not has_warned:
+                self._report(
+                    "client.member.check_unclear",
+                    f"the check has returned a value of type {checker.unclear_type}. Any true "
+                    "value passes, even one that describes a failure. Return True or False",
+                )
             await anyio.sleep_until(next_s)
+
+    def _note_result(self, result: Result) -> None:
+        before = self._health
+        self._health = health = before.after(result, self._options.rules, anyio.current_time())
+        if (health.down, health.error) != (before.down, before.error):
+            self._wake.set()
+        if health.report != before.report:
+            if health.report:
+                self._report("client.member.check_failed", health.report)
+            else:
+                self._report("client.member.check_passed", "the check passes")
 
     @property
     def _awaits_on_lost(self) -> bool:
@@ -145,6 +158,12 @@ class Holder:
             return None
         return self._began_s + self._options.deadline_s - anyio.current_time()
 
+    def _outlasts_outage(self) -> bool:
+        """True if an awaited first join goes on although the voters do not answer."""
+        if self._awaited is None or self._options.deadline_s is not None:
+            return False
+        return anyio.current_time() < self._awaited.ends_s + RESTART_S
+
     def _note_obstacle(self, error: TrexError) -> None:
         if type(error) is not type(self.registration.error):
             self.registration._set(self.registration._held, error)
@@ -157,9 +176,9 @@ class Holder:
             try:
                 return await attempt()
             except TrexError as error:
-                if self._is_awaited:
-                    raise
                 is_refused = isinstance(error, Rejected | Unauthorized)
+                if self._is_awaited and (is_refused or not self._outlasts_outage()):
+                    raise
                 if is_refused or not self._holds:
                     self._note_obstacle(error)
                 await pause(OUTAGE_S_MAX if is_refused else pause_s)
@@ -206,37 +225,47 @@ class Holder:
         found = await self._client.lease_info(lease, deadline_s=self._left_s()) if lease else None
         return found.ttl_ms / 1000 if found else 0
 
-    async def _wait_if_taken(self, held: HeldLease, found: Member) -> bool:
-        """Return False if this process may write ``found``. Otherwise wait a while, and return
-        True. Raises Rejected if the first join must not wait any longer."""
+    async def _wait_for(self, found: Member) -> Wait | None:
+        """The wait for the id after a read of ``found``; None if there is nothing to wait for."""
+        asked_s = anyio.current_time()
         other = holder_of(found)
         ttl_s = await self._ttl_s(other)
         if not ttl_s and self._awaited:
             # A tool may have written an outdated copy of the marks over those of a living holder.
-            _, seen = self._awaited
-            if ttl_s := await self._ttl_s(seen):
-                other = seen
+            named_before = self._awaited.seen.lease
+            if ttl_s := await self._ttl_s(named_before):
+                other = named_before
         if not ttl_s and (self._holds or decisions.can_be_taken_over(found)):
+            return None
+        is_own_unmarked = not other and found.joined_slot == self._joined_slot
+        seen = Sighting(other, is_own_unmarked, self._client.driver.connections)
+        patience_s = self._options.ttl_ms / 1000 if is_own_unmarked else ttl_s + EXPIRY_S
+        ends_s = anyio.current_time() + patience_s
+        return decisions.wait_after(self._awaited, seen, asked_s=asked_s, ends_s=ends_s)
+
+    async def _wait_if_taken(self, held: HeldLease, found: Member) -> bool:
+        """Return False if this process may write ``found``. Otherwise wait a while, and return
+        True. Raises Rejected if the first join must not wait any longer."""
+        wait = await self._wait_for(found)
+        if wait is None or wait.state is Id.FREE:
             return False
+        self._awaited, other = wait, wait.seen.lease
         self._let_go(f"another client has taken member {self._id!r}")
-        awaited = self._client.driver.leader, other
-        if awaited != self._awaited:  # a new leader gives each lease the full time to live
-            self._awaited, self._awaited_since_s = awaited, anyio.current_time()
-        waited_s = anyio.current_time() - self._awaited_since_s
-        was_own = not other and found.joined_slot == self._joined_slot
-        if was_own and waited_s > self._options.ttl_ms / 1000:
-            return False  # the marks were erased, and no other holder has put them back
         taken = Rejected(Reason.EXISTS, why_taken(replace(found, lease=other)), found.updated_slot)
         self._note_obstacle(taken)
-        left_s = PAUSE_S_MAX if was_own else math.inf
-        if self._is_awaited:
-            given_s = self._left_s()
-            left_s = ttl_s + EXPIRY_S - waited_s if given_s is None else given_s
+        given_s = self._left_s()
+        if given_s is not None:
+            left_s = given_s
+        elif wait.state is not Id.IN_USE:
+            left_s = wait.ends_s - anyio.current_time()
+        elif self._is_awaited:
+            raise taken
+        else:
+            left_s = math.inf
         with anyio.move_on_after(left_s) as patience:
             # An old leader ends a lease without a write of the member.
             await self._wait(held, found, other_lease=other)
-        has_new_leader = self._left_s() is None and awaited[0] != self._client.driver.leader
-        if self._is_awaited and patience.cancelled_caught and not has_new_leader:
+        if patience.cancelled_caught and given_s is not None:
             raise taken
         return True
 
@@ -298,12 +327,18 @@ class Holder:
                 self._keeper.lose(held)
             raise Rejected(error.reason, error.detail.removeprefix("then[0]: ")) from None
         if done.held:
+            if found and not self.has_joined.is_set():
+                self._warn_of_take_over(found, marks)
             if not self._holds:
                 self._note_join(held, done.slot, found.joined_slot if found else done.slot)
             self._note_marks(marks)
         elif not await self._ttl_s(held.id):
             self._keeper.lose(held)
         return True
+
+    def _warn_of_take_over(self, found: Member, marks: Marks) -> None:
+        if surprises := list(decisions.surprises(found, self._fields, marks)):
+            self._report("client.member.taken_over", ". Also, ".join(surprises))
 
     async def _check_voters(self) -> None:
         """Raises Rejected if a voter that answers would leave a dead kept member up."""

@@ -5,7 +5,8 @@ from typing import Final
 
 from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.voters.client.holding.checks import Checker
-from trex_paxos.voters.client.marked import LINGER_S, check_room
+from trex_paxos.voters.client.holding.health import Rules
+from trex_paxos.voters.client.marked import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, LINGER_S, check_room
 from trex_paxos.voters.client.registration import Callback, OnEvent
 
 SECONDS_MAX: Final = 10**9
@@ -18,6 +19,9 @@ class Options:
     join: MemberJoin
     ttl_ms: int
     checker: Checker | None
+    check_interval_s: float
+    check_timeout_s: float
+    rules: Rules
     grace_s: float | None
     linger_s: float
     wait: bool
@@ -32,14 +36,35 @@ class Options:
         return self.checker is None and self.grace_s is None
 
     def __post_init__(self) -> None:
+        self._validate_check()
         if self.is_plain:
             if not self.wait or self.linger_s != LINGER_S:
                 raise ValueError("wait and linger_s need check or grace_s. Give one of those too")
             return
-        if self.grace_s is not None and not 0 < self.grace_s < SECONDS_MAX:
-            raise ValueError(f"grace_s must be a number of seconds above 0, not {self.grace_s}")
+        if self.grace_s is not None:
+            _validate_seconds("grace_s", self.grace_s)
         if not 0 <= self.linger_s < SECONDS_MAX:
             raise ValueError(f"linger_s must be a number of seconds, not {self.linger_s}")
         if self.join.state != "up":
             raise ValueError("a member with a check or a grace time sets its own state. Omit state")
         check_room(self.join.attributes)
+
+    def _validate_check(self) -> None:
+        settings = self.check_interval_s, self.check_timeout_s, self.rules
+        if self.checker is None and settings != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S, Rules()):
+            raise ValueError("strict and the settings of a check need a check. Give check too")
+        _validate_seconds("check_interval_s", self.check_interval_s)
+        _validate_seconds("check_timeout_s", self.check_timeout_s)
+        failures = self.rules.failures
+        if type(failures) is not int or failures < 1:
+            raise ValueError(f"check_failures must be a whole number above 0, not {failures!r}")
+        if self.rules.is_strict and self.grace_s is not None:
+            raise ValueError(
+                "a strict member has no grace time, because a silent member may get requests. "
+                "Omit grace_s"
+            )
+
+
+def _validate_seconds(name: str, seconds: float) -> None:
+    if not 0 < seconds < SECONDS_MAX:
+        raise ValueError(f"{name} must be a number of seconds above 0, not {seconds!r}")

@@ -159,15 +159,16 @@ class Registrar:
             elif self._ends_s is not None:
                 until_s = self._ends_s
             # A new leader gives each lease the full time to live.
-            elif awaited != client.driver.leader:
+            elif awaited != client.driver.connections:
                 lease = await client.lease_info(found.lease)
                 until_s = now_s + (lease.ttl_ms / 1000 if lease else 0) + EXPIRY_S
             if awaited is None:
                 self._report("client.member.waiting", taken)
-            awaited, version = client.driver.leader, found.updated_slot
+            awaited, version = client.driver.connections, found.updated_slot
             if (left_s := until_s - anyio.current_time()) > 0:
                 version = await client.driver.changed("member", self._id, version, left_s)
-            if version == found.updated_slot and (self._ends_s or awaited == client.driver.leader):
+            is_same_leader = awaited == client.driver.connections
+            if version == found.updated_slot and (self._ends_s or is_same_leader):
                 raise taken
 
     async def _put_on(self, lease: int, own: Member | None) -> int:

@@ -305,13 +305,14 @@ class _Membership:
         its lease ends. Raises Rejected if a process keeps the name longer."""
         client, key = self._client, self._keys.workers + self._settings.name
         while (entry := await client.get(key)) and _lease_in(entry) not in self._leases:
-            lease, leader = await client.lease_info(_lease_in(entry)), client.driver.leader
+            lease = await client.lease_info(_lease_in(entry))
+            connections = client.driver.connections
             patience_s = (lease.ttl_ms / 1000 if lease else 0) + EXPIRY_S
             why = "another process has this name. If it has died, its lease ends soon"
             self._log(logging.WARNING, "client.worker.waiting", why=why)
             slot = await client.wait_changed(key, entry.slot, deadline_s=patience_s)
             # A new leader gives each lease the whole time to live.
-            if slot == entry.slot and leader == client.driver.leader:
+            if slot == entry.slot and connections == client.driver.connections:
                 raise self._name_taken()
 
     async def _probation_s(self) -> float:
