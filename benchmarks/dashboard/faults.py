@@ -39,9 +39,9 @@ import anyio
 import anyio.abc
 import anyio.to_thread
 import msgspec
-from agreement import alerts_differ, doctor_differs, essence, probes_differ
-from monitored import Prometheus
 
+from benchmarks.dashboard.agreement import alerts_differ, doctor_differs, essence, probes_differ
+from benchmarks.dashboard.monitored import Prometheus
 from trex_paxos.core.access import Grant, voter_name
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.dashboard.admin import authority
