@@ -107,10 +107,9 @@ async def test_results_of_functions_and_commands():
 
 
 async def test_the_end_of_a_long_output_is_kept():
-    checker = Checker(Command("seq 100000; echo full >&2"), SOON_S)
-    await checker.result()
-    assert checker.last.output.endswith("99999 100000 full")
-    assert len(checker.last.output) <= probes.OUTPUT_BYTES_MAX
+    result = await result_of(Command("seq 100000; echo full >&2"))
+    assert result.output.endswith("99999 100000 full")
+    assert len(result.output) <= probes.OUTPUT_BYTES_MAX
 
 
 async def test_hung_function_has_failed_and_takes_one_thread():

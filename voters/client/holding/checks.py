@@ -27,7 +27,6 @@ class Checker:
 
     def __init__(self, check: Check, timeout_s: float, address: str | None = None) -> None:
         self.timeout_s = timeout_s
-        self.last: Result | None = None
         self.unclear_type = ""
         """The type of the function's last result that was neither a boolean nor None."""
         self._function = Url(check, timeout_s, address) if isinstance(check, str) else check
@@ -37,12 +36,11 @@ class Checker:
         """The task of the last check, and the result of its thread."""
 
     async def result(self) -> Result:
-        """Check once. The result is also kept as ``last``."""
+        """Check once."""
         result = await self._call_in_time()
         output = self._function.output if isinstance(self._function, Url | Command) else b""
         text = output.decode(errors="replace")
-        self.last = Result(result.outcome, _short(result.error), _line(text))
-        return self.last
+        return Result(result.outcome, _short(result.error), _line(text))
 
     async def _call_in_time(self) -> Result:
         with anyio.move_on_after(self.timeout_s):

@@ -100,6 +100,7 @@ class Holder:
             await anyio.sleep_until(next_s)
 
     def _note_result(self, result: Result) -> None:
+        self.registration._check_output = result.output
         before = self._health
         self._health = health = before.after(result, self._options.rules, anyio.current_time())
         if (health.down, health.error) != (before.down, before.error):
