@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
 from trex_paxos.partitions.core.view import Route, route_of, why_no_route
+from trex_paxos.runtime.attributes import replaceable_property
 
 
 class NotReadyError(RuntimeError, BaseTrexError):
@@ -72,6 +73,10 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     """The error that has stopped the listener, and that every read raises; None if none has."""
 
 
+def _is_ready(replica: ListenerReplica) -> bool:
+    return replica.view.confirmed and replica.failure is None and not replica.differences.since
+
+
 class MemoryReads(ABC):
     """What a listener answers from memory. Once the listener has failed, each read of the state or
     of a ring raises that failure. The listener's position and :attr:`status` stay readable."""
@@ -79,10 +84,14 @@ class MemoryReads(ABC):
     def __init__(self) -> None:
         self._warned_rings: set[str] = set()
 
-    @property
-    @abstractmethod
+    @replaceable_property
     def name(self) -> str:
         """The name under which the listener reports to the voters."""
+        return self._own_name()
+
+    @abstractmethod
+    def _own_name(self) -> str:
+        """The name of the listener of this process."""
 
     @abstractmethod
     def _own_replica(self) -> ListenerReplica:
@@ -102,8 +111,8 @@ class MemoryReads(ABC):
         view = self._view()
         if not view.confirmed:
             raise NotReadyError(
-                f"listener {self.name} has not caught up since its start, so it may not know "
-                f"{unknown}. Call wait_ready() first, or last_known() if an old ring will do"
+                f"listener {self._own_name()} has not caught up since its start, so it may not "
+                f"know {unknown}. Call wait_ready() first, or last_known() if an old ring will do"
             )
         return view
 
@@ -163,6 +172,13 @@ class MemoryReads(ABC):
         members that surely serve come first. Raises as :meth:`pick`."""
         return self._confirmed_view("which members serve").picks(key, count, ring)
 
+    def cache_stamp(self, key: str | bytes, member: str, ring: str = "") -> int | None:
+        """A number to keep with a value that ``member`` caches for ``key``; None if that member is
+        not the :meth:`pick`. Take the stamp before you load the value. The value is valid while
+        this call gives the same number: no other member has been the pick since then. Raises as
+        :meth:`pick`."""
+        return self._confirmed_view("which members serve").cache_stamp(key, member, ring)
+
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
         """All owners of ``key`` in the default or a named ``ring``, in ring order, as of slot
         :attr:`applied`. Owners that are not current are included, and marked. Raises
@@ -202,7 +218,8 @@ class MemoryReads(ABC):
             return ""
         self._warned_rings.add(name)
         return (
-            f"listener {self.name}: the members of the ring {name or 'default'!r} are nodes of a "
+            f"listener {self._own_name()}: "
+            f"the members of the ring {name or 'default'!r} are nodes of a "
             "store. A program that is no node must not write to them by itself, because it can "
             "miss a node that joins or returns. Use open_gateway instead of writers(): see "
             "docs/guides/ring.md#gateways"
@@ -248,12 +265,11 @@ class MemoryReads(ABC):
         """How many slots :attr:`applied` is behind :attr:`tip`."""
         return max(0, self.tip - self.applied)
 
-    @property
+    @replaceable_property
     def ready(self) -> bool:
         """True if the listener has caught up since its start (see :meth:`wait_ready`), has not
         failed, and is not known to differ from the voters."""
-        replica = self._own_replica()
-        return replica.view.confirmed and replica.failure is None and not replica.differences.since
+        return _is_ready(self._own_replica())
 
     @property
     def status(self) -> ListenerStatus:
@@ -266,12 +282,12 @@ class MemoryReads(ABC):
         tip = max(follower.kept.tip, applied)
         failure = follower.failure
         return ListenerStatus(
-            self.name,
+            self._own_name(),
             applied,
             self.stored,
             tip,
             tip - applied,
-            self.ready,
+            _is_ready(follower),
             dict(sorted(dict(follower.counters).items())),
             follower.listeners_counted,
             None if refusal is None else str(refusal),

@@ -41,6 +41,7 @@ from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.levels import ETCD_LEVEL
 from trex_paxos.core.metadata.machine import MetadataMachine
+from trex_paxos.core.metadata.members.stamps import Past
 from trex_paxos.core.metadata.service_machine import BaseServiceMachine
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import NOT_FORMED, decode_snapshot
@@ -190,6 +191,7 @@ class ListenerReplica:
         )
         self.differences: Final = Differences(name, replica, states=service is not None)
         self.built: Final = BuiltRings()
+        self._past = Past(self.state.slot)
         self.view = ListenerView(replica.applied, self.state, self.built, confirmed=False)
         """The newest applied slot with its state and rings. Any thread may read this attribute."""
         self.listeners_counted = 1
@@ -455,6 +457,9 @@ class ListenerReplica:
         if isinstance(step, Reset):
             self.differences.use(self._replica)
             self.revisions_from = state.revision, state.deleted
+            self._past = Past(state.slot)
+        else:
+            self._past = self._past.after(state, step.changes)
 
     def _advance(self) -> None:
         """Give the machine's state to the readers, and its voters to the network."""
@@ -466,10 +471,13 @@ class ListenerReplica:
 
     def _show(self) -> None:
         """Replace :attr:`view`."""
-        if self.state.rings is not self.view.state.rings:
-            self.built.forget_deleted(self.state)
         is_ready = self.ready.is_set()
-        self.view = ListenerView(self.kept.applied, self.state, self.built, confirmed=is_ready)
+        # A forked child has inherited rings, of which it learns only while it catches up.
+        if is_ready and (self.state.rings is not self.view.state.rings or not self.view.confirmed):
+            self.built.forget_deleted(self.state)
+        self.view = ListenerView(
+            self.kept.applied, self.state, self.built, confirmed=is_ready, _past=self._past
+        )
         if is_ready:
             self.access.use_rules(self.state, self.network.gate)
 

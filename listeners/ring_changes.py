@@ -17,9 +17,10 @@ from msgspec.structs import replace
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.members.change_kinds import ChangeKind, kinds_of
-from trex_paxos.core.metadata.members.routing import Routing
+from trex_paxos.core.metadata.members.routing import Routing, TableRouting
+from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.rings import ring_name_of, settings_in
-from trex_paxos.core.metadata.rings.ring import EMPTY_RING, SETTING_PREFIX, RingSettings
+from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, RingSettings
 from trex_paxos.core.metadata.rings.specs import specs_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.listeners.changes import Delivery, SlotChanges, Subscription
@@ -48,14 +49,18 @@ class RingChanges:
     that is cancelled loses nothing."""
 
     def __init__(
-        self, ring: str, view: Callable[[], ListenerView], subscribe: Callable[[int], Subscription]
+        self,
+        ring: str,
+        view: Callable[[], ListenerView],
+        subscribe: Callable[[int], Subscription],
+        _built: BuiltRings | None = None,
     ) -> None:
         if view().confirmed:  # a listener that is not ready may learn of the ring later
             known_ring(view(), ring)
         self._name = "" if ring == "default" else ring
         self._view = view
         self._subscribe = subscribe
-        self._built = BuiltRings()
+        self._built = _built or BuiltRings()
         self._unread: deque[RingChange] = deque()
         self._begin_now()
 
@@ -79,9 +84,9 @@ class RingChanges:
         view = self._view()
         self._deliveries = self._subscribe(view.applied)
         self._state = _only_rings(view.state)
+        self._routing = TableRouting(EMPTY_TABLE)
         if self._settings() is not None:
-            self._built.keep(self._state, self._name, view.rings[self._name])
-        self._routing = self._new_routing()
+            self._routing = self._built.routing(self._state, self._name)
 
     def _settings(self) -> RingSettings | None:
         """The ring's settings; None while the ring does not exist."""
@@ -89,10 +94,16 @@ class RingChanges:
             return None
         return settings_in(self._state, self._name)
 
-    def _new_routing(self) -> Routing:
-        if self._settings() is None:
-            return Routing(EMPTY_RING, ())
-        return self._built.routing(self._state, self._name)
+    def _routing_after(self, changed: Iterable[str]) -> TableRouting:
+        """The routing of the replayed state, in which only the ``changed`` members are new."""
+        state, settings = self._state, self._settings()
+        if settings is None:
+            return TableRouting(EMPTY_TABLE)
+        rows = {
+            name: state.members.get(name) if ring_name_of(state.rings, name) == self._name else None
+            for name in changed
+        }
+        return TableRouting(self._routing.table.with_rows(rows, settings.tokens_per_weight))
 
     def _note(self, delivery: Delivery) -> None:
         before = self._routing
@@ -100,7 +111,7 @@ class RingChanges:
             self._begin_now()
             self._unread.append(RingChange("missed", "", before, self._routing))
         elif named := self._replay(delivery.changes):
-            after = self._routing = self._new_routing()
+            after = self._routing = self._routing_after(member for _, member in named if member)
             self._unread.extend(RingChange(kind, member, before, after) for kind, member in named)
 
     def _replay(self, changes: tuple[Change, ...]) -> list[tuple[ChangeKind, str]]:

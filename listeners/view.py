@@ -10,9 +10,11 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.metadata.members.routing import Pick, Routing
+from trex_paxos.core.metadata.members.routing import Pick, TableRouting
+from trex_paxos.core.metadata.members.stamps import Past, Stamps
+from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.owners import Owner, as_owner
-from trex_paxos.core.metadata.rings.ring import EMPTY_RING, Ring
+from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.following.built_rings import BuiltRings
 
@@ -27,10 +29,25 @@ class NoRingError(KeyError, BaseTrexError):
 class ListenerView:
     """What a listener knew at one slot. A view never changes, and any thread may use it."""
 
-    __slots__ = ("_built", "_rings", "_routings", "applied", "confirmed", "state")
+    __slots__ = (
+        "_built",
+        "_past",
+        "_rings",
+        "_routings",
+        "_stamps",
+        "applied",
+        "confirmed",
+        "state",
+    )
 
     def __init__(
-        self, applied: int, state: MetadataState, built: BuiltRings, *, confirmed: bool
+        self,
+        applied: int,
+        state: MetadataState,
+        built: BuiltRings,
+        *,
+        confirmed: bool,
+        _past: Past | None = None,
     ) -> None:
         self.applied: Final = applied
         """The slot of this view. With 0 the listener knows nothing yet, and the ring is empty."""
@@ -40,7 +57,9 @@ class ListenerView:
         """False if the listener had not caught up since its start. The view is then from the
         listener's disk or from other listeners, and may be of any age."""
         self._built = built
-        self._routings: dict[str, Routing] = {}
+        self._routings: dict[str, TableRouting] = {}
+        self._past = _past or Past(state.slot)
+        self._stamps: dict[str, Stamps] = {}
         self._rings: dict[str, Ring] = {}
 
     @property
@@ -67,13 +86,20 @@ class ListenerView:
         """As :meth:`Listener.picks`, also if the view is not confirmed."""
         return (self._routings.get(ring) or self._routing(ring)).picks(key, count)
 
-    def _routing(self, ring: str) -> Routing:
+    def cache_stamp(self, key: str | bytes, member: str, ring: str = "") -> int | None:
+        """As :meth:`Listener.cache_stamp`, also if the view is not confirmed."""
+        if ring not in self._stamps:
+            name = "" if ring == "default" else ring
+            self._stamps[ring] = self._built.stamps(name, self._routing(ring), self._past.of(name))
+        return self._stamps[ring].of(key, member)
+
+    def _routing(self, ring: str) -> TableRouting:
         try:
             name = known_ring(self, ring)
         except NoRingError:
             if self.confirmed:
                 raise
-            return Routing(EMPTY_RING, ())
+            return TableRouting(EMPTY_TABLE)
         return self._routings.setdefault(ring, self._built.routing(self.state, name))
 
     def _ring(self, name: str) -> Ring:
@@ -82,6 +108,12 @@ class ListenerView:
             built = self._built.ring(self.state, known_ring(self, name))
             ring = self._rings.setdefault(name, built)
         return ring
+
+
+def unconfirmed(view: ListenerView) -> ListenerView:
+    """``view``, for a reader that cannot tell how old it is."""
+    built, past = view._built, view._past  # noqa: SLF001 - same module
+    return ListenerView(view.applied, view.state, built, confirmed=False, _past=past)
 
 
 def known_ring(view: ListenerView, ring: str) -> str:

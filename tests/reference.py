@@ -85,7 +85,7 @@ HOMES_OF_CONSTANTS = (
     "trex_paxos.voters.server.voter",
 )
 """Where to look for a constant that a docstring names, if its own module does not have it."""
-_PROPERTIES = {"property", "cached_property"}
+_PROPERTIES = {"property", "cached_property", "replaceable_property"}
 _ERRORS = (
     "An `except` clause for a class also catches all the classes that are indented below it. "
     "Some errors are also built-in exceptions."

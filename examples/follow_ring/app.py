@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote
 
-import anyio
 import httpx
 from fastapi import FastAPI, Request
 
@@ -18,7 +17,6 @@ from trex_paxos.listeners import DeadlineError, Listener
 
 NAME = os.environ["APP_NAME"]
 ADDRESS = os.environ["APP_ADDRESS"]  # HOST:PORT, at which the other machines reach this one
-
 cache: dict[str, tuple[int, str]] = {}  # for each user: a stamp, and the profile
 
 
@@ -27,35 +25,14 @@ async def load_profile(user: str) -> str:
     return f"the profile of {user}"
 
 
-def stamp_of(listener: Listener, user: str) -> int | None:
-    """None unless this machine serves ``user``. After an absence, the stamp is a new one."""
-    view = listener.last_known()
-    picked, members = view.pick(user), view.state.members
-    if picked is None or picked.id != NAME:
-        return None
-    if picked.stands_in or not picked.surely_serves:  # that depends on the other members too
-        return max(member.updated_slot for member in members.values())
-    return members[NAME].updated_slot
-
-
 async def cached_profile(listener: Listener, user: str) -> str:
     """A profile is valid only while its stamp stays the same."""
-    stamp = stamp_of(listener, user)
-    if user in cache and cache[user][0] == stamp:
-        return cache[user][1]
-    found = await load_profile(user)
-    if stamp is not None and stamp == stamp_of(listener, user):
-        cache[user] = stamp, found
-    return found
-
-
-async def drop_what_moves(listener: Listener) -> None:
-    """Forget the users that go to another machine."""
-    async for change in listener.ring_changes():
-        for user in list(cache):
-            picked = change.after.pick(user)
-            if change.kind == "missed" or picked is None or picked.id != NAME:
-                del cache[user]
+    stamp = listener.last_known().cache_stamp(user, NAME)
+    if stamp is None:  # another machine serves this user
+        return await load_profile(user)
+    if user not in cache or cache[user][0] != stamp:
+        cache[user] = stamp, await load_profile(user)
+    return cache[user][1]
 
 
 @asynccontextmanager
@@ -65,13 +42,10 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
         async with (
             open_listener(name=f"{NAME}-{os.getpid()}") as listener,
             httpx.AsyncClient(timeout=2) as peers,
-            anyio.create_task_group() as tasks,
         ):
             with suppress(DeadlineError):  # without voters, go on with the last known ring
                 await listener.wait_ready(5)
-            tasks.start_soon(drop_what_moves, listener)
             yield {"listener": listener, "peers": peers}
-            tasks.cancel_scope.cancel()
     except Exception:
         signal.raise_signal(signal.SIGTERM)  # end this worker, rather than route by an old ring
         raise
@@ -103,21 +77,17 @@ if __name__ == "__main__":  # the parent holds one member for all workers
     uvicorn = [sys.executable, "-m", "uvicorn", "app:app", f"--app-dir={sys.path[0]}"]
     uvicorn += ["--host", host, "--port", port, "--workers", "2", "--no-access-log"]
     check = f"http://{ADDRESS}/health"
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop as for Ctrl-C
     with (
         connect_blocking() as client,
         client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False) as member,
         subprocess.Popen(uvicorn) as server,
     ):
-
-        def stop(*_: object) -> None:
-            """Serve on until the other machines know."""
-            try:
-                member.unlist()
-            finally:
-                server.terminate()
-
-        signal.signal(signal.SIGTERM, stop)
-        signal.signal(signal.SIGINT, stop)
-        while server.poll() is None:
-            time.sleep(1)  # an endless wait can miss a signal that reaches another thread
+        with suppress(KeyboardInterrupt):
+            while server.poll() is None:
+                time.sleep(1)  # an endless wait can miss a signal that reaches another thread
+        try:
+            member.unlist()  # serve on until the other machines know
+        finally:
+            server.terminate()
     sys.exit(server.returncode)

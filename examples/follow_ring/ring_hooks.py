@@ -28,34 +28,23 @@ def pick(key: str) -> Pick | None:
 
 def cached(key: str, load: Callable[[str], str]) -> str:
     """For the views: ``load(key)``. A value is valid only while its stamp stays the same."""
-    stamp, entry = stamp_of(key), cache.get(key)
+    stamp, entry = listener.last_known().cache_stamp(key, NAME), cache.get(key)
     if entry and entry[0] == stamp:
         return entry[1]
     found = load(key)
-    if stamp is not None and stamp == stamp_of(key):
+    if stamp is not None:
         cache[key] = stamp, found
     return found
 
 
-def stamp_of(key: str) -> int | None:
-    """None unless this machine serves ``key``. After an absence, the stamp is a new one."""
-    view = listener.last_known()
-    picked, members = view.pick(key), view.state.members
-    if picked is None or picked.id != NAME:
-        return None
-    if picked.stands_in or not picked.surely_serves:  # that depends on the other members too
-        return max(member.updated_slot for member in members.values())
-    return members[NAME].updated_slot
-
-
 def drop_what_moves() -> None:
-    """Forget the keys that go to another machine."""
+    """Free the values that are no longer valid."""
     try:
         with suppress(ListenerStoppedError):  # the worker ends
-            for change in listener.ring_changes():
-                for key in list(cache):
-                    picked = change.after.pick(key)
-                    if change.kind == "missed" or picked is None or picked.id != NAME:
+            for _change in listener.ring_changes():
+                view = listener.last_known()
+                for key, (stamp, _value) in cache.copy().items():
+                    if view.cache_stamp(key, NAME) != stamp:
                         del cache[key]
     except Exception:
         os.kill(os.getpid(), signal.SIGTERM)  # end this worker, rather than route by an old ring

@@ -38,6 +38,7 @@ READS = (
     lambda listener: listener.plans,
     lambda listener: listener.pick("k"),
     lambda listener: listener.picks("k"),
+    lambda listener: listener.cache_stamp("k", "a"),
     lambda listener: listener.owners("k"),
     lambda listener: listener.writers("k"),
     lambda listener: listener.last_known(),

@@ -1,4 +1,4 @@
-"""The cache of the guide's program. The task that drops keys never runs, as if it were late."""
+"""The cache of the guide's program."""
 
 from __future__ import annotations
 

@@ -119,7 +119,7 @@ class Fleet:
 
 @pytest.fixture
 def fleet(tmp_path, start):  # noqa: F811
-    load = 'await anyio.to_thread.run_sync(__import__("database").load, user)'
+    load = 'await __import__("asyncio").to_thread(__import__("database").load, user)'
     (tmp_path / "app.py").write_text(APP.read_text().replace('f"the profile of {user}"', load))
     shutil.copy(APP.with_name("ring_hooks.py"), tmp_path)
     (tmp_path / "wsgi.py").write_text(WSGI)

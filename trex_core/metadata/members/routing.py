@@ -10,18 +10,16 @@
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left
-from collections.abc import Container, Iterable, Iterator
-from itertools import chain
-from typing import Final, TypeAlias
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 import msgspec
 
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.members.serving import serving_among
-from trex_paxos.core.metadata.ordered import Ordered
-from trex_paxos.core.metadata.rings.balanced import Entry
+from trex_paxos.core.metadata.members.serving import ignores_health, serving_among
+from trex_paxos.core.metadata.members.table import RoutingTable
+from trex_paxos.core.metadata.members.tokens import TokenIndex, index_of
 from trex_paxos.core.metadata.rings.ring import Ring, key_token
 
 
@@ -38,65 +36,55 @@ class Pick(msgspec.Struct, frozen=True, gc=False):
     stands_in: bool
 
 
-_Table: TypeAlias = tuple["array[int]", list[str]]
-"""The tokens of one chunk of the ring, and the member of each token."""
-
-
-class _Index:
-    """A ring's tokens in a form that is fast to search. Routings share the index for as long as the
-    tokens stay the same, so also when members go down or up."""
-
-    def __init__(self, entries: Ordered[Entry]) -> None:
-        self.entries: Final = entries
-        self.ends: Final = [chunk[-1][0] for chunk in entries.chunks]
-        self.tables: Final[list[_Table | None]] = [None] * len(self.ends)
-
-    def table(self, at: int) -> _Table:
-        """Compute and keep the table of the chunk ``at``."""
-        tokens, names, _zones = zip(*self.entries.chunks[at], strict=True)
-        table = self.tables[at] = array("Q", tokens), list(names)
-        return table
-
-
 class Routing:
     """Where the requests of one ring go at one slot. The answers never change, and any thread may
     ask."""
 
-    # A change must not cost a pass over all tokens, and a pick must not walk past all stopped
-    # members. So tables and stand-ins are computed for one chunk of tokens, at its first use.
-    # Threads that race compute equal results.
+    # A change must not cost a pass over all members or tokens, and a pick must not walk past all
+    # stopped members. So answers are computed at their first use, and kept: for one owner, or else
+    # for one bucket of tokens. Threads that race compute equal results.
 
     def __init__(
-        self, ring: Ring, members: Iterable[Member], earlier: Routing | None = None
+        self,
+        ring: Ring,
+        members: Iterable[Member],
+        earlier: Routing | None = None,  # noqa: ARG002 - released
     ) -> None:
         serving = serving_among(members)
-        self._entries: Final[Ordered[Entry]] = ring.entries
-        self._as_owner: Final = _picks_of(serving.members, stands_in=False)
-        self._as_stand_in: Final = _picks_of(serving.members, stands_in=True)
-        self._up: Final = frozenset(member.id for member in serving.up)
-        self._suspect: Final = self._as_owner.keys() - self._up
-        if earlier is not None and earlier._entries is ring.entries:  # noqa: SLF001 - same class
-            self._index: _Index = earlier._index  # noqa: SLF001 - same class
-        else:
-            self._index = _Index(ring.entries)
-        self._stand_ins: Final[dict[int, list[Pick]]] = {}
-        self._first_from: Final[dict[int, Pick]] = {}
+        up = {member.id: member for member in serving.up}
+        suspect = {member.id: member for member in serving.suspect}
+        self._begin(index_of(ring), ring.tokens_held, up, suspect)
+
+    def _begin(
+        self,
+        index: TokenIndex,
+        has_place: Callable[[str], object],
+        up: Mapping[str, Member],
+        suspect: Mapping[str, Member],
+    ) -> None:
+        self._index = index
+        self._has_place = has_place
+        self._up = up
+        self._suspect = suspect if ignores_health(up=len(up), suspect=len(suspect)) else {}
+        self._as_owner: dict[str, Pick] = {}
+        self._as_stand_in: dict[str, Pick] = {}
+        self._answers: dict[int, list[Pick | None]] = {}
+        """By bucket: the pick at each token, and the one after the last token."""
+        self._beyond: dict[int, Pick | None] = {}
+        """Only the latter, which is all that a bucket needs while its members serve."""
 
     def pick(self, key: str | bytes) -> Pick | None:
         """The first member clockwise from ``key`` that serves; None if no member serves."""
-        if not self._as_owner:
-            return None
-        token = key_token(key)
-        index = self._index
-        if token > index.ends[-1]:  # the ring wraps around
-            token = 0
-        at = bisect_left(index.ends, token)
-        tokens, names = index.tables[at] or index.table(at)
+        token, index = key_token(key), self._index
+        at = token >> index.shift
+        tokens, names = index.buckets[at]
         place = bisect_left(tokens, token)
-        owner = self._as_owner.get(names[place])
-        if owner is not None:
-            return owner
-        return (self._stand_ins.get(at) or self._find_stand_ins(at, names))[place]
+        if at in self._answers:
+            return self._answers[at][place]
+        if place == len(names):
+            return self._beyond.get(at) or self._beyond.setdefault(at, self._first_after(at))
+        name = names[place]
+        return self._as_owner.get(name) or self._owner(name) or self._answer_bucket(at)[place]
 
     def picks(self, key: str | bytes, count: int = 2) -> tuple[Pick, ...]:
         """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,
@@ -111,46 +99,62 @@ class Routing:
         for group in (self._up, self._suspect):  # P2
             others = len(group) - (first.id in group)
             enough = min(count, len(found) + others)
-            clockwise = self._clockwise(token, group)
+            names = (name for _, name in self._index.clockwise(token) if name in group)
             while len(found) < enough:
-                name = next(clockwise)
-                found.setdefault(name, self._as_stand_in[name])
+                name = next(names)
+                found.setdefault(name, _pick_of(group[name], stands_in=True))
         return tuple(found.values())
 
-    def _clockwise(self, token: int, group: Container[str]) -> Iterator[str]:
-        """The member of each token of ``group``, clockwise from ``token``."""
-        above = self._entries.since((token, "", None))
-        entries = chain(above, chain.from_iterable(self._entries.chunks))
-        return (name for _, name, _ in entries if name in group)
+    def _owner(self, name: str) -> Pick | None:
+        """The answer for a key whose first owner is ``name``, if that member serves."""
+        member = self._up.get(name) or self._suspect.get(name)
+        if member is None:
+            return None
+        return self._as_owner.setdefault(name, _pick_of(member, stands_in=False))
 
-    def _find_stand_ins(self, at: int, names: list[str]) -> list[Pick]:
-        """The next member that serves, for each of the ``names`` of the chunk ``at`` (P1)."""
-        stand_in = self._first_serving(at + 1)
-        found = []
-        for name in reversed(names):
-            stand_in = self._as_stand_in.get(name, stand_in)
-            found.append(stand_in)
-        found.reverse()
-        self._stand_ins[at] = found
-        return found
+    def _standing_in(self, pick: Pick | None) -> Pick | None:
+        if pick is None or pick.stands_in:
+            return pick
+        return self._as_stand_in.setdefault(pick.id, msgspec.structs.replace(pick, stands_in=True))
 
-    def _first_serving(self, at: int) -> Pick:
-        """The first member that serves, clockwise from the start of the chunk ``at``."""
-        chunks, stand_ins = self._entries.chunks, self._as_stand_in
-        passed, found = [], None
+    def _answer_bucket(self, at: int) -> list[Pick | None]:
+        """Compute and keep the answers of the bucket ``at`` (P1)."""
+        answer = self._first_after(at)
+        answers = [answer]
+        for name in reversed(self._index.buckets[at][1]):
+            if owner := self._as_owner.get(name) or self._owner(name):
+                answer = owner
+            elif self._has_place(name):
+                answer = self._standing_in(answer)
+            answers.append(answer)
+        return self._answers.setdefault(at, answers[::-1])
+
+    def _first_after(self, at: int) -> Pick | None:
+        """The answer for a key after the last token of the bucket ``at``."""
+        if not self._up and not self._suspect:
+            return None
+        buckets = self._index.buckets_after(at)
+        found, stands_in = None, False
         while found is None:  # ends within one round, because a member that serves has a token
-            at %= len(chunks)
-            serving = (stand_ins[name] for _, name, _ in chunks[at] if name in stand_ins)
-            found = self._first_from.get(at) or next(serving, None)
-            passed.append(at)
-            at += 1
-        self._first_from.update(dict.fromkeys(passed, found))
-        return found
+            at = next(buckets)
+            if at in self._answers:
+                found = self._answers[at][0]
+                break
+            for name in self._index.buckets[at][1]:
+                if found := self._owner(name):
+                    break
+                stands_in = stands_in or bool(self._has_place(name))
+        return self._standing_in(found) if stands_in else found
 
 
-def _picks_of(members: Iterable[Member], *, stands_in: bool) -> dict[str, Pick]:
-    """The answer that names each of ``members``, by id (P3)."""
-    return {
-        member.id: Pick(member.id, member.address, member.zone, member.state == "up", stands_in)
-        for member in members
-    }
+class TableRouting(Routing):
+    """The routing of a ``table``, which needs no ``Ring``."""
+
+    def __init__(self, table: RoutingTable) -> None:
+        self.table: Final = table
+        self._begin(table.tokens.index, table.placed.__contains__, table.up, table.suspect)
+
+
+def _pick_of(member: Member, *, stands_in: bool) -> Pick:
+    """The answer that names ``member`` (P3)."""
+    return Pick(member.id, member.address, member.zone, member.state == "up", stands_in)

@@ -18,6 +18,7 @@ from trex_paxos.listeners.blocking import BlockingListener
 from trex_paxos.listeners.listener import ListenerStoppedError
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.runtime.aio.forks import why_not_here
+from trex_paxos.runtime.attributes import replaceable_property
 from trex_paxos.runtime.cluster_file import ClusterSource
 from trex_paxos.service.definition.methods import Method
 from trex_paxos.service.definition.service import service_of
@@ -128,7 +129,7 @@ class BlockingReplica(BlockingListener, Generic[T]):
     def _replica(self) -> ReadReplica[T]:
         return cast("ReadReplica[T]", self._listener)
 
-    @property
+    @replaceable_property
     def deadline_s(self) -> float:
         """As :attr:`ReadReplica.deadline_s`."""
         return self._replica.deadline_s

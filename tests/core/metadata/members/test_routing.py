@@ -1,5 +1,6 @@
 """`pick` against a model, and the names of changes."""
 
+import random
 from itertools import product
 
 import pytest
@@ -10,7 +11,8 @@ from msgspec.structs import replace
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
-from trex_paxos.core.metadata.members.routing import Pick, Routing
+from trex_paxos.core.metadata.members.routing import Pick, Routing, TableRouting
+from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.rings.ring import SPREADS, Ring, key_token, member_tokens
 
 MARKS = {
@@ -44,17 +46,19 @@ def model(members, tokens_per_weight, key):
     return first + [each for each in serving if each not in first]
 
 
-def check(members, **ring_settings):
+def check(members, table=EMPTY_TABLE, **ring_settings):
     ring = Ring.of(members, **ring_settings)
-    routing = Routing(ring, members)
+    table = table.with_only(members, ring.settings.tokens_per_weight)
+    routings = Routing(ring, members), TableRouting(table)
     for key in KEYS:
         expected = tuple(
             Pick(each.id, each.address, each.zone, each.address == "up", each.id != ring.owner(key))
             for each in model(members, ring.settings.tokens_per_weight, key)
         )
-        assert routing.pick(key) == next(iter(expected), None)
-        for count in (1, 2, 99):
+        for routing, count in product(routings, (1, 2, 99)):
+            assert routing.pick(key) == next(iter(expected), None)
             assert routing.picks(key, count) == expected[:count]
+    return table
 
 
 EDGES = st.sampled_from([0, 2**64 - 1, *map(key_token, KEYS[:2])])
@@ -71,6 +75,26 @@ ROWS = st.tuples(
 def test_picks_are_those_of_the_model(rows, copies, spread, tokens):
     members = [member(f"m{number}", *row) for number, row in enumerate(rows)]
     check(members, replication_factor=copies, spread=spread, tokens_per_weight=tokens)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_table_gives_the_same_picks_after_any_changes(seed):
+    chance, members, tables = random.Random(seed), {}, [EMPTY_TABLE]
+    for step in range(80):
+        name, condition = chance.choice("abcdefgh"), chance.choice(("up", "up", *CONDITIONS))
+        tokens = chance.choice((None, None, (0, key_token(KEYS[0]))))
+        members[name] = member(name, condition, None, chance.randint(1, 2), tokens)
+        if chance.random() < 0.3:
+            del members[name]
+        earlier = chance.choice(tables[-2:])
+        tables.append(check(list(members.values()), earlier, tokens_per_weight=32 + step // 50))
+
+
+def test_the_tokens_of_former_members_do_not_pile_up():
+    table = EMPTY_TABLE
+    for number in range(50):
+        table = table.with_only([member(str(number))], 1)
+    assert len(list(table.tokens.index.clockwise(0))) <= 3
 
 
 def test_every_ring_of_three():
