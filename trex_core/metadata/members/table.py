@@ -29,6 +29,8 @@ class RoutingTable(msgspec.Struct, frozen=True):
             placed = _with(placed, name, row if row and row.state in OWNING_STATES else None)
             up = _with(up, name, row if row and row.state == "up" else None)
             suspect = _with(suspect, name, row if row and is_suspect(row) else None)
+        if len(up) == len(placed):  # usually so, and then one map will do
+            up = placed
         return RoutingTable(placed, self.tokens.covering(placed, rows, per_weight), up, suspect)
 
     def with_only(self, members: Iterable[Member], per_weight: int) -> RoutingTable:
