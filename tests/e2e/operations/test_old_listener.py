@@ -17,6 +17,7 @@ from tests.core.metadata.members.controlled import joining, kept
 from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, PATIENT, config_of, start, stop, stored_rows, trex
 from tests.releases import FIFTH, SIXTH, check_out, environment_of
+from trex_paxos.core.metadata.commands import MemberUpdate, Txn
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.voters.client import connect
 
@@ -53,6 +54,25 @@ async def check_and_stop_a_member(_cluster, client):
 async def drain_a_member(_cluster, client):
     await client.drain("checked")
     return state_is("checked", "draining")
+
+
+async def end_a_drain_without_marks(_cluster, client):
+    await client.execute(Txn(then=(MemberUpdate("checked", state="up"),)))
+    await until_state(client, "checked", "down")  # its process has stopped
+    return state_is("checked", "down")
+
+
+async def let_a_strict_member_say_no(cluster, client):
+    is_primary = True
+    strict = {"strict": True, "check_interval_s": 0.1, "check_failures": 1, "linger_s": 0}
+    async with client.registered("strict", check=lambda: is_primary, ttl_ms=600_000, **strict):
+        await until_state(client, "strict", "up")
+        is_primary = False
+        await until_state(client, "strict", "down")
+        query, rows = state_is("strict", "down")
+        slot = (await client.put("step", "standby")).slot
+        assert await stored_rows(cluster, query, slot) == rows
+    return state_is("strict")
 
 
 async def let_a_member_fall_silent(_cluster, client):
@@ -105,6 +125,8 @@ STEPS = (
     join_a_member,
     check_and_stop_a_member,
     drain_a_member,
+    end_a_drain_without_marks,
+    let_a_strict_member_say_no,
     let_a_member_fall_silent,
     let_a_grace_time_end,
     let_a_whole_ring_fall_silent,

@@ -47,6 +47,14 @@ MUTANTS = (
         OF_TEMPLATE + "an_empty_list_must_be_allowed",
     ),
     one(
+        "render-follows-silence",
+        "a total silence leaves the list whole",
+        TEMPLATE,
+        "self._silent_rings.whole(name, found)",
+        "found",
+        OF_TEMPLATE + "a_list_stays_whole_while_silence_empties_its_ring",
+    ),
+    one(
         "render-unconfirmed",
         "an old state replaces no file",
         SOURCES,

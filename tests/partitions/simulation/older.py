@@ -20,22 +20,30 @@ MOVED = {
 
 
 @contextmanager
-def older_partitions(checkout, folder):
-    """The class ``Partitions`` of ``checkout``. It uses today's client."""
-    for package, (source, _) in PACKAGES.items():
-        (folder / package).mkdir(parents=True)
-        for file in (checkout / source).glob("*.py"):
+def older_packages(checkout, folder, packages):
+    """A block in which ``packages`` of ``checkout`` can be imported under their new names."""
+    for package, (source, _) in packages.items():
+        for file in (checkout / source).rglob("*.py"):
             text = file.read_text()
-            for new, (_, old) in PACKAGES.items():
+            for new, (_, old) in packages.items():
                 text = text.replace(old, new)
             for old, new in MOVED.items():
                 text = text.replace(old, new)
-            (folder / package / file.name).write_text(text)
+            copy = folder / package / file.relative_to(checkout / source)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_text(text)
     try:
         with patch.object(sys, "path", [str(folder), *sys.path]):
-            threads = importlib.import_module("older_workers.pool_threads")
-            threads.are_probed = ContextVar("no threads", default=False)
-            yield importlib.import_module("older_workers.groups").Partitions
+            yield
     finally:  # the next block may load another release
-        for name in [name for name in sys.modules if name.partition(".")[0] in PACKAGES]:
+        for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
             del sys.modules[name]
+
+
+@contextmanager
+def older_partitions(checkout, folder):
+    """The class ``Partitions`` of ``checkout``. It uses today's client."""
+    with older_packages(checkout, folder, PACKAGES):
+        threads = importlib.import_module("older_workers.pool_threads")
+        threads.are_probed = ContextVar("no threads", default=False)
+        yield importlib.import_module("older_workers.groups").Partitions

@@ -1,24 +1,34 @@
-"""The machines, voters and judge of one simulation, and rules 4 to 6: a fleet at rest."""
+"""The machines, voters and judge of one simulation, and the rules of a fleet at rest."""
 
 from __future__ import annotations
 
+from msgspec.structs import astuple
+
 from tests.partitions.simulation.network import Network
+from tests.simulator.members.check_rules import OVERDUE_S, judge_rest
 from tests.simulator.members.judge import Judge
 from tests.simulator.members.programs import Machine, Server
 from tests.simulator.members.voters import ControllingVoters
+from trex_paxos.core.metadata.members.conditions import cause_of
+from trex_paxos.core.metadata.members.marks import Cause
+from trex_paxos.core.metadata.members.routing import Routing
+from trex_paxos.core.metadata.rings.specs import ring_of
 
 GRACE_S_MAX = 20
 FAULT_S_MAX = 25
-SETTLE_S = 2 * GRACE_S_MAX
-"""Enough for a lease to end, a waiting process to come and go, and a grace time."""
+SETTLE_S = 75
+"""Enough for a lease to end, a waiting process to come and go, and a grace time. Or for a member to
+go down, and a minute later for its error to follow."""
 QUIET_S = 15
 
 
 class Fleet(Network):
-    """Three machines: with a check and a grace time, and with only one of the two."""
+    """Three machines: with a check and a grace time, and with only one of the two. With
+    ``older``, some leaders and holders are of that release."""
 
-    def __init__(self, seed, tell):
+    def __init__(self, seed, tell, older=None):
         super().__init__(seed, tell)
+        self.older = older
         self.judge = Judge(self)
         self.voters = ControllingVoters(self)
         ttl_ms = self.chance.choice((3000, 10_000))
@@ -34,13 +44,36 @@ class Fleet(Network):
     def servers(self):
         return [each for each in self.processes if isinstance(each, Server) and each.is_alive]
 
+    def enlarge(self):
+        """Add enough kept members for a total silence, and checks with settings."""
+        ttl_ms, grace_s = self.machines["kept"].ttl_ms, self.machines["kept"].grace_s
+        patient = {"check_interval_s": 2.5, "check_timeout_s": 3, "check_failures": 5}
+        strict = {"strict": True, "check_interval_s": 2, "check_failures": 1}
+        for machine in (
+            Machine("spare", ttl_ms, grace_s, has_check=False),
+            Machine("patient", ttl_ms, grace_s, has_check=True, settings=patient),
+            Machine("strict", ttl_ms, None, has_check=True, settings=strict),
+        ):
+            self.machines[machine.id] = machine
+
+    def compare_picks(self):
+        """Check rule 13."""
+        state = self.voters.state
+        new = Routing(ring_of(state), state.members.values())
+        old = self.older.Routing(self.older.ring_of(state), state.members.values())
+        for key in map(str, range(20)):
+            picks, older_picks = (list(map(astuple, each.picks(key, 3))) for each in (new, old))
+            assert picks == older_picks, f"rule 13: {picks}, but 0.6.0 picks {older_picks}"
+
     def settle(self):
-        """End the faults, and check rules 4 and 5. A check that fails goes on failing."""
+        """End the faults, and check the rules of rest. A check that fails goes on failing."""
         self.is_stormy = False
         self.clock.run(FAULT_S_MAX)
         if self.voters.is_leader_old:
             self.lose_leader(0)
         self.clock.run(SETTLE_S)
+        if Cause.STARTING in map(cause_of, self.voters.state.members.values()):
+            self.clock.run(OVERDUE_S)
         self._check_members()
         slot = self.voters.state.slot
         self.clock.run(QUIET_S)
@@ -67,10 +100,13 @@ class Fleet(Network):
             if machine.id in self.judge.drained:
                 expected = "draining"
             elif not servers:
-                expected = "gone"
+                expected = "down" if machine.id in self.judge.spared else "gone"
             else:
-                expected = "up" if machine.health == "passes" else "down"
+                expected = "up" if machine.passes else "down"
             found = member.state if member else "gone"
             assert found == expected, f"rule 4: {machine.id} is {found}, not {expected}: {member}"
             assert not servers or member.address in servers, f"rule 4: {servers} have {member}"
             self.note(f"at rest, a member is {found}")
+            if servers and not (holder := self.judge.holders[machine.id]).is_older:
+                judge_rest(holder, member)
+                self.note(f"at rest, the cause is {cause_of(member)}")

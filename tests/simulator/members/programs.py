@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import anyio
 
 from tests.partitions.simulation.process import Process
 from trex_paxos.core.metadata.commands import MemberUpdate, encode_command
+from trex_paxos.voters.client.holding.checks import CheckFailedError
+from trex_paxos.voters.client.holding.health import Outcome
+
+SLOW_S = 2
+ILLS = ("fails", "hangs", "is slow", "says no", "is refused")
+DEFAULTS = {"check_interval_s": 1, "check_timeout_s": 1.25, "check_failures": 3, "strict": False}
 
 
 @dataclass
@@ -19,7 +25,26 @@ class Machine:
     grace_s: float | None
     has_check: bool
     health: str = "passes"
-    """What the check does: "passes", "fails" or "hangs"."""
+    """What the check does: "passes", or one of ILLS."""
+    settings: dict = field(default_factory=dict)
+    """The settings of the check that differ from DEFAULTS. 0.6.0 has none."""
+
+    def setting(self, name):
+        return self.settings.get(name, DEFAULTS[name])
+
+    @property
+    def passes(self):
+        if self.health == "is slow":
+            return self.setting("check_timeout_s") > SLOW_S
+        return self.health == "passes"
+
+
+@dataclass
+class Check:
+    """One call of a check. ``answer`` is None unless the call has returned."""
+
+    began_s: float
+    answer: bool | None = None
 
 
 class Server(Process):
@@ -32,6 +57,16 @@ class Server(Process):
         self._waits = fleet.chance.random() < 0.5
         self._clearing_s = fleet.chance.choice((0, 2))
         self._stopping = anyio.Event()
+        self.checks = []
+        self.was_paused = False
+        may_be_older = fleet.older and not machine.settings
+        self.is_older = may_be_older and fleet.by_chance(0.5, "a holder is of 0.6.0")
+        if self.is_older:
+            self.client_class, self.keeper_class = fleet.older.Client, fleet.older.LeaseKeeper
+
+    def pause(self, seconds):
+        self.was_paused = True
+        super().pause(seconds)
 
     def stop(self):
         self._loop.call_soon(self._stopping.set)
@@ -47,15 +82,23 @@ class Server(Process):
             check=self._check if machine.has_check else None,
             on_lost=self._clear_cache,
             wait=self._waits,
+            **machine.settings,
         ) as self.registration:
             await self._stopping.wait()
 
     async def _check(self):
-        if self.machine.health == "hangs":
+        health, check = self.machine.health, Check(anyio.current_time())
+        self.checks.append(check)
+        if health == "is slow":
+            await anyio.sleep(SLOW_S)
+        if health == "is refused":
+            raise CheckFailedError("the port is closed", Outcome.CLOSED)
+        if health == "hangs":
             await anyio.sleep_forever()
-        if self.machine.health == "fails":
+        if health == "fails":
             raise OSError(f"an error whose text changes: {anyio.current_time()}")
-        return True
+        check.answer = health != "says no"
+        return check.answer
 
     async def _clear_cache(self, _registration):
         await anyio.sleep(self._clearing_s)
@@ -76,6 +119,16 @@ async def drain(client, member_id):
 
 async def undo(client, member_id):
     await client.drain(member_id, undo=True)
+
+
+async def set_draining(client, member_id):
+    """Drain as 0.5.0 or a transaction does, without marks."""
+    await client.driver.submit(encode_command(MemberUpdate(member_id, state="draining")))
+
+
+async def set_up(client, member_id):
+    """Undo a drain in the same way."""
+    await client.driver.submit(encode_command(MemberUpdate(member_id, state="up")))
 
 
 async def replace_attributes(client, member_id):

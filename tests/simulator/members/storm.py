@@ -13,10 +13,23 @@ FAULTS_PER_STORM = 50
 
 
 def simulate(seed, tell=None):
-    """Returns how often each case has occurred. ``tell`` gets the lines of a trace."""
-    with running(Fleet(seed, tell)) as fleet:
+    """Three machines, whose marks are damaged by tools. Returns how often each case has occurred.
+    ``tell`` gets the lines of a trace."""
+    return _play(Fleet(seed, tell), FAULTS, seed)
+
+
+def simulate_ring(seed, tell=None, older=None):
+    """The same with six machines, all kinds of checks, and faults of the whole ring."""
+    fleet = Fleet(seed, tell, older)
+    fleet.enlarge()
+    # 0.6.0 puts back a drain that was ended without marks.
+    return _play(fleet, RING_FAULTS if older else RING_FAULTS | PLAIN_DRAINS, seed)
+
+
+def _play(fleet, faults, seed):
+    with running(fleet):
         try:
-            _storm(fleet)
+            _storm(fleet, faults)
             fleet.settle()
             fleet.lose_all_voters(fleet.chance.uniform(1, 60))
         except AssertionError as error:
@@ -25,19 +38,21 @@ def simulate(seed, tell=None):
     return fleet.seen
 
 
-def _storm(fleet):
+def _storm(fleet, faults):
     chance, machines = fleet.chance, list(fleet.machines.values())
     fleet.is_stormy = True
     fleet.slow_share = chance.choice((0, 0.05, 0.3))
     for machine in machines:
         Server(fleet, machine)
     # Each seed leaves out some kinds of fault, so that the others meet more often.
-    kinds = ["start", *chance.sample(sorted(FAULTS), chance.randint(4, len(FAULTS)))]
+    kinds = ["start", *chance.sample(sorted(faults), chance.randint(4, len(faults)))]
     for _ in range(FAULTS_PER_STORM):
         fleet.clock.run(chance.uniform(0, chance.choice((0.02, 1, 8))))
         kind, machine = chance.choice(kinds), chance.choice(machines)
         fleet.note(kind, machine.id)
-        FAULTS[kind](fleet, machine)
+        faults[kind](fleet, machine)
+        if fleet.older:
+            fleet.compare_picks()
 
 
 def _seconds(fleet):
@@ -75,12 +90,29 @@ def _change_health(fleet, machine):
         fleet.note(f"a check {machine.health}")
 
 
+def _change_cause(fleet, machine):
+    if machine.has_check:
+        machine.health = fleet.chance.choice(programs.ILLS)
+        fleet.note(f"a check {machine.health}")
+
+
+def _cut_all(fleet, _machine):
+    for server in fleet.servers:
+        server.cut(fleet.chance.uniform(FAULT_S_MAX / 2, FAULT_S_MAX))
+
+
+def _crash_all(fleet, _machine):
+    for server in fleet.servers:
+        server.kill()
+
+
 def _operate(tool, fleet, machine):
-    if machine.grace_s or tool is not programs.drain:  # only a kept member can keep a drain
+    drains = tool in (programs.drain, programs.set_draining)
+    if machine.grace_s or not drains:  # only a kept member can keep a drain
         Operator(fleet, tool, machine.id)
 
 
-FAULTS = {
+COMMON_FAULTS = {
     "start": _start,
     "crash": partial(_end, Server.kill),
     "stop": partial(_end, Server.stop),
@@ -92,6 +124,17 @@ FAULTS = {
     "drain": partial(_operate, programs.drain),
     "undo": partial(_operate, programs.undo),
     "replace attributes": partial(_operate, programs.replace_attributes),
+}
+FAULTS = COMMON_FAULTS | {
     "erase marks": partial(_operate, programs.erase_marks),
     "write outdated marks": partial(_operate, programs.write_outdated_marks),
+}
+RING_FAULTS = COMMON_FAULTS | {
+    "change of cause": _change_cause,
+    "cut of all": _cut_all,
+    "crash of all": _crash_all,
+}
+PLAIN_DRAINS = {
+    "set draining": partial(_operate, programs.set_draining),
+    "set up": partial(_operate, programs.set_up),
 }

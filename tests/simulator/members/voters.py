@@ -1,4 +1,4 @@
-"""Voters whose leader runs the shipped controller of members, unless that leader is too old."""
+"""Voters whose leader runs today's controller of members, that of 0.6.0, or none, as in 0.5.0."""
 
 from __future__ import annotations
 
@@ -21,13 +21,14 @@ class ControllingVoters(Voters):
         self.step_delay_s = fleet.delay_s
         self._fleet = fleet
         self._memory = MarkMemory()
+        self._older_memory = fleet.older and fleet.older.MarkMemory()
         self._controller = None
         self.elect()
         self._round()
 
     @property
     def is_leader_old(self):
-        return self._controller is None
+        return not isinstance(self._controller, MemberController)
 
     @property
     def _now_ms(self):
@@ -36,7 +37,12 @@ class ControllingVoters(Voters):
     def elect(self, *, is_old=False):
         super().elect()
         is_old = is_old or self._fleet.by_chance(0.3, "an old voter leads")
-        self._controller = None if is_old else MemberController(self._memory, self._now_ms)
+        if is_old:
+            self._controller = None
+        elif self._fleet.older and self._fleet.by_chance(0.5, "a voter of 0.6.0 leads"):
+            self._controller = self._fleet.older.MemberController(self._older_memory, self._now_ms)
+        else:
+            self._controller = MemberController(self._memory, self._now_ms)
 
     def apply(self, sender, command):
         if sender == LEADER:
@@ -46,6 +52,10 @@ class ControllingVoters(Voters):
     def _applied(self, sender, _command, changes):
         self._fleet.judge.applied(sender, changes)
         concerned = self._memory.note(changes, self.state)
+        if self._older_memory:
+            concerned_older = self._older_memory.note(changes, self.state.leases)
+            if self.is_leader_old:
+                concerned = concerned_older
         if self._controller:
             self._controller.changed(self.state, concerned)
             self._propose()
@@ -60,6 +70,8 @@ class ControllingVoters(Voters):
         """A step takes time, so commands that the controller has not seen come before the step."""
         if self._controller:
             for step in self._controller.steps(self.state, self._now_ms, expiring):
+                if not self.is_leader_old:
+                    self._fleet.judge.proposed(decode_command(step))
                 commit = partial(self._commit, self._controller, step)
                 self._clock.after(self.step_delay_s(), commit)
 
