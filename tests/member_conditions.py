@@ -1,10 +1,14 @@
 """Members in every condition, for the tests of what operators see."""
 
 from trex_paxos.core.metadata.commands import MemberJoin, MemberUpdate
-from trex_paxos.core.metadata.members.marks import Marks, with_marks
+from trex_paxos.core.metadata.members.marks import Cause, Marks, with_marks
 
 SINCE_MS = 1_700_000_000_000
 ERROR = 'HTTP 500 \x1b[2J[red]"{x}\nmore'
+STARTING, OVERDUE, STANDBY, BROKEN = (
+    {"down": "stopped", "since_ms": SINCE_MS, "error": f"{cause.value}HTTP 503"}
+    for cause in (Cause.STARTING, Cause.OVERDUE, Cause.STANDBY, Cause.BROKEN)
+)
 
 
 def marked(name, command=MemberUpdate, **marks):
@@ -25,5 +29,11 @@ EVERY_CONDITION = (
     MemberJoin("web-7", state="down", attributes={"trex.down": "silent"}),
     MemberJoin("web-8", state="down", attributes={"trex.grace_ms": "", "trex.since_ms": "1e3"}),
     MemberJoin("web-9", state="joining"),
+    marked("web-a", MemberJoin, **STARTING),
+    marked("web-b", MemberJoin, **OVERDUE),
+    marked("web-c", MemberJoin, **STANDBY),
+    marked("web-d", MemberJoin, **BROKEN),
+    marked("web-e", MemberJoin, **OVERDUE, set_state="draining"),
 )
 WHYS = [None, "failing", "silent", "stopped", "drained", "set down", "set down", "set down", None]
+WHYS += ["starting", "starting", "standby", "failing", "drained"]

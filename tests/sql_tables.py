@@ -59,8 +59,8 @@ STATE = {
             "ring": _RING,
             "id": "the member",
             "state": "as in `members`",
-            "why": "`stopped`, `silent`, `failing`, `drained` or `set down`. `NULL` if the member "
-            "is up or joining",
+            "why": "`starting`, `standby`, `stopped`, `silent`, `failing`, `drained` or "
+            "`set down`. `NULL` if the member is up or joining",
             "since": "when it went down or an operator set its state, if that is known",
             "error": "the error of its check",
         },

@@ -218,7 +218,7 @@ groups:
           severity: critical
         annotations:
           summary: No member of the ring {{ $labels.ring }} serves
-          description: '`trex members` says why. Start a member, or undo a drain.'
+          description: '`trex status` says why. Start or repair a member.'
       - alert: TrexMemberHealthIgnored
         expr: max by (job, ring) (trex_members_in_trouble{trouble="health_ignored"} and on (job, instance) trex_ready == 1)
         labels:
@@ -226,6 +226,33 @@ groups:
         annotations:
           summary: The ring {{ $labels.ring }} sends requests to {{ $value }} silent or failing members
           description: 'They are two thirds of the ring or more. `trex status` says what to do.'
+      - alert: TrexMembersOutOfOrder
+        expr: max by (job, ring) (trex_members_in_trouble{trouble="out_of_order"} and on (job, instance) trex_ready == 1)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The ring {{ $labels.ring }} has {{ $value }} members out of order
+          description: 'They get no requests. `trex members` shows their errors.'
+      - alert: TrexMembersDoNotComeUp
+        expr: max by (job, ring) (trex_members_in_trouble{trouble="never_up"} and on (job, instance) trex_ready == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: The ring {{ $labels.ring }} has {{ $value }} members that do not come up
+          description: 'Their checks have not passed in three minutes. `trex members` shows their errors.'
+      - alert: TrexMostMembersFail
+        expr: |
+          max by (job, ring) (
+            trex_members_in_trouble{trouble="out_of_order"}
+            and on (job, instance, ring) sum without (condition) (trex_members{condition=~"silent|failing"})
+              >= 2 * sum without (condition) (trex_members{condition=~"up|standby"})
+            and on (job, instance) trex_ready == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: Two thirds or more of the ring {{ $labels.ring }} are silent or failing
+          description: 'The others get all requests. `trex members` shows the errors.'
       - alert: TrexManyMembersLost
         expr: max by (job, ring) (trex_members_in_trouble{trouble=~"many_lost|many_returned"} and on (job, instance) trex_ready == 1)
         labels:

@@ -653,6 +653,14 @@ tests:
         values: 4x3 stale
       - series: trex_members_in_trouble{job="trex-voters", instance="cut", ring="unsteady", trouble="unsteady"}
         values: 5x9
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="out_of_order", trouble="out_of_order"}
+        values: 4x3 stale
+      - series: trex_members_in_trouble{job="trex-voters", instance="one", ring="never_up", trouble="never_up"}
+        values: 4x3 stale
+      - series: trex_members{job="trex-voters", instance="one", ring="out_of_order", condition="failing"}
+        values: 4x3
+      - series: trex_members{job="trex-voters", instance="one", ring="out_of_order", condition="up"}
+        values: 2 2 2 3
     alert_rule_test:
       - eval_time: 2m
         alertname: TrexNoMemberServes
@@ -660,7 +668,7 @@ tests:
           - exp_labels: {severity: critical, job: trex-voters, ring: none_serves}
             exp_annotations:
               summary: No member of the ring none_serves serves
-              description: '`trex members` says why. Start a member, or undo a drain.'
+              description: '`trex status` says why. Start or repair a member.'
       - eval_time: 6m
         alertname: TrexNoMemberServes
       - eval_time: 2m
@@ -690,3 +698,30 @@ tests:
               description: '`trex status` names them. Look in their logs for a crash loop.'
       - eval_time: 6m
         alertname: TrexMemberComesAndGoes
+      - eval_time: 2m
+        alertname: TrexMembersOutOfOrder
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, ring: out_of_order}
+            exp_annotations:
+              summary: The ring out_of_order has 4 members out of order
+              description: 'They get no requests. `trex members` shows their errors.'
+      - eval_time: 6m
+        alertname: TrexMembersOutOfOrder
+      - eval_time: 2m
+        alertname: TrexMembersDoNotComeUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, ring: never_up}
+            exp_annotations:
+              summary: The ring never_up has 4 members that do not come up
+              description: 'Their checks have not passed in three minutes. `trex members` shows their errors.'
+      - eval_time: 6m
+        alertname: TrexMembersDoNotComeUp
+      - eval_time: 2m
+        alertname: TrexMostMembersFail
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trex-voters, ring: out_of_order}
+            exp_annotations:
+              summary: Two thirds or more of the ring out_of_order are silent or failing
+              description: 'The others get all requests. `trex members` shows the errors.'
+      - eval_time: 3m
+        alertname: TrexMostMembersFail

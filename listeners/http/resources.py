@@ -18,12 +18,15 @@ from starlette.responses import Response, StreamingResponse
 
 from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member, Row
 from trex_paxos.core.metadata.members.change_kinds import kinds_of
+from trex_paxos.core.metadata.members.control import is_abandoned, is_in_grace
+from trex_paxos.core.metadata.members.marks import LEASE, SET_STATE, marks_of
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.owners import as_owner
 from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.metadata.rings import members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import _OWNING_STATES, SETTING_PREFIX, Ring, key_token
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.http import responses
 from trex_paxos.listeners.http.parameters import (
     DEFAULT_RING,
@@ -193,8 +196,15 @@ def _route(listener: Listener, about: OfGroupKey, _access: ReadAccess) -> Conten
 
 def _targets(listener: Listener, about: OfMembers, access: ReadAccess) -> Content:
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
-    members = _members_asked(listener, about, access)
+    state, asked = listener.state, _members_asked(listener, about, access)
+    members = (each for each in asked if not _is_retired(state, each))
     return responses.pieces(b"[", responses.targets(members), b"]")
+
+
+def _is_retired(state: MetadataState, member: Member) -> bool:
+    """True if the process of ``member`` is gone, and no grace time will remove the member."""
+    marks = marks_of(member)
+    return marks is not None and is_abandoned(state, marks) and not is_in_grace(state, marks)
 
 
 def _of_prefix(_listener: Listener, about: OfPrefix, access: ReadAccess) -> Touches:
@@ -215,6 +225,14 @@ def _of_members(listener: Listener, about: OfMembers, access: ReadAccess) -> Tou
         return change.kind == "config" and change.key == key_of(name, PREFIX)
 
     return touches
+
+
+def _of_targets(listener: Listener, about: OfMembers, access: ReadAccess) -> Touches:
+    """A drained target also goes when its lease ends, which changes no member."""
+    of_members = _of_members(listener, about, access)
+    attributes = (each.attributes for each in _members_asked(listener, about, access))
+    leases = {each.get(LEASE) for each in attributes if SET_STATE in each}
+    return lambda change: change.key in leases if change.kind == "lease" else of_members(change)
 
 
 def _ring_set_by(change: Change) -> str | None:
@@ -385,7 +403,7 @@ RESOURCES: Final = (
         "/v1/prometheus/targets",
         OfMembers,
         tuple[responses.Targets, ...],
-        _of_members,
+        _of_targets,
         _targets,
         _members_need,
     ),

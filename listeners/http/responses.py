@@ -146,8 +146,9 @@ class RingsAnswer(msgspec.Struct, frozen=True):
 class RingMember(msgspec.Struct, frozen=True, kw_only=True):
     """A member, for a client that routes by itself. The member gets requests if it `serves`.
 
-    `tokens` is null if they are derived from the id and weight. `why` is `stopped`, `silent`,
-    `failing`, `drained`, `set down` or null. `attributes` lacks the marks that TRex keeps there."""
+    `tokens` is null if they are derived from the id and weight. `why` is `starting`, `standby`,
+    `stopped`, `silent`, `failing`, `drained`, `set down` or null. `attributes` lacks the marks that
+    TRex keeps there."""
 
     id: str
     address: str | None

@@ -17,6 +17,12 @@ def _number(name: str) -> str:
     return f"TRY_CAST(regexp_extract({_mark(name)}, '^[0-9]+$') AS BIGINT)"
 
 
+def _has_cause(cause: marks.Cause) -> str:
+    error = _mark(marks.ERROR)
+    is_stopped = f"{_mark(marks.DOWN)} = 'stopped'"
+    return f"{is_stopped} AND {error} <> '' AND starts_with({error}, '{cause.value}')"
+
+
 def member_health_view(members: str) -> str:
     """The statement that makes the view. ``members`` is a query for the ordinary members, each
     with its ring."""
@@ -34,6 +40,9 @@ def member_health_view(members: str) -> str:
             WHEN state <> 'down' THEN NULL
             WHEN {_mark(marks.SET_STATE)} IN ('joining', 'draining', 'down')
                 THEN '{BY_STATE["down"]}'
+            WHEN {_has_cause(marks.Cause.BROKEN)} THEN 'failing'
+            WHEN {_has_cause(marks.Cause.STANDBY)} THEN 'standby'
+            WHEN {_has_cause(marks.Cause.STARTING)} THEN 'starting'
             WHEN {_mark(marks.DOWN)} IN ('stopped', 'silent', 'failing') THEN {_mark(marks.DOWN)}
             ELSE '{BY_STATE["down"]}'
         END AS why,

@@ -32,6 +32,7 @@ from trex_paxos.core.metadata.commands import (
     text_bytes,
 )
 from trex_paxos.core.metadata.members.marks import marks_of
+from trex_paxos.core.metadata.rings.specs import with_advice
 from trex_paxos.core.request_errors import Rejected
 from trex_paxos.listeners.http.parameters import json_of
 from trex_paxos.listeners.http.responses import LeaseRow, encode
@@ -92,7 +93,7 @@ class Order(NamedTuple):
         if isinstance(result, RejectedResult):
             if result.reason == Reason.DENIED:
                 return Receipt(403, encode(Failure("forbidden", _OTHERS)), slot)
-            why = result.detail if self.shown else _BRANCH.sub("", result.detail)
+            why = with_advice(result.detail if self.shown else _BRANCH.sub("", result.detail))
             failure = Failure(result.reason, f"{why}. Nothing was changed")
             return Receipt(_STATUS.get(result.reason, 409), encode(failure), slot)
         if self.unmet and isinstance(result, TxnDone) and not result.held:

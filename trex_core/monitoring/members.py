@@ -1,12 +1,18 @@
 """The troubles of rings of ordinary members, which all tools and the alerts report.
 
-- T1. A ring has members, and none serves.
+- T1. No member of a ring serves, although one should. A ring whose members were all stopped or
+  drained is only *idle*.
 - T2. A ring ignores the health of its members (``serving``, S2).
 - T3. Many members of a ring were *lost* within RECENT_MS: their leases have expired. A clean stop
   is no loss. Once most have returned, the loss is only worth knowing.
-- T4. A member has stopped serving OFTEN times within RECENT_MS. Clean stops count, because a
-  program that ends with an exception leaves cleanly. An operator's changes do not count.
+- T4. A member has failed or fallen silent OFTEN times within RECENT_MS. As many clean stops are
+  only worth knowing: that may be a job, or a program that ends with an exception.
 - T5. Rings of a store's nodes have their own rules (``nodes.health``), and are left out.
+- T6. If a ring's last member was silent or failing, T1 outlasts that member by OUTAGE_MS, or until
+  a member comes up or is drained. The default ring also holds unrelated programs, so there only
+  members with a check or a grace time count.
+- T7. Members are known not to serve (``marks.Cause``): they are out of order, have not come up in
+  time, or are still starting. The last is only worth knowing.
 
 Every voter keeps a record, so a new leader and a tool that starts later know the recent past.
 """
@@ -14,13 +20,14 @@ Every voter keeps a record, so a new leader and a tool that starts later know th
 from __future__ import annotations
 
 import enum
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Change, Member
-from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.conditions import cause_of, condition_of
+from trex_paxos.core.metadata.members.marks import Cause, marks_of
 from trex_paxos.core.metadata.members.serving import ignores_health
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
@@ -29,20 +36,31 @@ from trex_paxos.core.monitoring.vitals import AbsentMember, MemberVitals
 from trex_paxos.core.wire.messages import MemberTrouble
 
 RECENT_MS: Final = 600_000
+OUTAGE_MS: Final = 24 * 3_600_000
 OFTEN: Final = 5
 ALWAYS_MANY: Final = 10
 """A rack is a small share of a large ring, and yet its loss must be reported."""
 REMEMBERED_MAX: Final = 2_048
-"""Of how many members the losses are kept, and of how many the departures."""
+"""Of how many members each kind of event is kept."""
 TROUBLES_MAX: Final = 16
 NAMED_MAX: Final = 3
 """How many members a trouble names."""
 ABSENT_MAX: Final = 32
 """How many members the metrics name."""
 NAME_BYTES_MAX: Final = 64
-_ABSENCES: Final = ("silent", "failing", "stopped", "drained", "set down")
-"""The reasons why a member is not up, the most urgent first."""
+ERROR_BYTES_MAX: Final = 200
+
 _NODE: Final = "node"
+_BROKEN: Final = "broken"
+_OVERDUE: Final = "overdue"
+_BY_CAUSE: Final[dict[Cause | None, str]] = {Cause.BROKEN: _BROKEN, Cause.OVERDUE: _OVERDUE}
+_SHOWN_AS: Final = {_BROKEN: "failing", _OVERDUE: "starting"}
+"""The headings that are only a part of a condition."""
+_WELL: Final = ("up", "standby")
+_FAULTS: Final = ("silent", "failing", _BROKEN, _OVERDUE)
+_SET_ASIDE: Final = ("drained", "set down")
+_ABSENCES: Final = (*_FAULTS, "starting", "stopped", *_SET_ASIDE, "standby")
+"""The reasons why a member is not up, the most urgent first."""
 
 
 class Trouble(enum.StrEnum):
@@ -51,8 +69,20 @@ class Trouble(enum.StrEnum):
     NONE_SERVES = "none_serves"
     HEALTH_IGNORED = "health_ignored"
     MANY_LOST = "many_lost"
+    OUT_OF_ORDER = "out_of_order"
+    NEVER_UP = "never_up"
     UNSTEADY = "unsteady"
+    STARTING = "starting"
     MANY_RETURNED = "many_returned"
+    RESTARTING = "restarting"
+    IDLE = "idle"
+
+
+_NOT_SERVING: Final = {
+    _BROKEN: Trouble.OUT_OF_ORDER,
+    _OVERDUE: Trouble.NEVER_UP,
+    "starting": Trouble.STARTING,
+}
 
 
 def are_many(lost: int, total: int) -> bool:
@@ -63,7 +93,18 @@ def are_many(lost: int, total: int) -> bool:
 
 def _heading(member: Member) -> str:
     """The heading under which ``member`` is counted."""
-    return _NODE if member.node else condition_of(member).why or member.state
+    if member.node:
+        return _NODE
+    return _BY_CAUSE.get(cause_of(member)) or condition_of(member).why or member.state
+
+
+def _fate(old: Member | None, new: Member | None, *, by_leader: bool) -> str:
+    """The heading of ``new``, or how ``old`` has gone."""
+    if new is not None:
+        return _heading(new)
+    if old is not None and old.lease:
+        return "silent" if by_leader else "stopped"
+    return "removed"  # by an operator, or because its grace time is over
 
 
 class MemberRecord:
@@ -78,8 +119,11 @@ class MemberRecord:
         self._rings: dict[str, defaultdict[str, dict[str, Member]]] = {}
         """The members by ring, heading and id."""
         self._losses: OrderedDict[str, tuple[int, ...]] = OrderedDict()
+        self._failures: OrderedDict[str, tuple[int, ...]] = OrderedDict()
         self._departures: OrderedDict[str, tuple[int, ...]] = OrderedDict()
         """For each member, the last times of such an event. The newest member is last."""
+        self._outages: dict[str, tuple[str, int]] = {}
+        """For each ring of T6, its last member, and when that went."""
 
     def start_from(self, state: MetadataState) -> None:
         """Count all members of ``state``, such as a snapshot's. The past is kept."""
@@ -87,11 +131,14 @@ class MemberRecord:
         for member in state.members.values():
             self._alike(member)[member.id] = member
 
-    def _alike(self, member: Member) -> dict[str, Member]:
+    def _ring_of(self, member: Member) -> defaultdict[str, dict[str, Member]]:
         ring = ring_name_of(self._specs, member.id)
         if ring not in self._rings:
             self._rings[ring] = defaultdict(dict)
-        return self._rings[ring][_heading(member)]
+        return self._rings[ring]
+
+    def _alike(self, member: Member) -> dict[str, Member]:
+        return self._ring_of(member)[_heading(member)]
 
     def note(
         self, state: MetadataState, changes: Iterable[Change], at_ms: int, *, by_leader: bool
@@ -102,50 +149,52 @@ class MemberRecord:
         # A transaction may change a member twice, and only the result counts.
         for name in dict.fromkeys(each.key for each in changes if each.kind == "member"):
             old, new = before.get(name), state.members.get(name)
+            ring, now = ring_name_of(state.rings, name), _fate(old, new, by_leader=by_leader)
             if old is not None:
-                self._alike(old).pop(name, None)
-                self._note_event(old, new, at_ms, by_leader=by_leader)
+                was = _heading(old)
+                self._ring_of(old)[was].pop(name, None)
+                self._note_event(name, was, now, at_ms)
+                is_last = not self._ring_of(old)["up"]
+                if is_last and (was in _FAULTS or now == "silent") and (ring or marks_of(old)):
+                    self._outages[ring] = name, at_ms  # T6
             if new is not None:
-                self._alike(new)[name] = new
+                self._ring_of(new)[now][name] = new
+                if now in ("up", *_SET_ASIDE) and (old is None or old.state != new.state):
+                    self._outages.pop(ring, None)
 
-    def _note_event(self, old: Member, new: Member | None, at_ms: int, *, by_leader: bool) -> None:
-        was = _heading(old)
-        if new is not None:
-            now = _heading(new)
-        elif old.lease:
-            now = "silent" if by_leader else "stopped"
-        else:
-            return  # an operator has removed the member, or its grace time is over
-        if was in ("up", "failing") and now == "silent":  # T3
-            _remember(self._losses, old.id, at_ms)
-        elif was == "up" and now == "stopped":  # T3: an earlier loss is not why it is missing now
-            self._losses.pop(old.id, None)
-        if was == "up" and now in ("silent", "failing", "stopped"):  # T4
-            _remember(self._departures, old.id, at_ms)
+    def _note_event(self, name: str, was: str, now: str, at_ms: int) -> None:
+        if was in (*_WELL, "failing", _BROKEN) and now == "silent":  # T3
+            _remember(self._losses, name, at_ms)
+        elif was in _WELL and now == "stopped":  # T3: an earlier loss is not why it is missing now
+            self._losses.pop(name, None)
+        if was in _WELL and now in _FAULTS:  # T4
+            _remember(self._failures, name, at_ms)
+        if was in _WELL and now in (*_FAULTS, "stopped"):
+            _remember(self._departures, name, at_ms)
 
     def report(self, state: MetadataState, now_ms: int) -> MemberVitals:
         """The figures and troubles of all rings. ``state`` is the newest state."""
         if _prefixes(state.rings) != _prefixes(self._specs):
             self.start_from(state)
         lost = self._recent(self._losses, now_ms, times=1)
-        unsteady = self._recent(self._departures, now_ms, times=OFTEN)
+        unsteady = self._recent(self._failures, now_ms, times=OFTEN)
+        restarting = self._recent(self._departures, now_ms, times=OFTEN)
+        self._end_outages(now_ms)
         rings = {name: each for name, each in sorted(self._rings.items()) if not each[_NODE]}  # T5
-        troubles = [
-            trouble
-            for ring in rings
-            for trouble in self._troubles(ring, lost[ring], unsteady[ring])
-        ]
+        troubles: list[MemberTrouble] = []
+        for ring in rings:
+            troubles += self._present(ring)
+            troubles += self._past(ring, lost[ring], unsteady[ring], restarting[ring])
         troubles.sort(key=lambda each: list(Trouble).index(Trouble(each.kind)))
         absent = (
-            AbsentMember(ring, member.id, why, condition_of(member).since_ms or 0)
+            AbsentMember(
+                ring, member.id, _SHOWN_AS.get(why, why), condition_of(member).since_ms or 0
+            )
             for why in _ABSENCES
             for ring, members in rings.items()
             for member in members[why].values()
         )
-        counts = {
-            ring: {why: len(alike) for why, alike in members.items() if alike or why == "up"}
-            for ring, members in rings.items()
-        }
+        counts = {ring: _counts(members) for ring, members in rings.items()}
         return MemberVitals(
             counts, tuple(islice(absent, ABSENT_MAX)), tuple(troubles[:TROUBLES_MAX])
         )
@@ -165,32 +214,68 @@ class MemberRecord:
                 self._rings.setdefault(ring, defaultdict(dict))  # the ring may be empty by now
         return found
 
-    def _troubles(
-        self, ring: str, lost: Collection[str], unsteady: Collection[str]
+    def _end_outages(self, now_ms: int) -> None:
+        for ring, (_, at_ms) in list(self._outages.items()):
+            is_deleted = ring and ring not in self._specs
+            is_old = at_ms < now_ms - OUTAGE_MS
+            # A snapshot can bring a member up without a change.
+            if is_deleted or is_old or self._rings.setdefault(ring, defaultdict(dict))["up"]:
+                del self._outages[ring]
+
+    def _present(self, ring: str) -> Iterator[MemberTrouble]:
+        members = self._rings[ring]
+        total = sum(map(len, members.values()))
+        up, suspects = len(members["up"]), [*members["silent"], *members["failing"]]
+        if ignores_health(up=up, suspect=len(suspects)):  # T2
+            yield self._trouble(Trouble.HEALTH_IGNORED, ring, suspects, up + len(suspects))
+        elif total and not up:  # T1
+            everybody = list(chain(*members.values()))
+            if ring in self._outages or any(members[each] for each in (*_FAULTS, "standby")):
+                yield self._trouble(Trouble.NONE_SERVES, ring, everybody, total)
+            elif not members["starting"]:
+                yield self._trouble(Trouble.IDLE, ring, everybody, total)
+        elif ring in self._outages:  # T6
+            last, _ = self._outages[ring]
+            yield self._trouble(Trouble.NONE_SERVES, ring, [last], 0)
+        for heading, kind in _NOT_SERVING.items():  # T7
+            if alike := members[heading]:
+                error = condition_of(next(iter(alike.values()))).error or ""
+                yield self._trouble(kind, ring, alike, total, error)
+
+    def _past(
+        self, ring: str, lost: list[str], unsteady: list[str], restarting: list[str]
     ) -> Iterator[MemberTrouble]:
         members = self._rings[ring]
-        prefix = self._specs[ring].prefix if ring else ""
-
-        def trouble(kind: Trouble, count: int, total: int, ids: Iterable[str]) -> MemberTrouble:
-            names = sorted(one_line(each, NAME_BYTES_MAX) for each in islice(ids, NAMED_MAX))
-            return MemberTrouble(kind.value, ring, count, total, prefix, tuple(names))
-
-        total = sum(map(len, members.values()))
-        up, suspect = len(members["up"]), len(members["silent"]) + len(members["failing"])
-        if ignores_health(up=up, suspect=suspect):  # T2
-            suspects = chain(members["silent"], members["failing"])
-            yield trouble(Trouble.HEALTH_IGNORED, suspect, up + suspect, suspects)
-        elif total and not up:  # T1
-            yield trouble(Trouble.NONE_SERVES, total, total, chain(*members.values()))
-        missing = [name for name in lost if name not in members["up"]]
-        expected = up + suspect
-        expected += sum(n not in members["silent"] and n not in members["failing"] for n in missing)
+        missing = [n for n in lost if n not in members["up"] and n not in members["standby"]]
+        counted = [members[each] for each in (*_WELL, *_FAULTS)]
+        still_there = sum(len(alike.keys() & missing) for alike in counted)
+        expected = sum(map(len, counted)) + len(missing) - still_there
         if are_many(len(missing), expected):  # T3
-            yield trouble(Trouble.MANY_LOST, len(missing), expected, missing)
+            yield self._trouble(Trouble.MANY_LOST, ring, missing, expected)
         elif are_many(len(lost), expected):
-            yield trouble(Trouble.MANY_RETURNED, len(lost), expected, lost)
+            yield self._trouble(Trouble.MANY_RETURNED, ring, lost, expected)
+        total = sum(map(len, members.values()))
         if unsteady:  # T4
-            yield trouble(Trouble.UNSTEADY, len(unsteady), total, unsteady)
+            yield self._trouble(Trouble.UNSTEADY, ring, unsteady, total)
+        elif restarting:
+            yield self._trouble(Trouble.RESTARTING, ring, restarting, total)
+
+    def _trouble(
+        self, kind: Trouble, ring: str, ids: Collection[str], total: int, error: str = ""
+    ) -> MemberTrouble:
+        prefix = self._specs[ring].prefix if ring else ""
+        names = sorted(one_line(each, NAME_BYTES_MAX) for each in islice(ids, NAMED_MAX))
+        error = one_line(error, ERROR_BYTES_MAX)
+        return MemberTrouble(kind.value, ring, len(ids), total, prefix, tuple(names), error)
+
+
+def _counts(members: dict[str, dict[str, Member]]) -> dict[str, int]:
+    """The number of ``members`` in each condition. "up" is there even if it is 0."""
+    counts = Counter(up=0)
+    for heading, alike in members.items():
+        if alike:
+            counts[_SHOWN_AS.get(heading, heading)] += len(alike)
+    return dict(counts)
 
 
 def _prefixes(specs: RingSpecs) -> list[tuple[str, str]]:

@@ -326,7 +326,8 @@ VOTER: Final = (
     Metric(
         "trex_members",
         "gauge",
-        "Members that are `up`, `joining`, `stopped`, `silent`, `failing`, `drained` or `set down`",
+        "Members that are `up`, `joining`, `starting`, `standby`, `stopped`, `silent`, `failing`, "
+        "`drained` or `set down`",
         lambda v, _: {
             (ring or "default", condition): number
             for ring, counts in v.members.counts.items()

@@ -877,7 +877,8 @@ class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class MemberTrouble(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A trouble (``monitoring.members``) that concerns ``count`` of ``total`` members of a ring.
-    ``prefix`` is the ring's, and ``names`` are a few of those members."""
+    ``prefix`` is the ring's, and ``names`` are a few of those members. ``error`` is that of one
+    member's check. A ring that has lost its last member has a ``total`` of 0."""
 
     kind: str
     ring: str
@@ -885,6 +886,7 @@ class MemberTrouble(msgspec.Struct, frozen=True, array_like=True, gc=False):
     total: Number
     prefix: str = ""
     names: tuple[str, ...] = ()
+    error: str = ""
 
 
 class Overload(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -985,7 +987,7 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     clock_ms: Number = 0
     """The time since the voter's machine has booted. 0: not reported."""
     member_troubles: tuple[MemberTrouble, ...] | None = None
-    """The first of ``Status.member_troubles``, without prefixes and names."""
+    """The first of ``Status.member_troubles``, without prefixes, names and errors."""
     is_certificate_due: bool | None = None
     """True if the voter's certificate is due for renewal. None: not reported."""
     stream_epochs: tuple[Number, ...] | None = None

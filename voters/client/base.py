@@ -61,6 +61,7 @@ from trex_paxos.core.metadata.commands import (
     encode_question,
 )
 from trex_paxos.core.metadata.kv.commands import KvRevoke
+from trex_paxos.core.metadata.rings.specs import with_advice
 from trex_paxos.core.request_errors import (
     Fenced,
     OutcomeUnknown,
@@ -117,7 +118,7 @@ def done(outcome: Outcome) -> Done:
         case Done() as result:
             return result
         case rows.RejectedResult(reason=reason, detail=detail, slot=slot):
-            raise Rejected(reason, detail, slot)
+            raise Rejected(reason, with_advice(detail), slot)
         case other:  # the result of a command of etcd's API
             return Done(other.slot)
 

@@ -437,7 +437,7 @@ class StatusReporter:
             clock_ms=now_ms,
             stream_epochs=stream.epochs if stream and isinstance(role, Leader) else None,
             member_troubles=tuple(
-                msgspec.structs.replace(each, prefix="", names=())
+                msgspec.structs.replace(each, prefix="", names=(), error="")
                 for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]
             ),
             has_room=state.has_room,

@@ -22,6 +22,9 @@ from trex_paxos.dashboard.cli.holding_options import holding_options
 from trex_paxos.dashboard.cli.keep_member import keep_member
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from trex_paxos.core.metadata.commands import Done
     from trex_paxos.voters.client import Client
 
 members_app = typer.Typer(help="List and change the members.")
@@ -32,6 +35,7 @@ OWNING_STATES: Final = ("up", "down")
 """The states in which a member owns ranges."""
 
 MemberId = Annotated[str, typer.Argument(metavar="MEMBER")]
+MemberIds = Annotated[list[str], typer.Argument(metavar="MEMBER...")]
 RingName = Annotated[
     str | None,
     typer.Option(
@@ -160,19 +164,22 @@ async def members_list(
 ) -> None:
     """List the members, of all rings or of one.
 
-    A member that does not serve is stopped, silent, failing, drained or set down. In JSON that is
-    why, beside since_ms and the check's error.
+    A member that does not serve is starting, standby, stopped, silent, failing, drained or set
+    down. In JSON that is why, beside since_ms, the check's error, and process_gone.
 
     A node of a data store is joining, current, down or returning. In JSON that is its status, and
     node.since_ms says since when.
     """
     from trex_paxos.dashboard.cli.member_rows import member_rows
+    from trex_paxos.dashboard.health.gather.holders import without_process
 
     members = await client.members(ring=ring, linearizable=not local)
     nothing = f"The ring {ring} has no members" if ring else "The default ring has no members"
     if ring is None:
         nothing = if_readable(client, "There are no members")
-    call.show(member_rows(members.rows, as_json=call.as_json), nothing)
+    absent = (each for each in members if each.state != "up")
+    gone = None if local else await without_process(client, absent)  # leases need a leader
+    call.show(member_rows(members.rows, as_json=call.as_json, gone=gone), nothing)
 
 
 @members_app.command("join")
@@ -282,11 +289,31 @@ def members_join(
     call.run(join)
 
 
+async def _change_each(
+    client: Client, members: list[str], ring: str | None, change: Callable[[str], Awaitable[Done]]
+) -> Rows:
+    """Apply ``change`` to one member after the other. A mistyped id changes none of them."""
+    members = list(dict.fromkeys(members))
+    for member in members:
+        await check_ring(client, member, ring)
+        if len(members) > 1 and await client.member(member) is None:
+            end(REFUSED, f"There is no member {member}. Nothing was changed")
+    rows: Rows = []
+    try:
+        for member in members:
+            done = await change(member)
+            rows.append({"member": member, "slot": done.slot})
+    finally:
+        if 0 < len(rows) < len(members):
+            say(f"Stopped at {members[len(rows)]}. The members before it were changed")
+    return rows
+
+
 @members_app.command("update")
 @on_cluster()
 async def members_update(
     client: Client,
-    member: MemberId,
+    members: MemberIds,
     address: Annotated[str | None, flag("address", "MEMBERS_UPDATE_")] = None,
     zone: Annotated[str | None, flag("zone", "MEMBERS_UPDATE_")] = None,
     weight: Annotated[int | None, flag("weight", "MEMBERS_UPDATE_")] = None,
@@ -296,25 +323,30 @@ async def members_update(
     lease: Annotated[int | None, flag("lease", "MEMBERS_UPDATE_")] = None,
     ring: RingName = None,
 ) -> Rows:
-    """Change MEMBER. Fields that you omit stay unchanged.
+    """Change each MEMBER. Fields that you omit stay unchanged.
 
     --attribute replaces all attributes. An empty --address or --zone clears that field. With
     --lease 0 the member stays when its lease ends.
     """
-    await check_ring(client, member, ring)
-    done = await client.update(
-        member,
-        address=address,
-        zone=zone,
-        weight=weight,
-        state=state,
-        attributes=attributes(attribute),
-        tokens=tuple(token) if token else None,
-        lease=lease,
-    )
-    if state in ("draining", "down"):
-        await _warn_if_state_ends(client, member)
-    return [{"member": member, "slot": done.slot}]
+    if len(members) > 1 and (address or token):
+        end(USAGE, "--address and --token are for one member. Give only one MEMBER")
+
+    async def update(member: str) -> Done:
+        done = await client.update(
+            member,
+            address=address,
+            zone=zone,
+            weight=weight,
+            state=state,
+            attributes=attributes(attribute),
+            tokens=tuple(token) if token else None,
+            lease=lease,
+        )
+        if state in ("draining", "down"):
+            await _warn_if_state_ends(client, member)
+        return done
+
+    return await _change_each(client, members, ring, update)
 
 
 async def _warn_if_state_ends(client: Client, member: str) -> None:
@@ -330,27 +362,30 @@ async def _warn_if_state_ends(client: Client, member: str) -> None:
 @on_cluster()
 async def members_drain(
     client: Client,
-    member: MemberId,
+    members: MemberIds,
     undo: Annotated[bool, typer.Option("--undo", help="End the drain.")] = False,
     ring: RingName = None,
 ) -> Rows:
-    """Give the keys of MEMBER to the others, until --undo.
+    """Give the keys of each MEMBER to the others, until --undo.
 
     With a grace time, the drain lasts through restarts, and MEMBER is never removed by itself.
     To remove a machine, only stop it.
     """
-    await check_ring(client, member, ring)
-    done = await client.drain(member, undo=undo)
-    if not undo:
-        await _warn_if_state_ends(client, member)
-    return [{"member": member, "slot": done.slot}]
+
+    async def drain(member: str) -> Done:
+        done = await client.drain(member, undo=undo)
+        if not undo:
+            await _warn_if_state_ends(client, member)
+        return done
+
+    return await _change_each(client, members, ring, drain)
 
 
 @members_app.command("leave")
 @on_cluster()
 def members_leave(
     call: Call,
-    member: Annotated[str | None, typer.Argument(metavar="MEMBER")] = None,
+    members: Annotated[list[str] | None, typer.Argument(metavar="MEMBER...")] = None,
     silent: Annotated[
         bool,
         typer.Option(
@@ -361,18 +396,16 @@ def members_leave(
     ] = False,
     ring: RingName = None,
 ) -> None:
-    """Remove MEMBER. For a node of a data store, use `trex ring leave`."""
-    if silent == (member is not None):
+    """Remove each MEMBER. For a node of a data store, use `trex ring leave`."""
+    if silent == bool(members):
         end(USAGE, "Give either MEMBER or --silent")
 
     async def leave(client: Client) -> Rows | None:
-        if member is None:
+        if not members:
             nothing = f"No member of the {f'ring {ring}' if ring else 'default ring'} is silent"
             call.show(await _remove_silent(client, ring or ""), nothing)
             return None
-        await check_ring(client, member, ring)
-        done = await client.leave(member)
-        return [{"member": member, "slot": done.slot}]
+        return await _change_each(client, members, ring, client.leave)
 
     call.run(leave)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from trex_paxos.dashboard.health.evidence.majority import (
     from_status,
     judge,
 )
+from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
 from trex_paxos.node.health.ring_report import RingReport
 from trex_paxos.node.health.ring_verdict import RingVerdicts
 from trex_paxos.partitions.core.view import GroupInfo
@@ -127,20 +128,13 @@ class MembersRead(msgspec.Struct, frozen=True):
     """The kept members that are up although no lease holds them."""
     unread: str = ""
     """Why the members could not be read."""
+    counts: tuple[RingCount, ...] = ()
 
 
 def holding_lease(member: Member) -> int | None:
     """The lease of the process that holds a kept member, or 0. None if ``member`` is not kept."""
     marks = marks_of(member)
     return marks.lease if marks is not None and marks.grace_ms else None
-
-
-class Suspects(NamedTuple):
-    """Of ``total`` ordinary members of ``ring``, ``down`` are silent or failing."""
-
-    ring: str
-    down: int
-    total: int
 
 
 class TrustRead(msgspec.Struct, frozen=True):
@@ -185,7 +179,8 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     groups_unread: str = ""
     """Why the groups of workers could not be read."""
     members: MembersRead = MembersRead()
-    suspects: tuple[Suspects, ...] = ()
+    counts: tuple[RingCount, ...] = ()
+    """The rings in the dashboard's own state."""
 
     @cached_property
     def statuses(self) -> dict[int, Status]:

@@ -8,8 +8,11 @@ import anyio
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import marks_of
-from trex_paxos.dashboard.health.evidence.evidence import MembersRead, holding_lease
+from trex_paxos.dashboard.health.evidence.evidence import MembersRead
+from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
+from trex_paxos.dashboard.health.gather.holders import without_process
 from trex_paxos.voters.client import Client
+from trex_paxos.voters.client.plans.view import specs_of
 
 MARKING_S: Final = 1.0
 """The time that the leader gets to mark a member whose lease has just ended."""
@@ -19,11 +22,12 @@ async def read_members(client: Client) -> MembersRead:
     """The ordinary members, and which of them are up without a living lease."""
     members = await _ordinary(client)
     unheld = await _unheld(client, members)
-    if not unheld:
-        return MembersRead(members)
-    await anyio.sleep(MARKING_S)
-    members = await _ordinary(client)
-    return MembersRead(members, tuple(each.id for each in members if unheld.get(each.id) == each))
+    if unheld:
+        await anyio.sleep(MARKING_S)
+        members = await _ordinary(client)
+    still_unheld = tuple(each.id for each in members if unheld.get(each.id) == each)
+    counts = count_rings(specs_of(await client.rings.list()), members) if members else ()
+    return MembersRead(members, still_unheld, counts=counts)
 
 
 async def _ordinary(client: Client) -> tuple[Member, ...]:
@@ -37,12 +41,9 @@ def _is_moved(member: Member) -> bool:
 
 
 async def _unheld(client: Client, members: tuple[Member, ...]) -> dict[str, Member]:
-    kept = [each for each in members if each.state == "up" and holding_lease(each) is not None]
-    living = {lease.id for lease in await client.leases()} if kept else set()
-    unheld = {each.id: each for each in members if each.state == "up" and _is_moved(each)}
-    for member in kept:
-        lease = holding_lease(member)
-        # A certificate with read prefixes does not get such leases in the list.
-        if not lease or (lease not in living and await client.lease_info(lease) is None):
-            unheld[member.id] = member
-    return unheld
+    gone = await without_process(client, (each for each in members if each.state == "up"))
+    return {
+        each.id: each
+        for each in members
+        if each.state == "up" and (each.id in gone or _is_moved(each))
+    }

@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.conditions import condition_of
-from trex_paxos.core.metadata.members.marks import marks_of
+from trex_paxos.core.metadata.members.marks import Cause, marks_of
+from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble, are_many
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
@@ -25,9 +26,16 @@ from trex_paxos.dashboard.health.finding import (
 LONG_GONE_MS: Final = 24 * 3_600_000
 """A drained member whose process has been away for this long may be forgotten."""
 _LOSSES: Final = (Trouble.MANY_LOST, Trouble.MANY_RETURNED)
+_PAST: Final = (*_LOSSES, Trouble.UNSTEADY, Trouble.RESTARTING)
+_REPAIR: Final = "Repair the server. The member comes up when its check passes."
 _ADVICE: Final = {
     "silent": "Check whether the member's process runs, and reaches the voters.",
-    "failing": "Repair the server. The member comes up when its check passes.",
+    "failing": _REPAIR,
+}
+_BY_CAUSE: Final = {
+    Cause.BROKEN: Trouble.OUT_OF_ORDER,
+    Cause.OVERDUE: Trouble.NEVER_UP,
+    Cause.STARTING: Trouble.STARTING,
 }
 CHECK: Final = "members"
 _RECENTLY: Final = f"in the last {age(RECENT_MS)}"
@@ -47,7 +55,7 @@ TEXTS: Final[dict[str, Text]] = {
         "bad",
         "no member serves",
         "has {members}{names}, but none serves",
-        "`trex members{option}` says why. Start a member, or undo a drain.",
+        "`trex members{option}` says why. Start or repair a member.",
     ),
     Trouble.HEALTH_IGNORED: Text(
         "bad",
@@ -62,10 +70,29 @@ TEXTS: Final[dict[str, Text]] = {
         f"has lost {{share}} {_RECENTLY}{{names}}: their leases have expired",
         "Check whether their machines run, and reach the voters' client ports.",
     ),
+    Trouble.OUT_OF_ORDER: Text(
+        "warn",
+        "{share} out of order",
+        "has {share} failing and getting no requests{names}{error}",
+        _REPAIR,
+    ),
+    Trouble.NEVER_UP: Text(
+        "warn",
+        "{share} not coming up",
+        "has {share} not coming up{names}{error}",
+        "The log of the member's process has the check's output. Repair the server or the check, "
+        "or roll the release back.",
+    ),
+    Trouble.STARTING: Text(
+        "note",
+        "{share} starting",
+        "has {share} starting{names}{error}",
+        "A member comes up when its check passes.",
+    ),
     Trouble.UNSTEADY: Text(
         "warn",
         "{members} coming and going",
-        f"has {{members}} coming and going{{names}}: down or gone at least {OFTEN} times "
+        f"has {{members}} coming and going{{names}}: silent or failing at least {OFTEN} times "
         + _RECENTLY,
         "Look in the member's log for a crash loop, or for a check that fails under load.",
     ),
@@ -75,10 +102,30 @@ TEXTS: Final[dict[str, Text]] = {
         f"had lost {{share}} {_RECENTLY}{{names}}, whose leases expired. Enough are back",
         "Look in their logs for crashes, or for a time without voters.",
     ),
+    Trouble.RESTARTING: Text(
+        "note",
+        "{members} restarting",
+        f"has {{members}} restarting{{names}}: stopped at least {OFTEN} times {_RECENTLY}",
+        "That is normal for a job. For a server, look in its log for a crash loop.",
+    ),
+    Trouble.IDLE: Text(
+        "note",
+        "idle",
+        "is idle: it has {members}{names}, but none serves",
+        "`trex members{option}` says why. To use the ring, start a member, or undo a drain.",
+    ),
 }
+_EMPTIED: Final = Text(
+    "bad",
+    "no member is left",
+    "has no member left: the last one{names} was silent or failing",
+    "Start a member. If the ring is no longer needed, this report ends after a day, or when a "
+    "member has joined and left: `trex members join MEMBER`, then `trex members leave MEMBER`.",
+)
 MANY_DOWN: Final = "members_many_down"
 CODES: Final = {kind: f"members_{kind}" for kind in TEXTS} | {Trouble.HEALTH_IGNORED: MANY_DOWN}
 """The code of each trouble. A warning with one of these makes the cluster degraded."""
+STARTING: Final = CODES[Trouble.STARTING]
 
 
 def absence(member: Member, now_ms: int) -> str:
@@ -134,7 +181,7 @@ def single(evidence: Evidence) -> Iterator[Finding]:
 
 def _suspects(members: Sequence[Member], now_ms: int) -> Iterator[Finding]:
     for why, advice in _ADVICE.items():
-        alike = [each for each in members if condition_of(each).why == why]
+        alike = [each for each in members if condition_of(each).why == why and is_suspect(each)]
         if len(alike) == 1:
             subject = f"member {one_line(alike[0].id)}"
             yield Finding(
@@ -167,7 +214,7 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
     for report in able:
         for trouble in report.member_troubles or ():
             topic = trouble.ring, Trouble.MANY_LOST if trouble.kind in _LOSSES else trouble.kind
-            is_valid = report is able[0] or trouble.kind in (*_LOSSES, Trouble.UNSTEADY)
+            is_valid = report.applied == able[0].applied or trouble.kind in _PAST
             if is_valid and topic not in told and trouble.kind in TEXTS:
                 told.add(topic)
                 yield _finding(trouble)
@@ -179,9 +226,11 @@ def _finding(trouble: MemberTrouble) -> Finding:
         "members": plural(trouble.count, "member"),
         "share": f"{count(trouble.count)} of {plural(trouble.total, 'member')}",
         "names": f" ({some_of(trouble.names, trouble.count)})" if trouble.names else "",
+        "error": f". One error: {one_line(trouble.error)}" if trouble.error else "",
         "option": f" --ring {ring}" if ring else "",
     }
-    text = TEXTS[trouble.kind]
+    is_emptied = trouble.kind == Trouble.NONE_SERVES and not trouble.total
+    text = _EMPTIED if is_emptied else TEXTS[trouble.kind]
     return Finding(
         check=CHECK,
         level=text.level,
@@ -193,9 +242,21 @@ def _finding(trouble: MemberTrouble) -> Finding:
     )
 
 
+def not_serving(evidence: Evidence) -> Iterator[Finding]:
+    """The members that are known not to serve, by the tool's own count. A voter of an older version
+    does not report them, and a heartbeat has only a few troubles."""
+    for each in (*evidence.counts, *evidence.members.counts):
+        for cause, (number, error) in each.causes.items():
+            if kind := _BY_CAUSE.get(cause):
+                yield _finding(MemberTrouble(kind, each.ring, number, each.total, error=error))
+
+
 def suspects(evidence: Evidence) -> Iterator[Finding]:
     """Count the members of each ring that are silent or failing, however few."""
-    for ring, down, total in evidence.suspects:
+    for each in evidence.counts:
+        ring, down, total = each.ring, each.suspect, each.total
+        if not down:
+            continue
         share = f"{count(down)} of {plural(total, 'member')}"
         yield Finding(
             check=CHECK,

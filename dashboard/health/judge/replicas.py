@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.machine import METADATA
+from trex_paxos.core.metadata.rings.specs import FEWER_TOKENS
 from trex_paxos.core.metadata.state import QUOTAS
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.wire.messages import ComparedSoFar, Divergence, Status
@@ -62,12 +63,13 @@ def quotas(evidence: Evidence) -> Iterator[Finding]:
     newest = max(known, key=lambda each: each.applied).used if known else ()
     for quota, used in zip(QUOTAS, newest, strict=False):
         if (percent := 100 * used // quota.limit) >= QUOTA_PERCENT:
+            cure = FEWER_TOKENS if quota.name == "tokens" else "Remove what is no longer needed"
             yield Finding(
                 "quotas", "warn", "cluster",
                 f"the cluster has {fmt.count(used)} of at most {fmt.count(quota.limit)} "
                 f"{quota.what} ({percent} %)",
-                "Writes that would exceed the limit are rejected, and no setting raises it. Remove "
-                "what is no longer needed.",
+                "Writes that would exceed the limit are rejected, and no setting raises it. "
+                f"{cure}.",
                 f"quota_{quota.name}", f"{percent} % of the limit of {quota.name} used",
             )  # fmt: skip
 

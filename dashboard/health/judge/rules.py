@@ -66,6 +66,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     listeners.plain_text,
     listeners.totals,
     members.troubles,
+    members.not_serving,
     members.suspects,
     members.single,
     add_ons.etcd_endpoints,

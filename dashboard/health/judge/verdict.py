@@ -53,7 +53,8 @@ def sum_up(judged: Health, found: Sequence[Finding], if_healthy: str = "") -> Ve
         if each.check != "listeners"
     ]
     ours += [each for each in wrong if each.code == "feed"]
-    mixed = [each for each in found if each.code == "versions"]
+    # An upgrade or a start is no fault, but nobody knows yet whether it will succeed.
+    pending = [each for each in found if each.code in ("versions", members.STARTING)]
     state, level = judged.state, "ok"
     if state == "unknown":
         here = [each for each in found if each.code in ("cut_off", "paused")]
@@ -72,14 +73,14 @@ def sum_up(judged: Health, found: Sequence[Finding], if_healthy: str = "") -> Ve
         level = "warn" if judged.can_lose or len(judged.voters) == 1 else "bad"
     elif rings:
         state, level = "degraded", "warn"
-    elif mixed:
+    elif pending:
         state, level = "degraded", "note"
     elif wrong:
         level = "note"
     spare = f"can lose {judged.can_lose} more" if judged.can_lose else "can lose no more"
     leads = f"voter {judged.leader} leads since ballot {judged.ballot}, {spare}"
     if stopped := [each for each in rings if each.level == "bad"]:
-        others = _in_short(each for each in (*wrong, *mixed) if each not in stopped)
+        others = _in_short(each for each in (*wrong, *pending) if each not in stopped)
         text = f"{_in_short(stopped).removeprefix('. ')}. {leads.capitalize()}{others}"
         return Verdict("bad", state, text, judged.leader, judged.can_lose)
     opening = f"{state}: {leads}"
@@ -88,7 +89,7 @@ def sum_up(judged: Health, found: Sequence[Finding], if_healthy: str = "") -> Ve
     return Verdict(
         level,  # type: ignore[arg-type]
         state,
-        f"{opening}{_in_short([*wrong, *mixed])}",
+        f"{opening}{_in_short([*wrong, *pending])}",
         judged.leader,
         judged.can_lose,
     )

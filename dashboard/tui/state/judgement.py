@@ -23,7 +23,7 @@ def evidence_in(view: View) -> Evidence:
     return Evidence(
         view=view,
         offsets_ms=offsets_ms,
-        suspects=view.rings.suspects,
+        counts=view.rings.counts,
         stores=view.rings.stores,
         groups=view.groups,
     )

@@ -21,6 +21,7 @@ _LEASE_ENDS: Final = {
 }
 """The reason for each kind of command that ends a lease."""
 _FAULTS: Final = {"silent": "silent, lease ended", "failing": "check failed"}
+_WAITS: Final = {"starting": "began to start", "standby": "went on standby"}
 """The reasons for being down that nobody has asked for."""
 
 
@@ -134,7 +135,7 @@ def _new_condition(member: Member) -> _Text:
         return _Text("came up", "came up", "good")
     if member.state != "down":
         return _Text(f"began {member.state}", f"began {member.state}")
-    summary = f"went down: {_FAULTS.get(why or '', why)}"
+    summary = _WAITS.get(why or "") or f"went down: {_FAULTS.get(why or '', why)}"
     words = f"{summary}: {error}" if error else summary
     return _Text(summary, words, "warn" if why in _FAULTS else "info")
 

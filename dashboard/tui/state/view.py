@@ -12,7 +12,6 @@ import msgspec
 
 from trex_paxos.core.wire.messages import Ballot, VoterDigest
 from trex_paxos.dashboard import fmt
-from trex_paxos.dashboard.health.evidence.evidence import Suspects
 from trex_paxos.dashboard.health.evidence.heard import (
     Clock,
     Followed,
@@ -30,6 +29,7 @@ from trex_paxos.dashboard.health.evidence.heard import (
     shortened,
 )
 from trex_paxos.dashboard.health.evidence.heartbeats import ballot_of
+from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
 from trex_paxos.dashboard.tui.state.event_log import inserted
 from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
 from trex_paxos.dashboard.tui.state.past import PastAwaited, PastRead, with_past
@@ -85,11 +85,11 @@ class Jumped(msgspec.Struct, frozen=True, tag=True):
 
 
 class RingsRead(msgspec.Struct, frozen=True, tag=True):
-    """The rings that are not healthy now: those of ``stores``, and those with ``suspects``."""
+    """The ``stores`` that are not healthy now, and the ``counts`` of all rings."""
 
     at_ms: int
     stores: RingVerdicts
-    suspects: tuple[Suspects, ...]
+    counts: tuple[RingCount, ...]
 
 
 class GroupsRead(msgspec.Struct, frozen=True, tag=True):

@@ -79,6 +79,9 @@ STATES: Final = {
     "current": ("●", "ok"),
 }
 """The sign and the style of each state of a member or status of a node, the most urgent first."""
+NO_FAULTS: Final = {"starting": ("◌", "warn"), "standby": ("○", "")}
+"""The same for the members that are down while their process may be well."""
+CHECK_FAILS: Final = ("failing", "starting")
 
 COLUMNS: Final = (
     Column("letter", "", 1),
@@ -121,7 +124,7 @@ def ordered(placement: ShownRing, order: str, prefix: str, *, reverse: bool) -> 
         ids = [name for name in ids if name.startswith(prefix)]
     if order == "state":
         # The few members whose check fails must not drown among the silent ones of a dead zone.
-        ids = sorted(ids, key=lambda name: condition_of(members[name]).why != "failing")
+        ids = sorted(ids, key=lambda name: condition_of(members[name]).why not in CHECK_FAILS)
         ranks = {state: at for at, state in enumerate(STATES)}
         ids = sorted(ids, key=lambda name: ranks.get(shown_state(members[name]), len(ranks)))
     return ids[::-1] if reverse else ids
@@ -576,6 +579,8 @@ selected. A click on the band selects the first owner there.
         zone, address = line_of(member.zone or "no zone"), line_of(member.address or "no address")
         lease_id = member.lease or holding_lease(member)
         lease = f"lease {lease_id}" if lease_id else "no lease"
+        if lease_id is not None and lease_id not in self._state.leases:
+            lease = "its process is gone"
         words = (
             f"owns {share(held.owned)} in {plural(held.ranges, 'range')}, keeps "
             f"{share(held.held)}; {plural(tokens, 'token')} {how}, "
@@ -699,6 +704,7 @@ def _state_cell(member: Member) -> Cell:
     sign, style = STATES.get(state, ("?", ""))
     if state == "down" and (why := condition_of(member).why) != BY_STATE["down"]:
         state = why or state
+        sign, style = NO_FAULTS.get(state, (sign, style))
     return f"{sign} {state}", style
 
 

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.state import judgement
 from trex_paxos.dashboard.tui.state.view import View
+from trex_paxos.dashboard.tui.tabs.member_words import up_of_all
 from trex_paxos.dashboard.tui.tabs.service import headline, service_name
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
@@ -155,6 +156,9 @@ make a vote durable: commits wait for the quickest majority of these. *heard* ov
 half is unusual: every voter speaks each 900 ms, the leader each 80. *address*, in a wide window, is
 where clients reach the voter.
 
+**Members up.** For each ring, how many of its members are up. The tab Members says why others are
+not.
+
 **The ballot timeline.** A lane per voter, now at the right. `━ 0.17.3` leads under that ballot,
 `▒` stands, `░` asks whether others hear a leader, `·` follows, `╳` was not heard. With the keys in
 it (tab): ← → move, **p** and **n** go to the previous and next change, **[** and **]** show more or
@@ -172,10 +176,11 @@ history says of members and leaders, and that line says how far back the history
 """
 
     def compose(self) -> ComposeResult:
-        """Create the service's line, the voters' table, the timeline, the slots, the rates and the
-        log, from the top."""
+        """Create the service's line, the voters' table, the rings' line, the timeline, the slots,
+        the rates and the log, from the top."""
         yield Lines(id="service")
         yield VotersTable(COLUMNS, id="voters")
+        yield Lines(id="rings")
         yield Timeline(id="timeline")
         yield SlotLane(id="slots")
         yield Sparks(id="sparks")
@@ -198,6 +203,11 @@ history says of members and leaders, and that line says how far back the history
             self._lay_out()
         if has_service:
             service.put((headline(view, self.app.size.width),))
+        rings = self.query_one("#rings", Lines)
+        if bool(view.rings.counts) != rings.display:
+            rings.display = bool(view.rings.counts)
+            self._lay_out()
+        rings.put((up_of_all(view.rings.counts, self.app.size.width),))
         levels = voter_levels(view)
         by_id = {each.voter: each for each in view.voters}
         known = voter_addresses(feed)
@@ -233,6 +243,7 @@ history says of members and leaders, and that line says how far back the history
         )
         table.styles.height = voters + 1
         left = height - (voters + 1) - (voters + 2) - 2 - 2 - self.query_one("#service").display
+        left -= self.query_one("#rings").display
         terse = left < LOG_LINES_MIN
         self.set_class(left >= LOG_LINES_ROOMY, "-roomy")
         timeline.terse = rates.terse = terse

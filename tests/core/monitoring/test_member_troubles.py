@@ -5,7 +5,16 @@ import random
 import pytest
 from msgspec.structs import astuple, replace
 
-from tests.member_conditions import EVERY_CONDITION, SINCE_MS, WHYS, marked
+from tests.member_conditions import (
+    BROKEN,
+    EVERY_CONDITION,
+    OVERDUE,
+    SINCE_MS,
+    STANDBY,
+    STARTING,
+    WHYS,
+    marked,
+)
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
     ConfigPut,
@@ -22,7 +31,7 @@ from trex_paxos.core.metadata.members.conditions import Condition, condition_of,
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.monitoring import members
-from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, MemberRecord
+from trex_paxos.core.monitoring.members import OFTEN, OUTAGE_MS, RECENT_MS, MemberRecord
 
 
 class Fleet:
@@ -59,8 +68,8 @@ def test_each_condition_is_counted_and_named():
     assert [condition_of(fleet.state.members[name]).why for name in fleet.state.ids] == WHYS
     assert [each.id for each in fleet.state.members.values() if withholds_copies(each)] == ["web-7"]
     report = fleet.report()
-    once = dict.fromkeys(["up", "joining", "failing", "silent", "stopped", "drained"], 1)
-    assert report.counts == {"": once | {"set down": 3}}
+    once = dict.fromkeys(["up", "joining", "silent", "stopped", "standby"], 1)
+    assert report.counts == {"": once | {"set down": 3, "failing": 2, "starting": 2, "drained": 2}}
     assert astuple(report.absent[0]) == ("", "web-3", "silent", SINCE_MS)
 
 
@@ -72,13 +81,79 @@ def test_each_condition_is_counted_and_named():
         ("silent", "abcd", [("health_ignored", 4, 6), ("many_lost", 4, 6)]),
         ("failing", "abcdef", [("health_ignored", 6, 6)]),
         ("stopped", "abcde", []),
-        ("stopped", "abcdef", [("none_serves", 6, 6)]),
+        ("stopped", "abcdef", [("idle", 6, 6)]),
     ],
 )
 def test_kept_members_go_down(down, names, expected):
     fleet = kept("abcdef")
     fleet.do(*(marked(name, down=down) for name in names))
     assert fleet.troubles() == expected
+
+
+@pytest.mark.parametrize(
+    ("marks", "two_of_three", "all_three"),
+    [
+        (STARTING, ["starting"], ["starting"]),
+        (OVERDUE, ["never_up"], ["none_serves", "never_up"]),
+        (BROKEN, ["out_of_order"], ["none_serves", "out_of_order"]),
+        (STANDBY, [], ["none_serves"]),
+        (OVERDUE | {"set_state": "draining"}, [], ["idle"]),
+    ],
+)
+def test_members_are_known_not_to_serve(marks, two_of_three, all_three):
+    fleet = kept("abc")
+    fleet.do(marked("a", **marks), marked("b", **marks))
+    assert fleet.troubles() == [(kind, 2, 3) for kind in two_of_three]
+    assert all(each.error == marks["error"] for each in fleet.report().troubles)
+    fleet.do(marked("c", **marks))
+    assert fleet.troubles() == [(kind, 3, 3) for kind in all_three]
+
+
+@pytest.mark.parametrize("marks", [{"down": "silent"}, {"down": "failing"}, BROKEN, OVERDUE])
+def test_the_loss_of_the_last_member_is_reported_for_a_day(marks):
+    fleet = kept("a")
+    fleet.do(marked("a", **marks), MemberLeave("a"))
+    fleet.record.start_from(fleet.state)
+    fleet.now_ms += OUTAGE_MS
+    assert fleet.troubles() == [("none_serves", 1, 0)]
+    fleet.now_ms += 1
+    assert fleet.troubles() == []
+
+
+@pytest.mark.parametrize(
+    ("commands", "kinds"),
+    [
+        ([marked("web/2", MemberJoin, **STARTING)], ["none_serves", "starting"]),
+        ([MemberJoin("other")], ["none_serves"]),
+        ([MemberJoin("web/2"), MemberLeave("web/2")], []),
+        ([ConfigDelete("ring/web/prefix")], []),
+    ],
+)
+def test_what_ends_the_trouble_of_an_emptied_ring(commands, kinds):
+    fleet = Fleet(ConfigPut("ring/web/prefix", "web/"))
+    fleet.do(LeaseExpire(fleet.register("web/1")), *commands)
+    assert [each.kind for each in fleet.report().troubles] == kinds
+
+
+def test_a_scaling_to_zero_after_an_earlier_loss_is_no_trouble():
+    fleet = kept("ab")
+    fleet.do(marked("a", down="silent"), MemberLeave("a"))
+    fleet.do(marked("b", down="stopped"), MemberLeave("b"))
+    assert fleet.troubles() == []
+
+
+def test_draining_the_last_failing_member_makes_the_ring_idle():
+    fleet = kept("a")
+    fleet.do(marked("a", **BROKEN), marked("a", **BROKEN, set_state="draining"))
+    assert fleet.troubles() == [("idle", 1, 1)]
+
+
+def test_switchovers_are_no_trouble_but_a_port_that_keeps_closing_is():
+    fleet = kept("ab")
+    fleet.do(*[marked("a", **STANDBY), marked("a")] * OFTEN)
+    assert fleet.troubles() == []
+    fleet.do(*[marked("a", **BROKEN), marked("a")] * OFTEN)
+    assert fleet.troubles() == [("unsteady", 1, 2)]
 
 
 def test_lost_members_of_released_programs_are_reported_for_ten_minutes():
@@ -114,14 +189,14 @@ def test_a_rolling_restart_drains_and_a_scale_in_are_no_trouble():
     assert fleet.troubles() == []
 
 
-@pytest.mark.parametrize("end", [LeaseExpire, LeaseRevoke])
-def test_a_crash_loop_is_named(end):
+@pytest.mark.parametrize(("end", "kind"), [(LeaseExpire, "unsteady"), (LeaseRevoke, "restarting")])
+def test_a_crash_loop_is_named(end, kind):
     fleet = kept("ab")
     for _ in range(OFTEN):
         assert fleet.troubles() == []
         fleet.now_ms += 1_000
         fleet.do(end(fleet.register("x")))
-    assert [(each.kind, each.names) for each in fleet.report().troubles] == [("unsteady", ("x",))]
+    assert [(each.kind, each.names) for each in fleet.report().troubles] == [(kind, ("x",))]
     fleet.now_ms += RECENT_MS - 1_000
     assert fleet.troubles() == []
 

@@ -63,8 +63,8 @@ def test_a_named_ring_is_created_used_and_deleted(client):  # noqa: F811 - the f
     (placed,) = Ran("ring", "owner", "k", "--ring", "cache", "--json").rows
     assert placed["replicas"] == list(client.owner("k", ring="cache").replicas)
     assert [[*row.values()] for row in Ran("ring", "list", "--json").rows] == [
-        ["", "", 1, 3, "zone", 8],
-        ["cache", "cache/", 3, 2, "zone", 384],
+        ["", "", 1, 3, "zone", 8, 1],
+        ["cache", "cache/", 3, 2, "zone", 384, 3],
     ]
     for group in ("ring", "members"):
         wrong = Ran(group, "join", "m", "--ring", "cache")
@@ -147,3 +147,30 @@ def test_json_has_no_keys_of_nodes_in_a_ring_without_them(client):  # noqa: F811
     (plan,) = Ran("ring", "plans", "--json").rows
     assert list(plan) == ["member", "change", "step", "ranges", "fetching", "slot"]
     assert not {"node", "status"} & Ran("members", "--json").rows[0].keys()
+
+
+def test_the_advice_helps_when_the_tokens_run_out(client):  # noqa: F811 - the fixture
+    assert Ran("ring", "create", "web", "--prefix", "web/", "--tokens-per-weight", "500").code == 0
+    for number in range(20):
+        client.join(f"web/{number}", weight=100)
+    refused = Ran("members", "join", "other")
+    (advice,) = re.findall(r"`trex (config put .*?)`", " ".join(refused.err.split()))
+    assert refused.code == 1 and advice in " ".join(Ran("status").out.split())
+    assert Ran(*advice.replace("NAME", "web").split()).code == 0
+    assert Ran("members", "join", "other").code == 0
+
+
+def test_several_members_are_changed_by_one_command(client):  # noqa: F811 - the fixture
+    with client.registered("a", grace_s=600, linger_s=0, ttl_ms=600_000):
+        client.join("b")
+        client.join("c")
+        assert "Nothing was changed" in Ran("members", "drain", "a", "typo").err
+        assert "3 of 3" in Ran("ring", "list").out
+        assert Ran("members", "drain", "a", "b").code == 0
+        assert "1 of 3" in Ran("ring", "list").out and "gone" not in Ran("members").out
+    assert "drained, process gone" in Ran("members").out
+    assert [row["process_gone"] for row in Ran("members", "--json").rows] == [True, False, False]
+    assert Ran("members", "update", "b", "c", "--address", "h:1").code == 2
+    assert Ran("members", "update", "b", "c", "--weight", "2").code == 0
+    assert Ran("members", "leave", "a", "b", "a").code == 0
+    assert [(each.id, each.weight) for each in client.members()] == [("c", 2)]

@@ -20,6 +20,7 @@ from trex_paxos.core.monitoring.members import Trouble
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.cli.member_rows import member_rows
 from trex_paxos.dashboard.health.evidence.evidence import MembersRead
+from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
 from trex_paxos.dashboard.health.gather.replies import evidence_of
 from trex_paxos.dashboard.health.judge import members
 from trex_paxos.dashboard.health.judge.members import LONG_GONE_MS
@@ -36,7 +37,7 @@ def troubles(*kinds):
 
 @pytest.mark.parametrize("kind", Trouble)
 def test_all_tools_report_a_trouble_once_and_judge_the_voters_as_before(kind):
-    told, is_over = troubles(kind), kind == Trouble.MANY_RETURNED
+    told, is_over = troubles(kind), kind in ("many_returned", "restarting", "idle")
     found = {voter: status(voter, member_troubles=told) for voter in VOTERS}
     judged = evidence_of(CLUSTER, found).health
     assert judged == evidence_of(CLUSTER, {voter: status(voter) for voter in VOTERS}).health
@@ -47,7 +48,7 @@ def test_all_tools_report_a_trouble_once_and_judge_the_voters_as_before(kind):
     diagnosis = doctor.examine(evidence(view=heard, replies=replies(member_troubles=told)))
     (finding,) = [each for each in diagnosis.findings if each.check == "members"]
     assert finding.words in line and "web/{1} and 3 more" in line
-    assert diagnosis.exit_code == (0 if is_over else 1)
+    assert diagnosis.exit_code == (0 if is_over or kind == "starting" else 1)
 
 
 def test_a_voter_that_lags_tells_only_of_the_past():
@@ -56,6 +57,25 @@ def test_a_voter_that_lags_tells_only_of_the_past():
     lagging = status(3, member_troubles=troubles("none_serves", "many_lost"))
     found = members.troubles(asked({3: lagging, 1: old_version, 2: restarted}))
     assert [each.short for each in found] == ["4 of 5 members lost"]
+
+
+def test_an_emptied_ring_is_reported_although_one_voter_has_forgotten_it():
+    emptied = (MemberTrouble("none_serves", "web", 1, 0, "web/", ("web/1",)),)
+    known = asked({1: status(1, member_troubles=()), 2: status(2, member_troubles=emptied)})
+    assert [each.short for each in members.troubles(known)] == ["no member is left"]
+
+
+@pytest.mark.parametrize("told", [(), (MemberTrouble("never_up", "", 1, 14, error="HTTP 503"),)])
+def test_the_doctor_counts_once_what_voters_may_be_too_old_to_report(told):
+    read = MembersRead(counts=count_rings(STATE.rings, MEMBERS))
+    diagnosis = doctor.examine(evidence(replies=replies(member_troubles=told), members=read))
+    found = [each for each in diagnosis.findings if each.check == "members"]
+    assert [each.short.removeprefix("1 of 14 members ") for each in found] == [
+        "not coming up",
+        "out of order",
+        "starting",
+    ]
+    assert all(each.words.endswith("HTTP 503") for each in found)
 
 
 def doctor_says(*, keeps_members=True, after_ms=12_000):
@@ -70,7 +90,7 @@ def test_the_doctor_names_single_members_and_an_old_leader():
         "member web-3: silent for 12 s",
         r'member web-2: failing for 12 s: HTTP 500 \x1b[2J[red]"{x}\nmore',
     ]
-    assert doctor_says(after_ms=LONG_GONE_MS + 1)[-1].endswith("gone for over a day: web-5")
+    assert doctor_says(after_ms=LONG_GONE_MS + 1)[-1].endswith("gone for over a day: web-5, web-e")
     assert doctor_says(keeps_members=False)[0].startswith("voter 1: leads, and is too old")
 
 

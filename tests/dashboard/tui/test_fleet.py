@@ -14,7 +14,9 @@ from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.fmt import moment
 from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
 from trex_paxos.dashboard.tui.state.view import View
+from trex_paxos.dashboard.tui.tabs.member_words import up_of_all
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.time_of_day import explain_time, last_time_ms, time_of_day
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
@@ -53,10 +55,17 @@ async def test_members_that_are_down_come_first_with_whole_names(size):
 async def test_the_first_line_counts_the_members_that_are_down():
     stage, running = staged((160, 45), feed=FakeFeed(listener=FakeListener(fleet())))
     async with running as pilot:
-        await until_async(lambda: stage.app.view.rings, 90)
+        await until_async(lambda: stage.app.view.rings.counts, 90)
         await settled(stage, pilot)
         assert "Default ring: 101 of 300 members silent or failing" in stage.text().splitlines()[0]
         assert "degraded" in stage.text().splitlines()[0]
+        assert "members up   default 199 of 300" in stage.text()
+
+
+def test_of_many_rings_those_that_lack_members_are_shown():
+    counts = [RingCount(f"r{at}", 3, 3, 0, {}) for at in range(20)]
+    line = "".join(text for text, _ in up_of_all([*counts, RingCount("web", 3, 2, 1, {})], 50))
+    assert line == "members up   web 2 of 3   r0 3 of 3   and 19 more"
 
 
 async def test_a_key_shows_the_stand_in_and_all_addresses():

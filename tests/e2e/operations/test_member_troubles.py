@@ -94,4 +94,7 @@ async def test_a_dead_member_under_an_old_leader_is_named_and_the_advice_helps(
         await start(cluster, "voter-1", None)
         await until_said(cluster, "`trex members leave --silent`", "status")
         assert trex(cluster, "members", "leave", "--silent", *PATIENT)[0] == 0
+        await until_said(cluster, "has no member left", "status")
+        for verb in ("join", "leave"):
+            assert trex(cluster, "members", verb, "web-1", *PATIENT)[0] == 0
         await until_said(cluster, '"member_troubles":[]', "status", "--json")

@@ -10,8 +10,11 @@ from tests.core.metadata.members.controlled import joining, kept, marking
 from tests.listeners.http.served import FORBIDDEN, backbone, here, limited  # noqa: F401
 from tests.listeners.nodes import BackboneFeed
 from tests.listeners.workload import engine, put
+from tests.member_conditions import marked
 from trex_paxos.core.metadata.commands import (
     ConfigDelete,
+    LeaseGrant,
+    LeaseRevoke,
     LevelRaise,
     MemberJoin,
     MemberLeave,
@@ -108,6 +111,21 @@ async def test_members_and_targets_are_listed_by_ring(rings):
         assert [each["id"] for each in (await ask(f"/v1/members?{query}")).json["members"]] == ids
         targets = (await ask(f"/v1/prometheus/targets?{query}")).json
         assert [each["targets"][0] for each in targets] == ids
+
+
+async def test_a_drained_member_is_a_target_only_while_its_process_lives(rings):
+    lease = await rings.add(engine(LeaseGrant(600_000)))
+    await rings.add(
+        engine(MemberLeave("j1")),
+        engine(marked("j2", MemberJoin, lease=lease, down="stopped", set_state="draining")),
+        engine(marked("j3", MemberJoin, down="silent")),
+        *(engine(MemberUpdate(name, address=name)) for name in ("j2", "j3")),
+    )
+    path = "/v1/prometheus/targets?ring=jobs"
+    assert len((await rings.web.ask(path)).json) == 2
+    slot = await rings.add(engine(LeaseRevoke(lease)))
+    path += f"&after={slot - 1}&wait=5m"  # the end of the lease counts as a change
+    assert [each["targets"] for each in (await rings.web.ask(path)).json] == [["j3"]]
 
 
 async def test_a_wait_for_members_ends_when_one_goes_down_and_no_marks_are_shown(rings):

@@ -61,6 +61,12 @@ REPORT_AFTER_MS_MAX: Final = 600_000
 """The limits of ``report_after_ms``; a part of level 8."""
 PREFIX: Final = "prefix"
 """The last part of the key that makes a ring exist."""
+FEWER_TOKENS: Final = (
+    "A member takes its weight times its ring's tokens_per_weight, which `trex ring list` shows. "
+    "Use lower weights, or run `trex config put ring/NAME/tokens_per_weight 16`, which gives most "
+    "keys of that ring other owners. For a store's ring, use `trex ring set`"
+)
+"""The advice when the tokens of all rings run out."""
 
 _NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_.-]{{0,{limits.RING_NAME_BYTES_MAX - 1}}}")
 
@@ -279,6 +285,12 @@ def no_ring(name: str) -> str:
         f"There is no ring named {name!r:.100}. `trex ring list` shows the rings, and `trex ring "
         "create` adds one. For the default ring, give no name"
     )
+
+
+def with_advice(detail: str) -> str:
+    """The ``detail`` of a rejection, with advice if the tokens have run out. The state machine
+    cannot add that, because the result of a logged command never changes."""
+    return f"{detail}. {FEWER_TOKENS}" if detail.endswith("tokens of all members") else detail
 
 
 def ring_of(state: _Rings, name: str = "") -> Ring:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -221,6 +222,15 @@ async def ring_create(
             "balanced, where no zone holds more than it must.",
         ),
     ] = None,
+    tokens_per_weight: Annotated[
+        int | None,
+        typer.Option(
+            "--tokens-per-weight",
+            envvar="TREX_RING_TOKENS_PER_WEIGHT",
+            help="Ring tokens for each unit of weight (default: 384). More make the shares more "
+            "even, but all rings share a limit. 1 is enough if no keys are routed, as for a proxy.",
+        ),
+    ] = None,
     min_current: Annotated[
         int | None,
         typer.Option(
@@ -256,6 +266,7 @@ async def ring_create(
         prefix=prefix,
         replicas=replicas,
         spread=spread,
+        tokens_per_weight=tokens_per_weight,
         min_current=min_current,
         remove_after_s=remove_after_s,
         report_after_ms=report_after_ms,
@@ -266,7 +277,15 @@ async def ring_create(
 @ring_app.command("list")
 @on_cluster()
 async def ring_list(client: Client, call: Call, local: Local = False) -> None:
-    """List the rings with their settings. The default ring has no name and no prefix."""
+    """List the rings with their settings, and how many of their members are up. The default ring
+    has no name and no prefix."""
+    from trex_paxos.core.metadata.rings.specs import ring_name_of
+    from trex_paxos.voters.client.plans.view import specs_of
+
+    infos = await client.rings.list(linearizable=not local)
+    members = await client.members(linearizable=not local) if infos else ()
+    specs = specs_of(infos)
+    up = Counter(ring_name_of(specs, each.id) for each in members if each.state == "up")
     rows: Rows = [
         {
             "ring": info.name or ("" if call.as_json else "(default)"),
@@ -275,8 +294,9 @@ async def ring_list(client: Client, call: Call, local: Local = False) -> None:
             "replication_factor": info.replication_factor,
             "spread": info.spread,
             "tokens_per_weight": info.tokens_per_weight,
+            "up": up[info.name] if call.as_json else f"{up[info.name]} of {info.members}",
         }
-        for info in await client.rings.list(linearizable=not local)
+        for info in infos
     ]
     call.show(rows, "There is no ring whose members this certificate may read")
 

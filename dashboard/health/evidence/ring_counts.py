@@ -1,0 +1,45 @@
+"""How many members of each ring are up, and why the others are not."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.members.conditions import cause_of, condition_of
+from trex_paxos.core.metadata.members.marks import Cause
+from trex_paxos.core.metadata.members.serving import is_suspect
+from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
+
+
+class RingCount(NamedTuple):
+    """The numbers of one ring's members."""
+
+    ring: str
+    total: int
+    up: int
+    suspect: int
+    causes: Mapping[Cause, tuple[int, str]]
+    """For each cause, the number of members, and the error of the first."""
+
+
+def count_rings(specs: RingSpecs, members: Iterable[Member]) -> tuple[RingCount, ...]:
+    """The counts of all named rings, and of the default ring if that has members."""
+    rings: dict[str, list[Member]] = {name: [] for name in ("", *specs)}
+    for member in members:
+        rings[ring_name_of(specs, member.id)].append(member)
+    return tuple(_count(name, its) for name, its in rings.items() if name or its)
+
+
+def _count(ring: str, members: Sequence[Member]) -> RingCount:
+    absent = [each for each in members if each.state != "up"]
+    by_cause = defaultdict(list)
+    for member in absent:
+        if (cause := cause_of(member)) is not None:
+            by_cause[cause].append(member)
+    causes = {
+        cause: (len(alike), condition_of(alike[0]).error or "") for cause, alike in by_cause.items()
+    }
+    up = len(members) - len(absent)
+    return RingCount(ring, len(members), up, sum(map(is_suspect, absent)), causes)
