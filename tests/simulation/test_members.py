@@ -197,6 +197,7 @@ def test_a_dead_ring_makes_way_for_a_new_member(fleet, ring):
     for server in ring:
         server.kill()
     fleet.settle()
+    fleet.voters.elect()
     start(fleet)
     assert set(fleet.voters.state.members) == {"a"}
 

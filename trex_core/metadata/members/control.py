@@ -2,7 +2,8 @@
 
 - K1. A kept member whose holder's lease has ended is silent. A stopped member stays stopped.
 - K2. A kept member that has had no holder for its grace time is removed, unless an operator has
-  drained it or set it down. The rules of ``silence`` can delay that.
+  drained it or set it down. The rules of ``silence`` can delay that. A delay is noted in the marks,
+  so that a new leader does not give a dead fleet another grace time.
 - K3. Marks that were erased or damaged are put back, and a member is up only if its marks say so.
 - K4. A step compares the member's slot, and that the lease has ended. So a step that comes late, or
   twice, does nothing.
@@ -13,6 +14,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,6 +33,9 @@ from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.core.metadata.transitions import apply
 
+DELAYED: Final = "its grace time is over, but its removal waits, because its whole ring fell silent"
+"""The error of such a member. Later leaders read this text, so it must not change."""
+
 
 def is_abandoned(state: MetadataState, marks: Marks) -> bool:
     """True if a member with ``marks`` is kept, and no process holds it."""
@@ -42,21 +47,35 @@ def is_in_grace(state: MetadataState, marks: Marks) -> bool:
     return is_abandoned(state, marks) and marks.set_state not in ("draining", "down")
 
 
+def absent_before_ms(marks: Marks) -> int:
+    """For how long the grace time is known to have run under earlier leaders (K2)."""
+    return marks.grace_ms if marks.error == DELAYED and not marks.lease else 0
+
+
 def steps_for(
-    state: MetadataState, member: Member, marks: Marks, *, absent_ms: int, time_ms: int
+    state: MetadataState,
+    member: Member,
+    marks: Marks,
+    *,
+    absent_ms: int,
+    delay_ms: int,
+    time_ms: int,
 ) -> list[Command]:
     """The commands of which one should be applied to ``member``, the best first; none if the member
     is as it should be. ``marks`` are the remembered marks, ``absent_ms`` is for how long the grace
-    time has run, less any delay, and ``time_ms`` is the time of day."""
+    time has run, ``delay_ms`` is how much longer a removal waits, and ``time_ms`` is the time of
+    day."""
     compare: list[MemberCompare | LeaseCompare] = [
         MemberCompare(member.id, slot=member.updated_slot)  # K4
     ]
     writes: list[MemberLeave | MemberUpdate] = []
-    if is_in_grace(state, marks) and absent_ms >= marks.grace_ms:  # K2
+    if is_in_grace(state, marks) and absent_ms >= marks.grace_ms + delay_ms:  # K2
         writes.append(MemberLeave(member.id))
     if is_abandoned(state, marks):
         compare.append(LeaseCompare(marks.lease, alive=False))  # K4
         marks = _without_holder(marks, time_ms)
+    if delay_ms and absent_ms >= marks.grace_ms:  # K2
+        marks = replace(marks, error=DELAYED)
     writes += _updates(member, marks)
     steps: list[Command] = [Txn(tuple(compare), (write,)) for write in writes]
     if state.level < TXN_LEVEL and _is_wrongly_up(member, marks):

@@ -14,7 +14,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from trex_paxos.core.metadata.members.control import first_accepted, is_in_grace, steps_for
+from trex_paxos.core.metadata.members.control import (
+    absent_before_ms,
+    first_accepted,
+    is_in_grace,
+    steps_for,
+)
 from trex_paxos.core.metadata.members.memory import MarkMemory
 from trex_paxos.core.metadata.members.silence import DELAY_MS_MAX, FOLLOW_MS
 from trex_paxos.core.metadata.state import MetadataState
@@ -35,7 +40,7 @@ class _Proposed(NamedTuple):
 
 class MemberController:
     """The controller of one leadership, which begins at ``now_ms``. Like a lease, each grace time
-    begins again with a new leader, and so does each delay of a removal."""
+    begins again with a new leader, unless it was over. So does each delay of a removal."""
 
     def __init__(self, memory: MarkMemory, now_ms: int) -> None:
         self.memory: Final = memory
@@ -106,15 +111,17 @@ class MemberController:
         if marks is None:
             return None
         member, now_ms = state.members[member_id], self._led_ms
-        since_ms = now_ms
-        if in_grace := is_in_grace(state, marks):
-            since_ms = self._absent_since_ms.setdefault(member_id, now_ms)
-            since_ms += self._delay_ms(member_id, due_ms=since_ms + marks.grace_ms)
-        steps = steps_for(state, member, marks, absent_ms=now_ms - since_ms, time_ms=time_ms)
+        absent_ms = delay_ms = 0
+        if is_in_grace(state, marks):
+            since_ms = self._absent_since_ms.setdefault(member_id, now_ms - absent_before_ms(marks))
+            absent_ms, due_ms = now_ms - since_ms, since_ms + marks.grace_ms
+            delay_ms = self._delay_ms(member_id, due_ms)
+            self._set_alarm(member_id, due_ms if now_ms < due_ms else due_ms + delay_ms)
+        steps = steps_for(
+            state, member, marks, absent_ms=absent_ms, delay_ms=delay_ms, time_ms=time_ms
+        )
         if steps:
             self._set_alarm(member_id, now_ms + RETRY_MS)
-        elif in_grace:
-            self._set_alarm(member_id, since_ms + marks.grace_ms)
         if command := first_accepted(state, steps):
             self._proposed[member_id] = _Proposed(member.updated_slot, now_ms + RETRY_MS)
         return command

@@ -114,6 +114,16 @@ def test_a_new_member_ends_the_wait_when_it_is_up(world):
     assert set(world.state.members) == {"new"}
 
 
+def test_a_new_leader_knows_who_is_overdue(world):
+    world.apply(joining("recent", SILENT))
+    world.apply(c.LeaseExpire(come_back(world, "a", down="silent", error=world.marks().error)))
+    world.memory = MarkMemory(world.state)
+    world.elect()
+    world.apply(c.MemberJoin("new"))
+    world.settle()
+    assert set(world.state.members) == {"a", "recent", "new"}
+
+
 def test_a_new_leader_knows_who_is_awaited(world):
     come_back(world, "a")
     world.elect()
@@ -123,7 +133,7 @@ def test_a_new_leader_knows_who_is_awaited(world):
 def test_a_snapshot_shows_a_total_silence(world):
     world.memory = MarkMemory(world.state)
     world.elect()
-    check_removal(world, "abcd", GRACE_MS + QUARTER_HOUR_MS)
+    check_removal(world, "abcd", QUARTER_HOUR_MS)
 
 
 def test_damage_does_not_end_a_total_silence(world):
