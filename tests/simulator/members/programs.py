@@ -8,8 +8,8 @@ import anyio
 
 from tests.partitions.simulation.process import Process
 from trex_paxos.core.metadata.commands import MemberUpdate, encode_command
-from trex_paxos.voters.client.holding.checks import CheckFailedError
 from trex_paxos.voters.client.holding.health import Outcome
+from trex_paxos.voters.client.holding.probes import CheckFailedError
 
 SLOW_S = 2
 ILLS = ("fails", "hangs", "is slow", "says no", "is refused")

@@ -143,8 +143,8 @@ def test_damage_does_not_end_a_total_silence(world):
 
 
 def test_each_ring_has_its_own_silence(world):
-    world.apply(c.ConfigPut("ring/web/prefix", "web/"), joining("web/1", SILENT))
-    world.apply(c.MemberJoin("web/2"))
+    world.apply(c.Txn(then=(c.ConfigPut("ring/web/prefix", "web/"), c.MemberUpdate("a", weight=2))))
+    world.apply(joining("web/1", SILENT), c.MemberJoin("web/2"))
     check_removal(world, ["web/1"], GRACE_MS)
     world.apply(c.Txn(then=(c.MemberLeave("web/2"), c.ConfigDelete("ring/web/prefix"))))
     world.run(GRACE_MS)
