@@ -1,9 +1,10 @@
-"""Days of a fleet: what deployments and faults cost the program of the guide "Follow the ring".
+"""Days of a fleet: what deployments and faults cost the programs and servers of the guides.
 
-    python -m benchmarks.fleet [DAY ...] [--version this|0.5.0] [--logs FOLDER]
+    python -m benchmarks.fleet [DAY ...] [--version this|0.6.0] [--jobs N] [--logs FOLDER]
 
-Prints a line of JSON for each day and version. All days take about ten minutes for each version.
+Prints a line of JSON for each day and version. All days take about 25 minutes for each version.
 Everything runs in namespaces that end with the benchmark. That needs root, `ip` and `nft`.
+The day `switchover` also needs `redis-server` and `redis-cli`.
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import Final
@@ -23,14 +26,18 @@ from benchmarks.fleet.days import DAYS, Figures, Fleet
 from benchmarks.fleet.machines import WAIT_S, Voters
 from benchmarks.fleet.rest import at_rest
 from benchmarks.fleet.router import Router
-from tests.releases import ROOT, SIXTH, check_out, environment_of
+from benchmarks.fleet.server_days import SERVER_DAYS
+from benchmarks.fleet.servers import Site
+from tests.releases import ROOT, SEVENTH, check_out, environment_of
 from trex_paxos.listeners import BlockingListener
 
-RELEASED: Final = "0.5.0"
+RELEASED: Final = "0.6.0"
 VERSIONS: Final = (RELEASED, "this")
 REST: Final = "rest"
-"""This row needs no machines, and 0.5.0 has no checks. The row runs last, as its members stay."""
-ROWS: Final = (*DAYS, REST)
+"""This row needs no machines. It runs last, as its members stay."""
+ROWS: Final = (*DAYS, REST, *SERVER_DAYS)
+CHECK_SETTING: Final = re.compile(r",\s*check_(interval_s|timeout_s|failures)=[\d.]+")
+"""Taken out of the guide's program, whose days measure the defaults."""
 UNSHARE: Final = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
 """When the first process of these namespaces ends, the kernel ends all others."""
 
@@ -42,16 +49,20 @@ def report(day: str, version: str, figures: Figures, aim: str) -> None:
 
 def measure(version: str, checkout: Path, days: list[str]) -> None:
     """Run ``days`` on one fleet, in the current folder and namespaces."""
-    program = (checkout / "examples/follow_ring/app.py").read_text()
+    program = CHECK_SETTING.sub("", (checkout / "examples/follow_ring/app.py").read_text())
     voters = Voters()
     with BlockingListener(name="router") as listener:
         listener.wait_ready(WAIT_S)
-        fleet = Fleet(voters, Router(listener, released=version == RELEASED), program)
+        router = Router(listener)
+        if alone := SERVER_DAYS.get(days[0]):
+            report(days[0], version, alone.measure(Site(router, checkout)), alone.aim)
+            return
+        fleet = Fleet(voters, router, program)
         for name in days:
             if day := DAYS.get(name):
                 fleet.mend()
                 report(name, version, day.measure(fleet), day.aim)
-        if REST in days and version != RELEASED:
+        if REST in days:
             fleet.keep_only([])
             report(REST, version, anyio.run(at_rest, listener), "no slot is written")
 
@@ -59,7 +70,7 @@ def measure(version: str, checkout: Path, days: list[str]) -> None:
 def measure_apart(version: str, days: list[str], logs: Path | None) -> int:
     """Run ``measure`` in new namespaces, with the code of ``version``. Returns the exit code."""
     with TemporaryDirectory() as temporary:
-        checkout = check_out(SIXTH, Path(temporary, "code")) if version == RELEASED else ROOT
+        checkout = check_out(SEVENTH, Path(temporary, "code")) if version == RELEASED else ROOT
         environment = os.environ | {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PYTHONPATH": f"{environment_of(checkout)['PYTHONPATH']}:{ROOT}",
@@ -68,7 +79,7 @@ def measure_apart(version: str, days: list[str], logs: Path | None) -> int:
         command = [*UNSHARE, sys.executable, "-m", "benchmarks.fleet", *days]
         return subprocess.call(
             [*command, "--version", version, "--inside", str(checkout)],
-            cwd=mkdtemp(prefix=f"{version}-", dir=logs or temporary),
+            cwd=mkdtemp(prefix=f"{version}-{days[0]}-", dir=logs or temporary),
             env=environment,
         )
 
@@ -78,6 +89,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Days of a fleet.")
     parser.add_argument("days", nargs="*", default=list(ROWS), help=", ".join(ROWS))
     parser.add_argument("--version", choices=VERSIONS, help="default: both")
+    parser.add_argument("--jobs", type=int, default=1, help="how many clusters run at a time")
     parser.add_argument("--logs", type=Path, help="an existing folder in which the logs stay")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -87,7 +99,16 @@ def main() -> None:
         measure(options.version, options.inside, options.days)
         return
     versions = [options.version] if options.version else VERSIONS
-    sys.exit(max(measure_apart(version, options.days, options.logs) for version in versions))
+    on_one_fleet = [day for day in options.days if day not in SERVER_DAYS]
+    groups = [on_one_fleet] if on_one_fleet else []
+    groups += [[day] for day in options.days if day in SERVER_DAYS]
+    with ThreadPoolExecutor(options.jobs) as jobs:
+        runs = [
+            jobs.submit(measure_apart, version, days, options.logs)
+            for version in versions
+            for days in groups
+        ]
+    sys.exit(any(run.result() for run in runs))
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-"""The days. Each begins with five healthy machines, and returns its figures."""
+"""The days of the guide's program. Each begins with five healthy machines."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from benchmarks.fleet.machines import (
     Machine,
@@ -25,6 +25,7 @@ WATCH_S: Final = 15
 """How long the effect of a fault is watched. A lease ends within 10 s."""
 
 Figures = Mapping[str, object]
+Place = TypeVar("Place")
 
 
 class Fleet:
@@ -196,10 +197,10 @@ def most_die(fleet: Fleet) -> Figures:
     return retried.failures() | {"failed_without_retry": not_retried.failures()["failed"]}
 
 
-class Day(NamedTuple):
+class Day(NamedTuple, Generic[Place]):
     """One row of the results."""
 
-    measure: Callable[[Fleet], Figures]
+    measure: Callable[[Place], Figures]
     aim: str
 
 

@@ -8,13 +8,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 VOTERS_HOST: Final = "10.80.0.1"
 ROUTER_HOST: Final = "10.80.0.2"
+PORT: Final = "8000"
 WAIT_S: Final = 120.0
 WORKERS: Final = 2
 """The guide's program starts that many on each machine."""
@@ -27,13 +28,14 @@ FIREWALL: Final = f"""table ip cut {{
 """
 
 
-def run(command: str, text: str = "") -> None:
-    """Run a command with ``text`` as its input, and end the benchmark if the command fails."""
+def run(command: str, text: str = "") -> str:
+    """The output of a command with the input ``text``. Ends the benchmark if the command fails."""
     ran = subprocess.run(
         command.split(), input=text, check=False, capture_output=True, text=True, timeout=WAIT_S
     )
     if ran.returncode:
         sys.exit(f"`{command}` ended with {ran.returncode}:\n{ran.stdout}{ran.stderr}")
+    return ran.stdout
 
 
 def wait_until(what: str, holds: Callable[[], object]) -> None:
@@ -57,17 +59,22 @@ class Voters:
         run("ip route add default dev switch")
         run(f"trex init cluster --voters 3 --host {VOTERS_HOST} --format")
         os.environ["TREX_CONFIG"] = str(Path("cluster/cluster.toml").resolve())
+        os.environ["TREX_DEADLINE"] = "60"
         self.start()
-        run("trex config put --deadline 60 ring/tokens_per_weight 64")
+        run("trex config put ring/tokens_per_weight 64")
 
     def start(self) -> None:
         """Start all voters, and wait until they serve."""
         with Path("voters.log").open("ab") as log:
             self._processes = [
-                subprocess.Popen(["trex-voter", "run", "--id", voter], stdout=log, stderr=log)
+                subprocess.Popen(
+                    ["trex-voter", "run", "--id", voter, "--health", f"127.0.0.1:900{voter}"],
+                    stdout=log,
+                    stderr=log,
+                )
                 for voter in ("1", "2", "3")
             ]
-        run("trex config put --deadline 60 voters started")
+        run("trex config put voters started")
 
     def kill(self) -> None:
         """Kill all voters."""
@@ -76,24 +83,44 @@ class Voters:
             process.wait()
 
 
-class Machine:
-    """One machine of the fleet."""
+class Host:
+    """A network namespace at the switch, and a folder."""
 
-    def __init__(self, number: int, program: str) -> None:
+    def __init__(self, number: int) -> None:
         self.name = f"app-{number}"
+        self.ip = f"10.80.0.{10 + number}"
+        self.address = f"{self.ip}:{PORT}"
         self.folder = Path(self.name)
-        self.running = False
-        self._host = f"10.80.0.{10 + number}"
-        self._starts = 0
         self.folder.mkdir()
-        (self.folder / "app.py").write_text(program.replace(MAIN, ADDED + MAIN))
-        shutil.copy(Path(__file__).with_name("faults.py"), self.folder)
         run(f"ip netns add {self.name}")
         run(f"ip link add {self.name} up master switch type veth peer eth0 netns {self.name}")
         for device in ("lo", "eth0"):
             run(f"ip -n {self.name} link set {device} up")
-        run(f"ip -n {self.name} address add {self._host}/24 dev eth0")
+        run(f"ip -n {self.name} address add {self.ip}/24 dev eth0")
         run(f"ip -n {self.name} route add default dev eth0")
+
+    def spawn(self, command: list[str], log: Path) -> subprocess.Popen[bytes]:
+        """Start a process on this host."""
+        with log.open("ab") as output:
+            return subprocess.Popen(
+                ["nsenter", f"--net=/run/netns/{self.name}", *command],
+                cwd=self.folder,
+                env=os.environ | {"APP_NAME": self.name, "APP_ADDRESS": self.address},
+                stdout=output,
+                stderr=output,
+                start_new_session=True,  # Linux shares the processor among sessions first
+            )
+
+
+class Machine(Host):
+    """A host that runs the guide's program."""
+
+    def __init__(self, number: int, program: str) -> None:
+        super().__init__(number)
+        self.running = False
+        self._starts = 0
+        (self.folder / "app.py").write_text(program.replace(MAIN, ADDED + MAIN))
+        shutil.copy(Path(__file__).with_name("faults.py"), self.folder)
 
     @property
     def _log(self) -> Path:
@@ -102,15 +129,7 @@ class Machine:
     def start(self) -> None:
         """Start the program, and wait for its imports: all machines share the same few cores."""
         self._starts += 1
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(
-                ["nsenter", f"--net=/run/netns/{self.name}", sys.executable, "app.py"],
-                cwd=self.folder,
-                env=os.environ | {"APP_NAME": self.name, "APP_ADDRESS": f"{self._host}:8000"},
-                stdout=log,
-                stderr=log,
-                process_group=0,
-            )
+        self._process = self.spawn([sys.executable, "app.py"], self._log)
         self.running = True
         wait_until(f"{self.name} is loaded", lambda: self.all_workers_said("worker is loaded"))
 
@@ -142,8 +161,8 @@ def stop(machines: list[Machine]) -> None:
 
 
 @contextmanager
-def fault(name: str, machines: Iterable[Machine]) -> Iterator[None]:
-    """Give ``machines`` one of the faults of ``faults.py`` during the block."""
+def fault(name: str, machines: Iterable[Host]) -> Iterator[None]:
+    """Give ``machines`` a fault of ``faults.py`` or ``plain_server.py`` during the block."""
     files = [machine.folder / name for machine in machines]
     for file in files:
         file.touch()
@@ -153,7 +172,7 @@ def fault(name: str, machines: Iterable[Machine]) -> Iterator[None]:
 
 
 @contextmanager
-def without_voters(machines: list[Machine]) -> Iterator[None]:
+def without_voters(machines: Sequence[Host]) -> Iterator[None]:
     """Drop the packets between ``machines`` and the voters during the block."""
     for machine in machines:
         run(f"nsenter --net=/run/netns/{machine.name} nft -f -", FIREWALL)

@@ -77,9 +77,9 @@ def largest_share(routing: list[str | None]) -> float:
     return max(Counter(filter(None, routing)).values(), default=0) / len(routing)
 
 
-def ask(address: str, key: str) -> Answer | None:
+def ask(address: str, key: str, timeout_s: float = TIMEOUT_S) -> Answer | None:
     """Send one request on a new connection. None if the request fails."""
-    connection = HTTPConnection(address, timeout=TIMEOUT_S, source_address=(ROUTER_HOST, 0))
+    connection = HTTPConnection(address, timeout=timeout_s, source_address=(ROUTER_HOST, 0))
     try:
         with closing(connection):
             connection.request("GET", f"/profile?user={key}")
@@ -93,16 +93,13 @@ def ask(address: str, key: str) -> Answer | None:
 
 
 class Router:
-    """Routes by ``pick``, or by ``owners`` as the guide of 0.5.0 does."""
+    """Routes by ``pick``."""
 
-    def __init__(self, listener: BlockingListener, *, released: bool) -> None:
+    def __init__(self, listener: BlockingListener) -> None:
         self.listener = listener
-        self._released = released
 
     def choices(self, key: str, count: int = 1) -> list[Choice]:
         """The machines to try for ``key``, in order."""
-        if self._released:
-            return [Choice(each.id, each.address) for each in self.listener.owners(key)[:count]]
         picks = [self.listener.pick(key)] if count == 1 else self.listener.picks(key, count=count)
         return [Choice(each.id, each.address) for each in picks if each]
 
