@@ -67,9 +67,9 @@ class HeldLease:
         self.logs_loss = False
         """True if the keeper logs the loss of the lease. False where a lock or a registration
         reports the loss itself."""
-        self.may_switch_faster = False
-        """True if a delayed renewal may lower the interpreter's switch interval. That setting is
-        the program's, so only a worker allows this."""
+        self.may_switch_faster = True
+        """True if a renewal that other threads have delayed may lower the interpreter's switch
+        interval while it runs. False forbids that for all leases of the client."""
         self.on_revival: Callable[[], None] | None = None
         """If this callback is set, the lease is lost only when the voters say so. While the voters
         are silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that
@@ -116,6 +116,13 @@ def _retry_s(lease: HeldLease) -> float:
     lapsed, but stays short enough for the whole time to live that a new leader gives the lease."""
     ttl_s = lease.ttl_ms / 1000
     return min(max(ttl_s * RETRY_AT, clock_s() - lease.sure_until_s), ttl_s * RENEW_AT)
+
+
+def _may_hurry(leases: Collection[HeldLease], now_s: float) -> bool:
+    """True if a late renewal may slow the program's threads. That ends when the leases have
+    lapsed, or else an outage would slow the program for as long as it lasts."""
+    is_allowed = all(each.may_switch_faster for each in leases)
+    return is_allowed and any(now_s < each.sure_until_s for each in leases)
 
 
 class LeaseKeeper:
@@ -228,7 +235,7 @@ class LeaseKeeper:
         patience_s = min(
             min(each.lost_at_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
         )
-        is_hurried = late_s > DELAYED_S and any(each.may_switch_faster for each in asked)
+        is_hurried = late_s > DELAYED_S and _may_hurry(asked, now_s)
         try:
             ids = tuple(sorted(each.id for each in asked))
             with short_turns() if is_hurried else nullcontext():

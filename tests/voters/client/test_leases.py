@@ -25,9 +25,11 @@ class Voters:
     def __init__(self):
         self.cluster = SimpleNamespace(cluster_id_bytes=b"cluster", timing=TimingConfig())
         self.alive, self.deadlines_s, self.losses = (7, 8), [], 0
+        self.turns_s = []
 
     async def renew(self, _leases, deadline_s):
         self.deadlines_s.append(deadline_s)
+        self.turns_s.append(sys.getswitchinterval())
         await anyio.lowlevel.checkpoint()
         if self.alive is None:
             raise Unavailable("no answer")
@@ -110,20 +112,25 @@ async def test_many_threads_take_short_turns_only_during_a_late_renewal_that_all
     clock, monkeypatch, thread_count, late_s, is_allowed, is_hurried, alive
 ):
     monkeypatch.setattr(threading, "active_count", lambda: thread_count)
-    turns_s, usual_s = [], sys.getswitchinterval()
-
-    class Measuring(Voters):
-        async def renew(self, leases, deadline_s):
-            turns_s.append(sys.getswitchinterval())
-            return await super().renew(leases, deadline_s)
-
-    voters = Measuring()
+    voters, usual_s = Voters(), sys.getswitchinterval()
     voters.alive = alive
     keeper = LeaseKeeper(voters)
-    async with keeper.keep(7, TTL_MS, clock.now_s) as lease:
-        if is_allowed:
-            lease.may_switch_faster = True
+    async with keeper.keep(7, TTL_MS, clock.now_s) as lease, keeper.keep(8, TTL_MS, clock.now_s):
+        if not is_allowed:
+            lease.may_switch_faster = False
         clock.now_s = lease.renew_at_s + late_s
         await keeper._renew(clock.now_s)
-    assert turns_s == [0.001 if is_hurried else usual_s]
+    assert voters.turns_s == [0.001 if is_hurried else usual_s]
     assert sys.getswitchinterval() == usual_s
+
+
+async def test_an_outage_shortens_the_turns_only_until_the_lease_has_lapsed(clock, monkeypatch):
+    monkeypatch.setattr(threading, "active_count", lambda: 96)
+    voters, usual_s = Voters(), sys.getswitchinterval()
+    keeper = LeaseKeeper(voters)
+    async with keeper.keep(7, TTL_MS, clock.now_s, on_revival=list):
+        for pause_s, alive in [(21, None), (21, None), (21, None), (600, (7,)), (21, (7,))]:
+            voters.alive = alive
+            clock.now_s += pause_s
+            await keeper._renew(clock.now_s)
+    assert voters.turns_s == [0.001, 0.001, usual_s, usual_s, 0.001]
