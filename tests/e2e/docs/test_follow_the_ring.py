@@ -311,7 +311,7 @@ def test_a_command_holds_the_member_of_another_server(fleet):
     server = fleet.background("exec python -m http.server --bind 127.0.0.1 8005")
     fleet.wait(5, "up")
     server.kill()
-    fleet.wait(5, "failing")
+    fleet.wait(5, "stopped")  # its port is closed
 
 
 @pytest.mark.full
