@@ -3,7 +3,7 @@
     python -m benchmarks.listeners.routing [--tries 3]
 
 Prints JSON lines: for 300 members of 384 tokens in each ring, for 3,000 of 64, and the ratio of the
-two. Times are processor times, and each figure is a median. Needs Linux.
+two. The two take turns. Times are processor times, and each figure is a median. Needs Linux.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
@@ -25,8 +25,6 @@ from uhashring import HashRing  # type: ignore[import-untyped]
 from benchmarks.listeners.pick import KEYS, START_S, get_node_us, pick_us, show
 from trex_paxos import connect_blocking, open_listener_blocking
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.listeners import BlockingListener
-from trex_paxos.voters.client.blocking import BlockingClient
 
 RINGS = ("app", "cache", "web")
 
@@ -76,60 +74,55 @@ def write_all(write: Callable[[str], object], names: Sequence[str]) -> None:
         list(pool.map(write, names))
 
 
-def losses_s(
-    client: BlockingClient, listener: BlockingListener, names: Sequence[str], tries: int
-) -> list[float]:
-    """The times to read the changes, with a pick after each, when ``names`` leave one by one."""
-    readers = [listener.ring_changes("app") for _ in range(tries)]
-    write_all(client.leave, names)
-    listener.barrier(START_S)
-    times = []
-    for changes in readers:
-        began_s = time.process_time()
-        for change in islice(changes, len(names)):
-            change.after.pick(change.member)
-        times.append(time.process_time() - began_s)
-    return times
-
-
-def measure(config: Path, members: int, tokens: int, tries: int) -> dict[str, list[float]]:
-    """Each figure of each try."""
-    figures: dict[str, list[float]] = defaultdict(list, tokens=[len(RINGS) * members * tokens])
+def measure(members: int, tokens: int, tries: int) -> Iterator[dict[str, float]]:
+    """The figures of each try. At the end, five of six members of one ring leave one by one."""
     names = [f"{ring}/{number}" for ring in RINGS for number in range(members)]
-    with connect_blocking(config, deadline_s=START_S) as client:
-        for ring in RINGS:
-            client.rings.create(ring, prefix=f"{ring}/")
-            client.put(f"ring/{ring}/tokens_per_weight", str(tokens))
-        write_all(client.join, names)
-        for _ in range(tries):
-            one, many = in_new_process(config, 1), in_new_process(config, 32)
-            for name, value in one.items():
-                figures[name].append(value)
-            figures["32_threads_to_one"].append(many["first_picks_s"] / one["first_picks_s"])
-            figures["32_threads_peak_mib"].append(many["peak_mib"])
-        with open_listener_blocking(config, name="router") as listener:
-            listener.wait_ready(START_S)
+    lost = names[: members * 5 // 6]
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        LocalCluster(Path(folder) / "rex", voters=1) as cluster,
+    ):
+        cluster.start_voters()
+        config = cluster.config_path
+        with (
+            connect_blocking(config, deadline_s=START_S) as client,
+            open_listener_blocking(config, name="router") as listener,
+        ):
+            for ring in RINGS:
+                client.rings.create(ring, prefix=f"{ring}/")
+                client.put(f"ring/{ring}/tokens_per_weight", str(tokens))
+            write_all(client.join, names)
+            yield {"tokens": len(names) * tokens, "lost": len(lost)}
+            for _ in range(tries):
+                one, many = in_new_process(config, 1), in_new_process(config, 32)
+                yield one | {"32_threads_to_one": many["first_picks_s"] / one["first_picks_s"]}
+            listener.barrier(START_S)
             peer = HashRing(names[:members])
             for _ in range(5 * tries):
-                figures["pick_to_uhashring"].append(pick_us(listener, KEYS) / get_node_us(peer))
-            figures["losses_s"] = losses_s(client, listener, names[: members * 5 // 6], tries)
-    return figures
+                yield {"pick_to_uhashring": pick_us(listener, KEYS) / get_node_us(peer)}
+            readers = [listener.ring_changes("app") for _ in range(5 * tries)]
+            write_all(client.leave, lost)
+            listener.barrier(START_S)
+            for changes in readers:
+                began_s = time.process_time()
+                for change in islice(changes, len(lost)):
+                    change.after.pick(change.member)
+                yield {"ring_changes_ms": 1000 * (time.process_time() - began_s)}
 
 
 def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tries", type=int, default=3)
-    tries, results = parser.parse_args().tries, []
-    for members, tokens in ((300, 384), (3000, 64)):
-        with (
-            tempfile.TemporaryDirectory() as folder,
-            LocalCluster(Path(folder) / "rex", voters=1) as cluster,
-        ):
-            cluster.start_voters()
-            results.append(measure(cluster.config_path, members, tokens, tries))
-        show(f"{members} members, of which {members * 5 // 6} are lost", **results[-1])
-    small, large = results
+    tries = parser.parse_args().tries
+    small: dict[str, list[float]] = defaultdict(list)
+    large: dict[str, list[float]] = defaultdict(list)
+    for of_small, of_large in zip(measure(300, 384, tries), measure(3000, 64, tries), strict=True):
+        for name in of_small:
+            small[name].append(of_small[name])
+            large[name].append(of_large[name])
+    show("300 members", **small)
+    show("3,000 members", **large)
     show("ratio", **{name: [median(large[name]) / median(small[name])] for name in small})
 
 

@@ -80,7 +80,9 @@ if __name__ == "__main__":  # the parent holds one member for all workers
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop as for Ctrl-C
     with (
         connect_blocking() as client,
-        client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False) as member,
+        client.registered(
+            NAME, address=ADDRESS, check=check, check_timeout_s=5, grace_s=120, wait=False
+        ) as member,
         subprocess.Popen(uvicorn) as server,
     ):
         with suppress(KeyboardInterrupt):

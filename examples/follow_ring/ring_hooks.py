@@ -56,7 +56,9 @@ def when_ready(_server: object) -> None:
     check = f"http://{ADDRESS}/health"
     client = membership.enter_context(connect_blocking())
     member = membership.enter_context(
-        client.registered(NAME, address=ADDRESS, check=check, grace_s=120, wait=False)
+        client.registered(
+            NAME, address=ADDRESS, check=check, check_timeout_s=5, grace_s=120, wait=False
+        )
     )
     gunicorns_handler = signal.getsignal(signal.SIGTERM)
 
