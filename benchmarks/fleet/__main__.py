@@ -13,6 +13,7 @@ import argparse
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -95,6 +96,8 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := [day for day in options.days if day not in ROWS]:
         parser.error(f"there is no day {unknown[0]!r}. Choose from: {', '.join(ROWS)}")
+    if {"cut", "long-cut"}.intersection(options.days) and not shutil.which("nft"):
+        parser.error("the days with a cut need `nft`. Install nftables")
     if options.inside:
         measure(options.version, options.inside, options.days)
         return

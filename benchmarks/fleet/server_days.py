@@ -22,12 +22,14 @@ BUSY_CLIENTS: Final = 6
 
 
 def doctor() -> Figures:
-    """The doctor's exit code, and the codes of its warnings and failures."""
+    """The doctor's exit code, and its warnings and failures. A busy machine causes some."""
     command = ["trex", "doctor", "--json"]
     ran = subprocess.run(command, check=False, capture_output=True, timeout=WAIT_S)
-    objects: list[dict[str, object]] = []
-    json.loads(ran.stdout, object_hook=objects.append)
-    worries = [each.get("code") for each in objects if each.get("level") in ("warn", "bad")]
+    worries = [
+        f"{finding['check']}: {finding['words']}"
+        for finding in json.loads(ran.stdout)
+        if finding["level"] in ("warn", "bad") and finding["check"] != "verdict"
+    ]
     return {"exit_code": ran.returncode, "findings": worries}
 
 
