@@ -168,7 +168,9 @@ def pause_after(took_s: float) -> float:
 
 def shown_state(member: Member) -> str:
     """The state to show for ``member``: the status of a data store's node (such as "current" or
-    "returning"), or the state of any other member (such as "up")."""
+    "returning"), or the state of any other member (such as "up"). A standby is no fault."""
+    if condition_of(member).why == "standby":
+        return "standby"
     return status_of(member) if member.node else member.state
 
 
@@ -426,6 +428,7 @@ MEANING: Final = {
     "up": "It owns ranges of the ring and holds copies of others.",
     "down": "It is known not to work, but **still owns its ranges**: the ring does not move for a "
     "short outage. If it will not come back, let it leave, so that others take over.",
+    "standby": "Its strict check says no, so it gets no requests.",
     "joining": "It owns nothing yet. Once it says that it is up, it takes its ranges; what it will "
     "take is under *moves in progress*.",
     "draining": "It owns nothing any more: others took its ranges. What it still has to hand over "
@@ -493,7 +496,7 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
         f"{count(member.updated_slot)}. {_its_lease(member)}"
     )
     if error := condition_of(member).error:
-        lines.append(f"Its check has failed with: {as_markdown(error)}")
+        lines.append(f"Its error: {as_markdown(error)}")
     if status == "down" and member.node:
         lines.append("If it will not come back, use `trex ring replace` or `trex ring leave`.")
     elif status == "down":

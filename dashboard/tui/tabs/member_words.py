@@ -25,7 +25,7 @@ ROLE_WIDTH: Final = len("first owner")
 
 def up_of_all(counts: Sequence[RingCount], width: int) -> Line:
     """How many members of each ring are up. Rings whose members should be up come first."""
-    line: list[Piece] = [("members up", "dim")]
+    line: list[Piece] = [("  members up", "")]
     for at, each in enumerate(sorted(counts, key=_lacks_members, reverse=True)):
         words = f"   {each.ring or 'default'} {count(each.up)} of {count(each.total)}"
         more = f"   and {count(len(counts) - at)} more"
@@ -40,10 +40,9 @@ def _lacks_members(ring: RingCount) -> bool:
 
 
 def why_down(placement: ShownRing) -> str:
-    """Count the members that are down, except standbys, by reason and by zone. Returns "" if there
-    are none, and for the nodes of a store, which have findings of their own."""
+    """Count the members that are down, by reason and by zone. Returns "" if there are none, and for
+    the nodes of a store, which have findings of their own."""
     down = [placement.members[name] for name, state in placement.not_up.items() if state == "down"]
-    down = [member for member in down if condition_of(member).why != "standby"]
     if not down or placement.has_nodes:
         return ""
     reasons = Counter(condition_of(member).why for member in down).most_common()

@@ -77,10 +77,9 @@ STATES: Final = {
     "joining": ("◌", "note"),
     "up": ("●", "ok"),
     "current": ("●", "ok"),
+    "standby": ("○", ""),
 }
 """The sign and the style of each state of a member or status of a node, the most urgent first."""
-NO_FAULTS: Final = {"starting": ("◌", "warn"), "standby": ("○", "")}
-"""The same for the members that are down while their process may be well."""
 CHECK_FAILS: Final = ("failing", "starting")
 
 COLUMNS: Final = (
@@ -590,7 +589,8 @@ selected. A click on the band selects the first owner there.
         )
         lines = [(cut(head, width), "strong")]
         if condition.error:
-            lines += [(text, "bad") for text in wrap(one_line(condition.error), width, 2)]
+            style = "" if condition.why == "standby" else "bad"
+            lines += [(text, style) for text in wrap(one_line(condition.error), width, 2)]
         found = self._findings.of(placement)
         if found and (reported := found.reports.get(member.id)):
             style = report_style(found.nodes[member.id])
@@ -704,7 +704,8 @@ def _state_cell(member: Member) -> Cell:
     sign, style = STATES.get(state, ("?", ""))
     if state == "down" and (why := condition_of(member).why) != BY_STATE["down"]:
         state = why or state
-        sign, style = NO_FAULTS.get(state, (sign, style))
+    if state == "starting":
+        sign, style = "◌", "warn"
     return f"{sign} {state}", style
 
 

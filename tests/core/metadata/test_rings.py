@@ -547,3 +547,8 @@ def test_a_packed_plan_is_read_back_or_refused():
     for position in ("[2]", "[-1]"):
         with pytest.raises(plans.PlanError):
             plans.plan_of(c.ConfigEntry(plan.key, text.replace("[1]", position), 7))
+
+
+def test_only_a_lack_of_tokens_gets_the_advice_on_tokens():
+    assert specs.with_advice("over 9 members") == "over 9 members"
+    assert specs.with_advice("over 9 tokens of all members").endswith(specs.FEWER_TOKENS)

@@ -11,7 +11,9 @@ import anyio
 import pytest
 
 from tests.dashboard.pictures import assert_picture
+from trex_paxos.dashboard.health.evidence.ring_counts import count_rings
 from trex_paxos.dashboard.tui.app import DashApp
+from trex_paxos.dashboard.tui.feed import last_state
 from trex_paxos.dashboard.tui.replay import open_replay
 
 RECORDINGS = Path(__file__).parents[1] / "recordings"
@@ -47,6 +49,10 @@ async def test_a_recorded_moment_looks_as_kept(tmp_path, name, run, at_ms, size,
     async with app.run_test(size=size) as pilot:
         with anyio.fail_after(90):
             while not app.view.voters or app.view.followed is None:
+                await pilot.pause()
+            state = last_state(app.feed.listener)
+            while app.view.rings.counts != count_rings(state.rings, state.members.values()):
+                app.fold()  # a thread counts the members
                 await pilot.pause()
         app.fold()
         await pilot.press(*keys)
