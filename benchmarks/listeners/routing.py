@@ -100,7 +100,7 @@ def measure(members: int, tokens: int, tries: int) -> Iterator[dict[str, float]]
             peer = HashRing(names[:members])
             for _ in range(5 * tries):
                 yield {"pick_to_uhashring": pick_us(listener, KEYS) / get_node_us(peer)}
-            readers = [listener.ring_changes("app") for _ in range(5 * tries)]
+            readers = [listener.ring_changes("app") for _ in range(tries)]
             write_all(client.leave, lost)
             listener.barrier(START_S)
             for changes in readers:
