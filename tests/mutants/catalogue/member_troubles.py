@@ -3,7 +3,7 @@
 from tests.mutants.tree import one
 
 FILE = "trex_core/monitoring/members.py"
-TEST = "core/monitoring/test_members.py::test_"
+TEST = "core/monitoring/test_member_troubles.py::test_"
 
 MUTANTS = (
     one(
