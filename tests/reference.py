@@ -49,7 +49,7 @@ INTERNAL = {
     "BlockingDriver": "client run",
     "BlockingListener": "revoked vitals",
     "ClusterConfig": "cluster_id_bytes with_seats",
-    "Driver": "behind change_seats lose opened",
+    "Driver": "behind change_seats connections lose opened",
     "HeldClaim": "release",
     "HeldLease": "is_kept logs_loss revocations",
     "Listener": "revoked running vitals",

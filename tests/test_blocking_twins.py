@@ -48,7 +48,9 @@ LEFT_OUT = {
     "BlockingClient": {ASYNCHRONOUS: "driver", INTERNAL: "registered(_on_event)"},
     "BlockingDriver": {
         INTERNAL: "behind change_seats lose opened",
-        "`driver.client` has this plain value": "cluster deadline_s eras round_trip_s uncertain",
+        "`driver.client` has this plain value": (
+            "cluster connections deadline_s eras round_trip_s uncertain"
+        ),
         "a known gap: only BlockingClient watches the connection": "state states",
     },
     "BlockingPartition": {"the function runs in a thread already": "run_in_thread"},
