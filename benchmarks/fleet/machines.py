@@ -71,6 +71,7 @@ class Voters:
                     ["trex-voter", "run", "--id", voter, "--health", f"127.0.0.1:900{voter}"],
                     stdout=log,
                     stderr=log,
+                    start_new_session=True,
                 )
                 for voter in ("1", "2", "3")
             ]
