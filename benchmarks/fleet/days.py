@@ -28,6 +28,12 @@ Figures = Mapping[str, object]
 Place = TypeVar("Place")
 
 
+def write_database(value: str) -> None:
+    """Replace the value in one step, because a worker may be reading it."""
+    Path("database.new").write_text(value)
+    Path("database.new").replace("database")
+
+
 class Fleet:
     """The voters, the machines and the router."""
 
@@ -58,7 +64,7 @@ class Fleet:
 
     def mend(self) -> None:
         """Undo the last day: exactly five machines are members, and no request fails."""
-        Path("database").write_text("old")
+        write_database("old")
         self.keep_only(self.machines)
         for machine in self.machines:
             if not machine.running:
@@ -138,7 +144,7 @@ def absence(fleet: Fleet) -> Figures:
     machine = fleet.machines[0]
     with fleet.router.sending(), unplugged(machine):
         time.sleep(WATCH_S)
-        Path("database").write_text("new")
+        write_database("new")
     fleet.wait_serving([machine])
     with fleet.router.sending() as record:
         time.sleep(WATCH_S)
