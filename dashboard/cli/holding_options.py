@@ -10,17 +10,18 @@ from trex_paxos.dashboard.cli.common import USAGE, end
 UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
-def _seconds(text: str, option: str) -> float:
+def seconds(text: str, option: str) -> float:
+    """The time that ``option`` gives, such as 2m. Any other text is a usage error."""
     from trex_paxos.voters.client.holding.options import SECONDS_MAX
 
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
-    if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
+    if match is None or (time_s := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
         end(USAGE, f"{option}: {text!r} is no usable time. Give one such as 30s, 2m or 1h")
-    return seconds
+    return time_s
 
 
 def _seconds_above_0(text: str, option: str) -> float:
-    return _seconds(text, option) or end(USAGE, f"{option} must be above 0. Give more, or omit it")
+    return seconds(text, option) or end(USAGE, f"{option} must be above 0. Give more, or omit it")
 
 
 def _check(url: str | None, command: str | None) -> object:
@@ -72,5 +73,5 @@ def holding_options(
     if linger is not None:
         if not options:
             end(USAGE, "--linger needs --check, --check-command or --grace. Add one of them")
-        options["linger_s"] = _seconds(linger, "--linger")
+        options["linger_s"] = seconds(linger, "--linger")
     return options

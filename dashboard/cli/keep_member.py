@@ -87,13 +87,10 @@ async def keep_member(
             failure = error
         group.cancel_scope.cancel()
 
-    ends = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
-        ends.append(signal.SIGHUP)
     staying, silence = anyio.CancelScope(), logging.NullHandler()
     LOG.addHandler(silence)  # without a handler, Python would print each event a second time
     try:
-        with anyio.open_signal_receiver(*ends) as signals:
+        with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             async with anyio.create_task_group() as group:
                 group.start_soon(stay)
                 await anext(signals)

@@ -1,13 +1,13 @@
 """Members as a template sees them.
 
 Each program has its own quoting, so no escaping is safe for all files. Instead a template never
-gets a member's text unless that text is one plain word. So no filter or macro can leak other text.
-If the template asks for such text, the member is left out, and the template runs again.
+gets a member's text as a string unless it is one plain word. So no filter or macro can leak other
+text. If the template prints such text, the member is left out, and the template runs again.
 """
 
 from __future__ import annotations
 
-import re
+import zlib
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final, TypeAlias
@@ -17,12 +17,30 @@ from jinja2 import Undefined, UndefinedError
 from trex_paxos.core.addresses import is_address, is_ipv6, kept, split_port, why_no_host, with_port
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import own_attributes
+from trex_paxos.dashboard.render.words import NO_WORD, UnsafeText, guarded
 
-_WORD: Final = re.compile(r"[A-Za-z0-9_/]([A-Za-z0-9_/.:@+-]{0,254}[A-Za-z0-9_/])?")
-_NO_WORD: Final = "is not one word of ASCII letters, digits and _/.:@+-"
+NUMBER_MAX: Final = 999_999
+"""HAProxy's consistent hash uses only 20 bits of a server's id."""
 
 LeaveOut: TypeAlias = Callable[[str], object]
 """Leaves one member out of the file. The argument is the reason."""
+
+
+class Roster:
+    """What is noted about the members while one text is made."""
+
+    def __init__(self) -> None:
+        self.left_out: dict[str, str] = {}
+        self.leave_out_last: Callable[[], object] = lambda: None
+        """Leaves out the member whose unsafe text was read last."""
+        self._numbered: dict[int, str] = {}
+
+    def number_of(self, member_id: str) -> int:
+        """A hash of the id. If another member has that number, the next free one."""
+        number = zlib.crc32(member_id.encode()) % NUMBER_MAX + 1
+        while self._numbered.setdefault(number, member_id) != member_id:
+            number = number % NUMBER_MAX + 1
+        return number
 
 
 class Absent(Undefined):
@@ -49,17 +67,19 @@ class Absent(Undefined):
 class _Guarded(Mapping[str, object]):
     """A mapping of a member's text. The sandbox hides names that begin with an underscore."""
 
-    def __init__(self, member: Member, leave_out: LeaveOut) -> None:
+    def __init__(self, member: Member, roster: Roster) -> None:
         self._member = member
-        self._leave_out = leave_out
+        self._roster = roster
+        self._leave_out = partial(roster.left_out.setdefault, member.id)
 
-    def _word(self, what: str, text: str | None) -> str | Absent:
+    def _word(self, what: str, text: str | None) -> str | UnsafeText | Absent:
         if not text:
             return Absent(f"it has no {what}", self._leave_out)
-        if _WORD.fullmatch(text):
-            return text
-        self._leave_out(f"its {what} {_NO_WORD}")
-        return ""
+        leave_out = partial(self._leave_out, f"its {what} {NO_WORD}")
+        word = guarded(text, leave_out)
+        if isinstance(word, UnsafeText):
+            self._roster.leave_out_last = leave_out
+        return word
 
     def get(self, name: str, default: object = Undefined) -> object:
         value = self[name]
@@ -100,8 +120,10 @@ class TemplateMember(_Guarded):
                 return self._word(name, getattr(member, name))
             case "weight":
                 return member.weight
+            case "number":  # not in __iter__: it is no part of the member's own data
+                return self._roster.number_of(member.id)
             case "attributes":
-                return _Attributes(member, self._leave_out)
+                return _Attributes(member, self._roster)
             case "address" | "host" | "ip" | "port":
                 parts = _address_parts(member.address or "")
                 if not parts:

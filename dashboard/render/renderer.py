@@ -6,15 +6,19 @@ import asyncio
 import errno
 import logging
 import math
+import os
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
 import anyio
 
 from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.dashboard.render.options import RenderError
 from trex_paxos.dashboard.render.target import TargetFile
-from trex_paxos.dashboard.render.template import Facts, FileTemplate, RenderError
+from trex_paxos.dashboard.render.template import Facts, FileTemplate
+from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.render")
@@ -26,6 +30,9 @@ ARRIVAL_WAIT_S_MAX: Final = 3.0
 """The same if members only join or come up. No request fails while those wait."""
 RETRY_S_MIN: Final = 1.0
 RETRY_S_MAX: Final = 30.0
+LOOK_S: Final = 5.0
+"""A deleted file is noticed within this time."""
+NOT_YET: Final = "it waits for the voters, or for the end of its first commands"
 
 
 class Burst:
@@ -49,25 +56,51 @@ def _is_arrival(change: Change) -> bool:
 
 
 class Renderer:
-    """Keeps ``target`` up to date with what a source reports."""
+    """Keeps ``target`` up to date with what a source reports. After a change of the file and
+    its ``then``, nothing is done for ``pause_s``."""
 
-    def __init__(self, template: FileTemplate, target: TargetFile) -> None:
+    def __init__(self, template: FileTemplate, target: TargetFile, pause_s: float = 0.0) -> None:
         self._template = template
         self._target = target
+        self._pause_s = pause_s
         self._facts: Callable[[], Facts] | None = None
         self._burst = Burst()
         self._next_s = 0.0
         """When the next turn is due, even without a change."""
         self._woken = asyncio.Event()
         self._troubles: dict[str, str] = {}
+        self._has_tried = False
+        self._meanwhile: dict[tuple[str, str], Change] | None = None
+        """The changes that come while the template runs. Only its end shows which ones matter."""
+
+    @property
+    def error(self) -> str:
+        """Why the file or its program is not up to date; empty if the last try has succeeded."""
+        troubles = ". ".join(filter(None, self._troubles.values()))
+        return troubles or ("" if self._has_tried else NOT_YET)
 
     def begin(self, facts: Callable[[], Facts]) -> None:
         """The whole state is known and confirmed. From now on, ``facts`` gives the newest state."""
         self._facts, self._next_s = facts, 0.0
         self._woken.set()
 
+    def read_again(self, template: Path) -> None:
+        """Take up a changed template, and compare the file. A faulty template is not used."""
+        try:
+            self._template.read_again(template)
+        except RenderError as error:
+            why = f"{error}. The old template stays in use"
+            self._log(logging.ERROR, "render.template.refused", why=why)
+        else:
+            self._log(logging.INFO, "render.template.read")
+        self._next_s = 0.0
+        self._woken.set()
+
     def changed(self, changes: Iterable[Change]) -> None:
         """The state has got these changes."""
+        if self._meanwhile is not None:
+            self._meanwhile.update(((each.kind, each.key), each) for each in changes)
+            return
         for change in filter(self._template.depends_on, changes):
             self._burst.add(change, anyio.current_time())
             self._woken.set()
@@ -78,30 +111,37 @@ class Renderer:
             self._log(logging.INFO, "render.cluster.found")
         self._report("render.cluster.lost", why)
 
-    async def write(self, facts: Facts) -> None:
-        """Bring the file up to date. Raises :class:`RenderError` and ``OSError``."""
+    async def write(self, facts: Facts) -> bool:
+        """Bring the file up to date. True if it has changed. Raises :class:`RenderError` and
+        ``OSError``."""
+        text = await self._text(facts)
+        if has_changed := await self._target.write(text):
+            self._log(logging.INFO, "render.file.written", slot=facts.slot)
+        return has_changed
+
+    async def _text(self, facts: Facts) -> bytes:
         known = self._template.left_out
+        self._meanwhile = {}
         try:
-            text = self._template.text(facts)
+            return await call_aside(partial(self._template.text, facts))
         finally:
+            changes, self._meanwhile = self._meanwhile, None
+            self.changed(changes.values())
             for member, why in sorted(self._template.left_out.items() - known.items()):
                 self._log(logging.WARNING, "render.member.omitted", member=member, why=why)
-        if await self._target.write(text):
-            self._log(logging.INFO, "render.file.written", slot=facts.slot)
 
-    async def reload(self) -> None:
-        """Run ``--then`` if it is owed. Raises :class:`RenderError` and ``OSError``."""
-        if await self._target.reload():
+    async def reload(self) -> bool:
+        """Run ``--then`` if it is owed. True if it has run. Raises :class:`RenderError` and
+        ``OSError``."""
+        if has_run := await self._target.reload():
             self._log(logging.INFO, "render.then.succeeded")
+        return has_run
 
     async def run(self) -> NoReturn:
         """Write and reload whenever that is due."""
         retry_s = RETRY_S_MIN
         while True:
-            while (due_s := min(self._next_s, self._burst.due_s)) > anyio.current_time():
-                self._woken.clear()
-                with anyio.CancelScope(deadline=due_s):
-                    await self._woken.wait()
+            await self._wait_until_due()
             self._burst, self._next_s = Burst(), math.inf
             if await self._turn():
                 retry_s = RETRY_S_MIN
@@ -109,22 +149,39 @@ class Renderer:
                 self._next_s = min(self._next_s, anyio.current_time() + retry_s)
                 retry_s = min(2 * retry_s, RETRY_S_MAX)
 
+    async def _wait_until_due(self) -> None:
+        while (due_s := min(self._next_s, self._burst.due_s)) > anyio.current_time():
+            self._woken.clear()
+            is_idle = due_s == math.inf
+            with anyio.move_on_after(LOOK_S if is_idle else due_s - anyio.current_time()) as wait:
+                await self._woken.wait()
+            if is_idle and wait.cancelled_caught and await self._is_missing():
+                return
+
+    async def _is_missing(self) -> bool:
+        return not await call_aside(partial(os.path.exists, self._target.path))
+
     async def _turn(self) -> bool:
         """True if nothing has failed."""
         why_kept = why_owed = ""
+        facts, has_acted = self._facts, False
         try:
-            if self._facts is not None:
-                await self.write(self._facts())
+            if facts is not None:
+                has_acted = await self.write(facts())
         except RenderError as error:
             why_kept = str(error)
         except OSError as error:
             why_kept = why_unwritten(self._target.path, error)
         self._report("render.file.kept", why_kept)
         try:
-            await self.reload()  # also after a failure: the last good file may still need that
+            # Also after a failure: the last good file may still need that.
+            has_acted |= await self.reload()
         except (RenderError, OSError) as error:
             why_owed = str(error)
         self._report("render.then.failed", why_owed)
+        self._has_tried = facts is not None
+        if has_acted or why_owed:
+            await anyio.sleep(self._pause_s)
         return not (why_kept or why_owed)
 
     def _report(self, event: str, why: str) -> None:
@@ -142,4 +199,6 @@ def why_unwritten(path: Path, error: OSError) -> str:
     why = f"{path} cannot be written: {error.strerror or error}"
     if error.errno in (errno.EACCES, errno.EPERM):
         why += ". Run as a user who has the file's owner and group, and may write to its folder"
+    elif error.errno == errno.EBUSY:
+        why += ". A file that is mounted alone cannot be replaced. Mount its folder instead"
     return why

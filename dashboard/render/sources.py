@@ -49,13 +49,13 @@ class Source(Protocol):
         """A block that begins with a confirmed state. Raises Unavailable after ``deadline_s``."""
 
     def facts(self) -> Facts:
-        """The newest state. It is valid until the next ``await``."""
+        """The newest state. It never changes, so a thread may read it."""
 
     async def next_delivery(self) -> Delivery:
         """Wait for changes. A call that is cancelled loses nothing."""
 
-    async def check(self) -> None:
-        """Raise Unavailable if the state is old."""
+    async def check(self) -> bool:
+        """Raise Unavailable if the state is old. True if it has changed without a delivery."""
 
 
 async def follow(source: Source, renderer: Renderer) -> NoReturn:
@@ -71,7 +71,8 @@ async def follow(source: Source, renderer: Renderer) -> NoReturn:
                 while True:
                     with anyio.move_on_after(OLD_S):
                         await _pass_on(source, renderer)
-                    await source.check()
+                    if await source.check():
+                        renderer.begin(source.facts)
         except (TrexError, ConfigError) as error:
             if not has_begun and not isinstance(error, Unavailable):
                 raise
@@ -102,17 +103,20 @@ async def own_listener(
     options = ListenerOptions(helps=False, reports=reports)
     try:
         async with open_listener(cluster, credentials, name=name, options=options) as listener:
-            yield _ListenerSource(listener)
+            yield ListenerSource(listener)
     except SourceError as error:
         raise ConfigError(str(error)) from error
 
 
-class _ListenerSource:
+class ListenerSource:
+    """A :class:`Source` that reads a listener of this process."""
+
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
 
     @asynccontextmanager
     async def following(self, deadline_s: float) -> AsyncIterator[None]:
+        """See :class:`Source`."""
         try:
             await self._listener.wait_ready(deadline_s)
         except TimeoutError as error:
@@ -124,15 +128,19 @@ class _ListenerSource:
         yield
 
     def facts(self) -> Facts:
+        """See :class:`Source`."""
         view = self._listener.last_known()
         return Facts(view.applied, view.state.config, view.state.members, view.state.rings)
 
     async def next_delivery(self) -> Delivery:
+        """See :class:`Source`."""
         return await anext(self._changes)
 
-    async def check(self) -> None:
+    async def check(self) -> bool:
+        """See :class:`Source`."""
         if (self._listener.status.age_s or 0) > OLD_S:
             raise Unavailable(_OLD)
+        return False
 
 
 class _ReadableRings(msgspec.Struct):
@@ -207,11 +215,11 @@ class PortSource:
 
     def facts(self) -> Facts:
         """See :class:`Source`."""
-        config = self._rows["config"]
+        config, members = dict(self._rows["config"]), dict(self._rows["member"])
         # A limit on reading may hide the keys that define the rings.
         is_limited = "default" not in self._readable
         rings = self._readable if is_limited else specs_in(config, config)
-        return Facts(self._watch.slot, config, self._rows["member"], rings, is_limited)
+        return Facts(self._watch.slot, config, members, rings, is_limited)
 
     async def next_delivery(self) -> Delivery:
         """See :class:`Source`."""
@@ -228,13 +236,14 @@ class PortSource:
             else:
                 rows[change.key] = change.new
 
-    async def check(self) -> None:
+    async def check(self) -> bool:
         """See :class:`Source`."""
-        address = self._address
+        address, before = self._address, self._readable
         try:
             self._readable = await self._ask_rings(address, "local", ANSWER_S)
         except (OSError, NotNowError) as error:
             raise Unavailable(f"{address.text}: {in_plain_words(error, address)}") from error
+        return self._readable != before
 
 
 def _listed(failures: dict[str, Exception]) -> str:

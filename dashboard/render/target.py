@@ -7,38 +7,56 @@ import fcntl
 import os
 import signal
 import subprocess
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import anyio
 
-from trex_paxos.dashboard.render.template import RenderError
+from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
+from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.durable import move_whole, sync_path, write_whole
 from trex_paxos.runtime.portable import sync_file
 
 POLL_S: Final = 0.01
+LAST_CHANCE_S: Final = 0.5
 STANDARD_ERROR: Final = 2
+T = TypeVar("T")
+
+
+async def on_disk(work: Callable[[], T]) -> T:
+    """Do ``work`` in a thread. A cancellation waits for it, so that no write outlasts the lock."""
+    with anyio.CancelScope(shield=True):
+        result = await call_aside(work)
+    return result  # noqa: RET504 - for mypy, a cancel scope may skip a return
 
 
 class TargetFile:
-    """The only writer of the file at ``path``, until closed. Each command gets ``deadline_s``.
-    Raises ``OSError`` and :class:`RenderError`."""
+    """The only writer of the file of ``options``, until closed. Raises ``OSError`` and
+    :class:`RenderError`."""
 
-    def __init__(self, path: Path, check: str | None, then: str | None, deadline_s: float) -> None:
-        if path.exists() and not path.is_file():
+    def __init__(self, options: FileOptions) -> None:
+        if options.to.exists() and not options.to.is_file():
             raise FileExistsError(errno.EEXIST, "it is no regular file")
-        self.path: Final = Path(os.path.realpath(path))  # so a symbolic link stays a link
-        self._check = check
-        self._then = then
-        self._deadline_s = deadline_s
+        self.path: Final = Path(os.path.realpath(options.to))  # so a symbolic link stays a link
+        self._options = options
+        self._draft = self._beside("new")
         # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
-        self._note = os.open(self._beside("trex"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        self._note = self._locked_note()
+        self._is_owed = os.fstat(self._note).st_size > 0
+
+    def _locked_note(self) -> int:
+        note = os.open(self._beside("trex"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
         try:
-            fcntl.flock(self._note, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(note, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            self.close()
-            raise RenderError(f"another `trex render` writes {path}. Stop that one first") from None
+            os.close(note)
+            raise RenderError(
+                f"another `trex render` or an agent writes {self._options.to}. Stop that one first"
+            ) from None
+        return note
 
     def close(self) -> None:
         """Let another process write the file."""
@@ -50,53 +68,100 @@ class TargetFile:
 
     async def write(self, text: bytes) -> bool:
         """Replace the file if ``text`` passes the check. False if the text is not new."""
+        await on_disk(self._keep_lock)
+        try:
+            if not await on_disk(partial(self._write_draft, text)):
+                return False
+            await self._check_draft()
+            await on_disk(self._replace)
+        finally:
+            await on_disk(partial(self._draft.unlink, missing_ok=True))
+        return True
+
+    def _keep_lock(self) -> None:
+        """Make the note again if it was deleted, as with all files of its folder."""
+        if os.fstat(self._note).st_nlink == 0:
+            deleted, self._note = self._note, self._locked_note()
+            os.close(deleted)
+            self._set_owed(is_owed=self._is_owed)
+
+    def _set_owed(self, *, is_owed: bool) -> None:
+        os.ftruncate(self._note, int(is_owed))
+        self._is_owed = is_owed
+
+    def _write_draft(self, text: bytes) -> bool:
         old = self.path.stat() if self.path.is_file() else None
         if old is not None and self.path.read_bytes() == text:
             return False
-        draft = self._beside("new")
-        try:
-            write_whole(draft, [text], mode=0o600 if old else 0o666, like=old, only_writer=True)
-            if self._check:
-                await self._run("--check", self._check, draft)
-            if self._then:
-                os.ftruncate(self._note, 1)
-                sync_file(self._note)
-                sync_path(self.path.parent)
-            move_whole(draft, self.path)
-        finally:
-            draft.unlink(missing_ok=True)
+        write_whole(self._draft, [text], mode=0o600 if old else 0o666, like=old, only_writer=True)
         return True
+
+    async def _check_draft(self) -> None:
+        try:
+            if self._options.check:
+                await self._run("--check", self._options.check, self._draft)
+        except RenderError as error:
+            if self._options.has_blind_check:
+                raise RenderError(f"{error}. {BLIND_CHECK}") from None
+            raise
+
+    def _replace(self) -> None:
+        was_owed = self._is_owed
+        if self._options.then:
+            self._set_owed(is_owed=True)
+            sync_file(self._note)
+            sync_path(self.path.parent)
+        try:
+            move_whole(self._draft, self.path)
+        except OSError:
+            if self._draft.exists():  # the file is unchanged
+                self._set_owed(is_owed=was_owed)
+            raise
 
     async def reload(self) -> bool:
         """Run ``then`` unless it has succeeded since the last change. True if it has run."""
-        if not self._then or not os.fstat(self._note).st_size:
+        if not self._options.then or not self._is_owed:
             return False
-        await self._run("--then", self._then, self.path)
-        os.ftruncate(self._note, 0)
+        await self._run("--then", self._options.then, self.path)
+        await on_disk(partial(self._set_owed, is_owed=False))
         return True
 
     async def _run(self, flag: str, command: str, file: Path) -> None:
+        deadline_s = self._options.deadline_s
+        await anyio.lowlevel.checkpoint()  # after a cancellation, start nothing
         # No pipes: a daemon that the command starts would keep them open.
         process = subprocess.Popen(  # noqa: ASYNC220, S602
             command,
             shell=True,
+            cwd=self._options.folder,
             stdin=subprocess.DEVNULL,
             stdout=STANDARD_ERROR,
             env={**os.environ, "TREX_FILE": str(file)},
             start_new_session=True,
         )
         try:
-            with anyio.move_on_after(self._deadline_s):
-                while process.poll() is None:
-                    await anyio.sleep(POLL_S)
+            with anyio.move_on_after(deadline_s):
+                await _end_of(process)
+        except anyio.get_cancelled_exc_class():
+            # A `then` that is killed must run again, so a quick one may end first.
+            with anyio.move_on_after(LAST_CHANCE_S, shield=True):
+                await _end_of(process)
+            if process.poll() != 0:
+                raise
         finally:
             if (code := process.poll()) is None:
-                with suppress(ProcessLookupError, PermissionError, subprocess.TimeoutExpired):
+                with suppress(ProcessLookupError, PermissionError):
                     os.killpg(process.pid, signal.SIGKILL)
-                    process.wait(timeout=1)
+                with anyio.move_on_after(1, shield=True):
+                    await _end_of(process)
         if code is None:
             raise RenderError(
-                f"{flag} was killed after {self._deadline_s:g} s. For more time, raise --deadline"
+                f"{flag} was killed after {deadline_s:g} s. For more time, raise --deadline"
             )
         if code != 0:
             raise RenderError(f"{flag} ended with {code}")
+
+
+async def _end_of(process: subprocess.Popen[bytes]) -> None:
+    while process.poll() is None:
+        await anyio.sleep(POLL_S)

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
+import os
 import traceback
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
-from typing import NamedTuple
+from pathlib import Path
+from typing import Final, NamedTuple
 
-from jinja2 import StrictUndefined, TemplateSyntaxError, Undefined
+from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined
 from jinja2.sandbox import SandboxedEnvironment
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
-from trex_paxos.dashboard.render.members import Absent, TemplateMember
+from trex_paxos.dashboard.render.members import Absent, Roster, TemplateMember
+from trex_paxos.dashboard.render.options import FileOptions, RenderError
 from trex_paxos.dashboard.render.silent_rings import SilentRings
+from trex_paxos.dashboard.render.words import FILTERS, UnsafeText
+from trex_paxos.runtime.files import read_file
 
-
-class RenderError(Exception):
-    """The file or its program is not up to date. The text says why."""
+TEMPLATE_BYTES_MAX: Final = 4 << 20
 
 
 class Facts(NamedTuple):
@@ -39,24 +41,27 @@ class _Reads:
 
     def __init__(self) -> None:
         self.keys: set[str] = set()
-        self.lists_keys = False
+        self.key_prefixes = {SETTING_PREFIX}
         self.prefixes: set[str] = set()
         self.serving_rings: set[str] = set()
 
 
 class _Keys(Mapping[str, object]):
-    """The ``config`` of a template."""
+    """The keys that begin with ``prefix``, by the rest of their names."""
 
-    def __init__(self, entries: Mapping[str, ConfigEntry], reads: _Reads) -> None:
+    def __init__(self, entries: Mapping[str, ConfigEntry], reads: _Reads, prefix: str) -> None:
         self._entries = entries
         self._reads = reads
+        self._prefix = str(prefix)
 
-    def __contains__(self, key: object) -> bool:
-        self._reads.keys.add(str(key))
+    def __contains__(self, name: object) -> bool:
+        key = f"{self._prefix}{name}"
+        self._reads.keys.add(key)
         return key in self._entries
 
-    def __getitem__(self, key: str) -> object:
-        if key not in self:
+    def __getitem__(self, name: str) -> object:
+        key = f"{self._prefix}{name}"
+        if name not in self:
             return StrictUndefined(f"there is no key {key!r}. Put the key, or give a default")
         entry = self._entries[key]
         if isinstance(entry, BytesEntry):
@@ -67,45 +72,97 @@ class _Keys(Mapping[str, object]):
         return self[key] if key in self or default is Undefined else default
 
     def __iter__(self) -> Iterator[str]:
-        self._reads.lists_keys = True
-        return iter(sorted(self._entries))
+        self._reads.key_prefixes.add(self._prefix)
+        keys = sorted(key for key in self._entries if key.startswith(self._prefix))
+        return (key.removeprefix(self._prefix) for key in keys)
 
     def __len__(self) -> int:
-        self._reads.lists_keys = True
-        return len(self._entries)
+        return sum(1 for _ in self)
 
     def __repr__(self) -> str:
         return repr(dict(self))
 
 
+class _Variables(dict[str, object]):
+    """The ``var`` of a template."""
+
+    def __missing__(self, name: str) -> Undefined:
+        return StrictUndefined(f"there is no variable {name!r}. Give it with --var")
+
+    def get(self, name: str, default: object = Undefined) -> object:
+        return self[name] if name in self or default is Undefined else default
+
+
+def load_template(options: FileOptions) -> FileTemplate:
+    """The template of ``options``. Raises :class:`RenderError`."""
+    path = options.template
+    return FileTemplate(_read(path), str(path), allow_empty=options.allow_empty, var=options.var)
+
+
+def _read(path: Path) -> str:
+    try:
+        return read_file(path, TEMPLATE_BYTES_MAX).decode("utf-8-sig")
+    except OSError as error:
+        raise RenderError(f"{path} cannot be read: {error.strerror or error}") from error
+    except UnicodeDecodeError:
+        raise RenderError(f"{path} is not text in UTF-8") from None
+
+
+def _compiled(source: str, name: str) -> Template:
+    sandbox = SandboxedEnvironment(undefined=StrictUndefined, keep_trailing_newline=True)
+    sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
+    sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
+    sandbox.filters.update(FILTERS)
+    try:
+        return sandbox.from_string(source)
+    except TemplateSyntaxError as error:
+        raise RenderError(f"{name}, line {error.lineno}: {error.message}") from error
+    except (SyntaxError, RecursionError) as error:  # Python's own limits
+        raise RenderError(f"{name} cannot be compiled: {error}") from error
+
+
 class FileTemplate:
     """The template ``source``, which errors call ``name``. Raises :class:`RenderError`."""
 
-    def __init__(self, source: str, name: str, *, allow_empty: bool = False) -> None:
-        sandbox = SandboxedEnvironment(undefined=StrictUndefined, keep_trailing_newline=True)
-        sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
-        sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
-        try:
-            self._template = sandbox.from_string(source)
-        except TemplateSyntaxError as error:
-            raise RenderError(f"{name}, line {error.lineno}: {error.message}") from error
+    def __init__(
+        self,
+        source: str,
+        name: str,
+        *,
+        allow_empty: bool = False,
+        var: Mapping[str, str] | None = None,
+    ) -> None:
+        self._template = self._newest = _compiled(source, name)
+        self._var = var or {}
         self._name = name
         self._allow_empty = allow_empty
         self._reads = _Reads()
         self._silent_rings = SilentRings()
-        self.left_out: dict[str, str] = {}
+        self._roster = Roster()
+        self._by_ring: dict[str, list[Member]] = {}
+
+    @property
+    def left_out(self) -> dict[str, str]:
         """The members that the last text lacks, each with the reason."""
+        return self._roster.left_out
+
+    def read_again(self, path: Path) -> None:
+        """Make the next text from the template at ``path``. Raises :class:`RenderError`."""
+        if not os.path.isfile(path):  # noqa: PTH113 - it raises nothing
+            raise RenderError(f"{path} is missing, or is a pipe, which can be read only once")
+        self._newest = _compiled(_read(path), self._name)
 
     def depends_on(self, change: Change) -> bool:
         """True if ``change`` may alter the last result of :meth:`text`."""
         reads, key = self._reads, change.key
         if change.kind == "config":
-            return reads.lists_keys or key in reads.keys or key.startswith(SETTING_PREFIX)
+            return key in reads.keys or key.startswith(tuple(reads.key_prefixes))
         return change.kind == "member" and key.startswith(tuple(reads.prefixes))
 
     def text(self, facts: Facts) -> bytes:
         """The content of the file. Raises :class:`RenderError`."""
-        self._reads, self.left_out = _Reads(), {}
+        self._template = self._newest  # another thread may call read_again meanwhile
+        self._reads, self._roster, self._by_ring = _Reads(), Roster(), {}
         while True:  # each further run has fewer members
             known = len(self.left_out)
             try:
@@ -114,11 +171,15 @@ class FileTemplate:
                     self._refuse_filtered_out(facts, text)
                     return text
             except Exception as error:  # a template can raise anything
+                if len(self.left_out) == known and UnsafeText.__name__ in str(error):
+                    self._roster.leave_out_last()  # Python has refused its text for a string
                 if len(self.left_out) == known:
                     raise RenderError(f"{self._place_of(error)}: {error}") from error
 
     def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
         """A list is also empty if the template's own filter, say for a zone, leaves no member."""
+        if self._allow_empty:
+            return
         for ring in sorted(self._reads.serving_rings):
             without = None
             with suppress(Exception):  # a template that fails without members has used them
@@ -137,8 +198,17 @@ class FileTemplate:
             self._reads.serving_rings.add(ring)
             return self._listed(found, f"serving({ring!r})")
 
-        config = _Keys(facts.config, self._reads)
-        text = self._template.render(members=members, serving=serving, config=config)
+        def keys(prefix: str) -> _Keys:
+            return _Keys(facts.config, self._reads, prefix)
+
+        text = self._template.render(
+            members=members,
+            serving=serving,
+            rings=lambda: list(facts.rings),
+            config=keys(""),
+            keys=keys,
+            var=_Variables(self._var),
+        )
         if not text.strip():
             self._refuse_empty("the text")
         return text.encode()
@@ -153,12 +223,15 @@ class FileTemplate:
         if name != "" and name not in rings:
             raise RenderError(no_ring(name))
         self._reads.prefixes.add(rings[name].prefix if name else "")
-        found = [each for each in facts.members.values() if ring_name_of(rings, each.id) == name]
+        if not self._by_ring:
+            for member in facts.members.values():
+                self._by_ring.setdefault(ring_name_of(rings, member.id), []).append(member)
+        found = self._by_ring.get(name, [])
         return self._silent_rings.whole(name, found)
 
     def _listed(self, members: Iterable[Member], call: str) -> list[TemplateMember]:
         listed = [
-            TemplateMember(member, partial(self.left_out.setdefault, member.id))
+            TemplateMember(member, self._roster)
             for member in sorted(members, key=lambda member: member.id)
             if member.id not in self.left_out
         ]
@@ -182,6 +255,8 @@ def _for_json(value: object) -> object:
         return None
     if isinstance(value, Undefined):
         return str(value)  # raises the error that names what is missing
+    if isinstance(value, UnsafeText):
+        return str(value)  # leaves the member out
     if isinstance(value, Mapping):
         return dict(value)
     raise TypeError(f"tojson cannot write a {type(value).__name__}. Put `| list` before it")

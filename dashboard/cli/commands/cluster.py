@@ -26,6 +26,7 @@ from trex_paxos.dashboard.cli.common import (
     reports_errors,
     say,
 )
+from trex_paxos.dashboard.cli.hangup import outlast_hangup_without_terminal
 
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
@@ -409,6 +410,8 @@ def status(
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service.
     """
+    if watch:
+        outlast_hangup_without_terminal()
     if watch and call.groups:
         from trex_paxos.add_ons import load_add_on
 

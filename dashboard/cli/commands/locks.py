@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from trex_paxos.dashboard.cli.common import REFUSED, Call, Rows, end, if_readable, on_cluster
+from trex_paxos.dashboard.cli.hangup import outlast_hangup
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
@@ -195,6 +196,7 @@ async def lease_grant(
         done = await client.grant(ttl_ms)
         call.show([{"lease": done.slot, "ttl_ms": ttl_ms}])
         return
+    outlast_hangup()
     try:
         async with client.lease(ttl_ms) as held:
             call.show([{"lease": held.id, "ttl_ms": ttl_ms}])

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.cli.common import (
     on_cluster,
     say,
 )
+from trex_paxos.dashboard.cli.hangup import outlast_hangup
 from trex_paxos.dashboard.cli.holding_options import holding_options
 from trex_paxos.dashboard.cli.keep_member import keep_member
 
@@ -286,6 +287,8 @@ def members_join(
         await warn()
         return [{"member": member, "slot": done.slot}]
 
+    if keep:
+        outlast_hangup()
     call.run(join)
 
 

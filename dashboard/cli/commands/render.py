@@ -5,10 +5,11 @@ from __future__ import annotations
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from trex_paxos.dashboard.cli.commands.members import attributes
 from trex_paxos.dashboard.cli.common import (
     BROKEN,
     INTERRUPTED,
@@ -19,14 +20,15 @@ from trex_paxos.dashboard.cli.common import (
     end,
     on_cluster,
 )
+from trex_paxos.dashboard.cli.hangup import drop_closed_terminal, outlast_hangup
+from trex_paxos.dashboard.cli.holding_options import seconds
 
 if TYPE_CHECKING:
+    from trex_paxos.dashboard.render.options import FileOptions
     from trex_paxos.dashboard.render.renderer import Renderer
     from trex_paxos.dashboard.render.sources import Source
 
 app = typer.Typer()
-
-TEMPLATE_BYTES_MAX: Final = 4 << 20
 
 
 @app.command()
@@ -57,6 +59,21 @@ def render(
             "also after a restart.",
         ),
     ] = None,
+    pause: Annotated[
+        str,
+        typer.Option(
+            "--pause", envvar="TREX_RENDER_PAUSE", metavar="TIME",
+            help="After a change of FILE and its --then, wait this long before the next, such as "
+            "5s. Add the same time to the --linger of each holder.",
+        ),
+    ] = "0s",
+    var: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--var", envvar="TREX_RENDER_VAR", metavar="NAME=VALUE",
+            help="Text that the template reads as `var.NAME`; can be repeated.",
+        ),
+    ] = None,
     via: ViaPorts = None,
     allow_empty: Annotated[
         bool,
@@ -69,39 +86,57 @@ def render(
     """Keep a file up to date with members and keys, from a Jinja2 template.
 
     The template sees `serving(RING)`, the members that get requests; `members(RING)`, all of them;
-    and `config`, the value of each key. Members are sorted by id, and have id, address, host, port,
-    ip (the host, unless that is a name), zone, weight, state and attributes.
+    `rings()`, the names of the rings; `config`, the value of each key; and `keys(PREFIX)`, those
+    below a prefix. Members are sorted by id, and have id, address, host, port, ip (the host, unless
+    that is a name), zone, weight, state, attributes and number (a hash of the id).
 
-    A member is left out, with a warning, if the template reads text of it that is not one plain
-    word, or prints a field that it lacks. The values of keys are written as they are.
+    A member is left out, with a warning, if the template prints text of it that is not one plain
+    word, or a field that it lacks. Keys and variables are written as they are.
+
+    SIGHUP makes the command read TEMPLATE again.
 
     After any error the last good file stays. --deadline limits each command, and the wait of --once
     for the cluster. --once ends with 1 if the template or a command fails, with 3 if the file
     cannot be written, and with 4 if the voters do not confirm the state.
     """
-    for flag, command in (("--check", check), ("--then", then)):
-        if command is not None and not command.strip():
-            end(USAGE, f"{flag} is empty. Give a command, or omit {flag}")
+    if not once:
+        outlast_hangup()
+    import logging
+
     import anyio
 
+    from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
     from trex_paxos.dashboard.render.renderer import LOG, Renderer, why_unwritten
     from trex_paxos.dashboard.render.target import TargetFile
-    from trex_paxos.dashboard.render.template import FileTemplate, RenderError
+    from trex_paxos.dashboard.render.template import load_template
     from trex_paxos.runtime.aio.loop_thread import loop_options
     from trex_paxos.runtime.files import is_standard
-    from trex_paxos.runtime.logs import log_to_stderr
+    from trex_paxos.runtime.logs import log_event, log_to_stderr
     from trex_paxos.runtime.process import only
 
     if is_standard(to):
         end(USAGE, "--to needs a file, because the file is replaced whole. Give a path")
+    options = FileOptions(
+        template,
+        to,
+        check,
+        then,
+        allow_empty,
+        var=attributes(var, "--var") or {},
+        pause_s=seconds(pause, "--pause"),
+        deadline_s=call.deadline_s,
+    )
     try:
-        parsed = FileTemplate(_read(template), str(template), allow_empty=allow_empty)
-        if to.exists() and template.exists() and to.samefile(template):
-            end(USAGE, "--to names the template itself. Give another file")
+        if why := options.why_unusable():
+            end(USAGE, why)
+        parsed = load_template(options)
         source = _source(call, via, to, once=once)
-        with closing(TargetFile(to, check, then, call.deadline_s)) as target:
+        with closing(TargetFile(options)) as target:
             log_to_stderr(LOG)
-            work = partial(_run, source, Renderer(parsed, target), once, call.deadline_s)
+            if options.has_blind_check:  # no error, because a script may read the variable itself
+                fields = {"file": str(target.path), "why": BLIND_CHECK}
+                log_event(LOG, logging.WARNING, "render.check.doubted", fields)
+            work = partial(_run, source, Renderer(parsed, target, options.pause_s), options, once)
             try:
                 anyio.run(work, backend_options=loop_options())
             except ExceptionGroup as errors:
@@ -110,17 +145,6 @@ def render(
         end(REFUSED, str(error))
     except OSError as error:
         end(BROKEN, why_unwritten(to, error))
-
-
-def _read(template: Path) -> str:
-    from trex_paxos.runtime.files import read_file
-
-    try:
-        return read_file(template, TEMPLATE_BYTES_MAX).decode("utf-8-sig")
-    except OSError as error:
-        end(REFUSED, f"{template} cannot be read: {error.strerror or error}")
-    except UnicodeDecodeError:
-        end(REFUSED, f"{template} is not text in UTF-8")
 
 
 def _source(
@@ -136,7 +160,10 @@ def _source(
 
 
 async def _run(
-    opening: AbstractAsyncContextManager[Source], renderer: Renderer, once: bool, deadline_s: float
+    opening: AbstractAsyncContextManager[Source],
+    renderer: Renderer,
+    options: FileOptions,
+    once: bool,
 ) -> None:
     import signal
 
@@ -151,18 +178,25 @@ async def _run(
             end(INTERRUPTED, "interrupted. Run the command again")
         tasks.cancel_scope.cancel()
 
+    async def read_again_at_hangup() -> None:
+        with anyio.open_signal_receiver(signal.SIGHUP) as signals:
+            async for _ in signals:
+                drop_closed_terminal()
+                renderer.read_again(options.template)
+
     async with opening as source, anyio.create_task_group() as tasks:
         tasks.start_soon(end_at_signal)
         if once:
-            await _once(source, renderer, deadline_s)
+            await _once(source, renderer, options.deadline_s)
             tasks.cancel_scope.cancel()
         else:
+            tasks.start_soon(read_again_at_hangup)
             tasks.start_soon(renderer.run)
             await follow(source, renderer)
 
 
 async def _once(source: Source, renderer: Renderer, deadline_s: float) -> None:
-    from trex_paxos.dashboard.render.template import RenderError
+    from trex_paxos.dashboard.render.options import RenderError
 
     async with source.following(deadline_s):
         try:

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.cli.common import (
     on_cluster,
     say,
 )
+from trex_paxos.dashboard.cli.hangup import outlast_hangup_without_terminal
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -67,6 +68,7 @@ def watch(
 
     from trex_paxos.runtime.deliveries import CompactedError
 
+    outlast_hangup_without_terminal()
     try:
         if via:
             anyio.run(_watch_port, call, via, since, kind, prefix, count)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
 
 import anyio
 import pytest
@@ -16,9 +17,10 @@ from tests.waiting import until, until_async
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.request_errors import Unavailable
-from trex_paxos.dashboard.render import renderer, sources
+from trex_paxos.dashboard.render import kept_file, renderer, sources
+from trex_paxos.dashboard.render.options import FileOptions, RenderError
 from trex_paxos.dashboard.render.target import TargetFile
-from trex_paxos.dashboard.render.template import FileTemplate, RenderError
+from trex_paxos.dashboard.render.template import FileTemplate
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.testing import open_cluster
@@ -48,7 +50,7 @@ async def ports():
 
 @asynccontextmanager
 async def rendering(source, file, text=SERVERS, then=None):
-    with closing(TargetFile(file, None, then, 60)) as target:
+    with closing(TargetFile(FileOptions(Path("t"), file, then=then))) as target:
         running = renderer.Renderer(FileTemplate(text, "t"), target)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(running.run)
@@ -87,6 +89,46 @@ async def test_the_file_follows_and_the_last_good_one_stays(ports, file, caplog,
         assert file.read_text() == "red a:1"
         await ports.admin.join("web/3", address="c:3")
         await holds(file, "red c:3")
+
+
+@pytest.mark.parametrize("way", ["own", "via"])
+async def test_new_rings_and_keys_are_listed(ports, file, way):
+    async with rendering(await source_of(ports, file, way), file, "{{ rings() }} {{ keys('a/') }}"):
+        await holds(file, "['web'] {}")
+        await ports.admin.rings.create("db", prefix="db/")
+        await holds(file, "['db', 'web'] {}")
+        await ports.admin.put("a/b", "c")
+        await holds(file, "['db', 'web'] {'b': 'c'}")
+
+
+async def test_a_kept_file_outlasts_its_faults_and_a_restart_runs_no_command(
+    ports, file, monkeypatch
+):
+    monkeypatch.setattr(kept_file, "RESTART_S", 0.02)
+    listener = (await source_of(ports, file, "own"))._listener
+    options = FileOptions(Path("late"), Path("sub/f"), then="echo ran >>runs")
+    first, second = kept_file.KeptFile(options), kept_file.KeptFile(options)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(first.run, listener)
+        await until_async(lambda: "late cannot be read" in first.error)
+        file.with_name("t").rename("late")
+        await until_async(lambda: "cannot be written" in first.error)
+        file.with_name("sub").mkdir()
+        await until_async(lambda: "no key 'color'" in first.error)
+        await ports.admin.put("color", "red")
+        await until_async(lambda: not first.error)
+        tasks.cancel_scope.cancel()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(second.run, listener)
+        await until_async(lambda: not second.error)
+        tasks.cancel_scope.cancel()
+    assert (options.to.read_text(), file.with_name("runs").read_text()) == ("red", "ran\n")
+
+
+def test_a_kept_file_needs_a_check_of_the_new_file(file):
+    kept_file.check_file(FileOptions(Path("t"), file, check='./check "$TREX_FILE"'))
+    with pytest.raises(RenderError, match="does not name"):
+        kept_file.check_file(FileOptions(Path("t"), file, check="nginx -t"))
 
 
 async def test_a_failed_then_is_tried_again(ports, file, monkeypatch):
@@ -190,7 +232,15 @@ def test_once_has_honest_exit_codes(trex_cluster, trex_client, file):
 
 @pytest.mark.parametrize(
     ("words", "code"),
-    [("t --to t", 2), ("t --to -", 2), ("t --to f --then=", 2), ("x --to f", 1), ("t --to x/f", 3)],
+    [
+        ("t --to t", 2),
+        ("t --to -", 2),
+        ("t --to f --then=", 2),
+        ("t --to f --var a", 2),
+        ("t --to f --pause soon", 2),
+        ("x --to f", 1),
+        ("t --to x/f", 3),
+    ],
 )
 def test_bad_arguments_are_refused(file, words, code):
     assert Ran("render", *words.split(), "--via", "unix:none").code == code

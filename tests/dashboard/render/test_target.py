@@ -5,11 +5,16 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import closing
+from pathlib import Path
 
+import anyio
 import pytest
 
+from tests.waiting import until_async
+from trex_paxos.dashboard.render import target as target_module
+from trex_paxos.dashboard.render.options import FileOptions, RenderError
+from trex_paxos.dashboard.render.renderer import why_unwritten
 from trex_paxos.dashboard.render.target import TargetFile
-from trex_paxos.dashboard.render.template import RenderError
 from trex_paxos.runtime import durable
 
 
@@ -20,7 +25,8 @@ def file(tmp_path):
 
 
 def opened(file, check=None, then=None, deadline_s=60):
-    return closing(TargetFile(file, check, then, deadline_s))
+    options = FileOptions(Path("t"), file, check, then, deadline_s=deadline_s, folder=file.parent)
+    return closing(TargetFile(options))
 
 
 def is_untouched(file):
@@ -72,3 +78,46 @@ def test_a_second_writer_and_a_folder_are_refused(file):
         opened(file)
     with pytest.raises(OSError, match="no regular file"):
         opened(file.parent)
+
+
+async def test_a_failed_check_that_may_have_read_the_old_file_says_so(file):
+    with opened(file, "grep -q good f") as target, pytest.raises(RenderError, match="TREX_FILE"):
+        await target.write(b"good")
+
+
+async def test_a_mounted_file_gets_advice_and_no_reload(file, monkeypatch):
+    def fail(_old, _new):
+        raise OSError(errno.EBUSY, "busy")
+
+    monkeypatch.setattr(target_module, "move_whole", fail)
+    with opened(file, then="true") as target:
+        with pytest.raises(OSError, match="busy") as caught:
+            await target.write(b"new")
+        assert is_untouched(file) and not await target.reload()
+    assert "Mount its folder" in why_unwritten(file, caught.value)
+
+
+async def test_a_deleted_note_is_made_again(file):
+    with opened(file, then="true") as target:
+        await target.write(b"new")
+        file.with_name(".f.trex").unlink()
+        await target.write(b"new")
+        with pytest.raises(RenderError, match="another `trex render`"):
+            opened(file)
+    with opened(file, then="true") as target:
+        assert await target.reload()
+
+
+@pytest.mark.parametrize("ends", [True, False])
+async def test_a_cancelled_then_stays_owed_unless_it_ends_soon(file, monkeypatch, ends):
+    monkeypatch.setattr(target_module, "LAST_CHANCE_S", 60 if ends else 0)
+    with opened(file, then="touch began; until test -e go; do sleep 0.01; done") as target:
+        await target.write(b"new")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(target.reload)
+            await until_async(file.with_name("began").exists)
+            tasks.cancel_scope.cancel()
+            if ends:
+                file.with_name("go").touch()
+    with opened(file, then="true") as target:
+        assert await target.reload() != ends

@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 
 import pytest
+from jinja2.filters import FILTERS
 
 from trex_paxos.core.metadata.commands import Change, Member, entry_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
-from trex_paxos.dashboard.render.template import Facts, FileTemplate, RenderError
+from trex_paxos.dashboard.render import members as members_module
+from trex_paxos.dashboard.render.options import RenderError
+from trex_paxos.dashboard.render.template import Facts, FileTemplate
 
 
 def member(name="web/1", address="10.0.0.1:80", zone="a", state="up", attributes=None):
@@ -122,6 +125,9 @@ def test_an_empty_list_must_be_allowed(members):
         ("\n{{ config['gone'] }}", "t, line 2: there is no key 'gone'"),
         ("{{ config.gone | tojson }}", "there is no key 'gone'"),
         ("{{ config.get('gone') }}", "there is no key 'gone'"),
+        ("{{ keys('a/').b }}", "there is no key 'a/b'"),
+        ("{{ var.site }}", "there is no variable 'site'"),
+        ("{{ var.get('site') }}", "there is no variable 'site'"),
         ("{{ config.raw }}", "not text"),
         ("{{ serving('wbe') }}", "no ring named 'wbe'"),
         ("{{ serving('web')[0].adress }}", "adress"),
@@ -182,3 +188,62 @@ def test_a_list_follows_all_but_the_removals_in_a_total_silence(silent, then, te
     template.text(facts(*down("silent", *silent)))
     assert template.text(facts(*then)) == text
     assert template.text(facts(*then)) == text
+
+
+def test_the_keys_below_a_prefix_are_listed_and_followed():
+    template = for_each("{{ m | join('=') }}", "keys('a/').items()")
+    assert template.text(facts(**{"a/y/z": "2", "a/x": "1", "ab": "3"})) == b"x=1\ny/z=2\n"
+    assert template.depends_on(Change("config", "a/new", None, None))
+    assert not template.depends_on(Change("config", "ab", None, None))
+
+
+def tagged(*tags):
+    return facts(*(member(f"web/{at}", attributes={"tags": each}) for at, each in enumerate(tags)))
+
+
+@pytest.mark.parametrize(
+    "test",
+    [
+        "'a' in m.attributes.tags",
+        "'tags' in m.attributes and m.attributes.tags == 'a, B'",
+        "m.attributes.tags in ['a, B']",
+        "m.attributes.tags and m.attributes.tags.startswith('a,')",
+        "'a' in m.attributes.get('tags', '').split(',')",
+        "'b' in (m.attributes.tags | default('') | lower).split(',') | map('trim')",
+    ],
+)
+def test_a_template_can_filter_by_any_text(test):
+    template = for_each(
+        "{{ m.id }}", f"serving('web') | sort(attribute='attributes.tags') if {test}"
+    )
+    assert template.text(tagged("a, B", "c,d", "e")) == b"web/0\n"
+    assert not template.left_out
+
+
+def test_only_the_parts_that_are_words_can_be_printed():
+    template = for_each(
+        "{{ m.attributes.tags.split(',') | map('trim') | map('lower') | join(' ') }}"
+    )
+    assert template.text(tagged("a, B", "c,d;", "e,-f")) == b"a b\n"
+
+
+def test_no_filter_or_method_prints_unsafe_text_or_freezes_the_file():
+    uses = [f"x | {name}" for name in FILTERS]
+    uses += [f"x.{name}()" for name in dir(str) if not name.startswith("_")]
+    uses += ["x + 'a'", "'a' + x", "x * 2", "x[1:]", "x in 'abc'", "'-'.join([x])", "x.split"]
+    uses += ["'{:>9}'.format(x)", "{x: 1} | tojson", "x | reverse | join", "config.get(x, 1)"]
+    for use in uses:
+        template = for_each(f"{{% set x = m.attributes.tags %}}ok {{{{ {use} }}}}")
+        try:
+            template.text(tagged("a"))
+        except RenderError:
+            continue  # this is no use of a string
+        assert b"$" not in template.text(tagged("a", "b$ $c")), use
+        assert "web/0" not in template.left_out, use
+
+
+def test_a_number_stays_with_its_member_and_is_unique(monkeypatch):
+    template, members = for_each("{{ m.number }}"), [member(f"web/{at}") for at in range(9)]
+    assert template.text(facts(*members)).split()[1:] == template.text(facts(*members[1:])).split()
+    monkeypatch.setattr(members_module, "NUMBER_MAX", 9)
+    assert sorted(map(int, template.text(facts(*members)).split())) == list(range(1, 10))

@@ -5,13 +5,30 @@ from tests.mutants.tree import one
 MEMBERS = "dashboard/render/members.py"
 SOURCES = "dashboard/render/sources.py"
 TEMPLATE = "dashboard/render/template.py"
+WORDS = "dashboard/render/words.py"
 OF_TEMPLATE = "dashboard/render/test_template.py::test_"
 OF_FOLLOWING = "dashboard/render/test_following.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
 TEXT = "a member's text stays text"
 
 MUTANTS = (
-    one("render-word-begins", TEXT, MEMBERS, "_WORD.fullmatch(", "_WORD.match(", NO_PATH),
+    one("render-word-begins", TEXT, WORDS, "_WORD.fullmatch(", "_WORD.match(", NO_PATH),
+    one(
+        "render-unsafe-printed",
+        TEXT,
+        WORDS,
+        'self._leave_out()\n        return ""',
+        "return self._text",
+        NO_PATH,
+    ),
+    one(
+        "render-unsafe-part",
+        TEXT,
+        WORDS,
+        "guarded(part, self._leave_out)",
+        "part",
+        OF_TEMPLATE + "only_the_parts_that_are_words_can_be_printed",
+    ),
     one("render-any-host", TEXT, MEMBERS, "why_no_host(host) or ", "", NO_PATH),
     one(
         "render-any-name",

@@ -19,6 +19,7 @@ import anyio
 import typer
 
 from trex_paxos.dashboard.cli.common import USAGE, Call, end, reports_errors
+from trex_paxos.dashboard.cli.hangup import drop_closed_terminal
 from trex_paxos.dashboard.cli.wrapper import processes
 from trex_paxos.dashboard.cli.wrapper.job import TO_GROUP, CallerSignals, JobEvent, say
 from trex_paxos.dashboard.cli.wrapper.keeper import VARIABLE, FrontLine, is_fatal
@@ -159,7 +160,9 @@ class PartitionKeeper:
     def _read_signal(self, joining: anyio.CancelScope) -> None:
         number = self._front.receive()
         self._abandoned = number is None
-        if number is None or is_fatal(number % TO_GROUP, self._signals):
+        if number is not None and number % TO_GROUP == signal.SIGHUP:
+            drop_closed_terminal()
+        elif number is None or is_fatal(number % TO_GROUP, self._signals):
             self._must_leave.set()
             if not self._has_joined:
                 joining.cancel()

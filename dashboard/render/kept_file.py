@@ -1,0 +1,82 @@
+"""One file in a process that has other work: no fault of the file ends that process."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import anyio
+
+from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
+from trex_paxos.dashboard.render.renderer import LOG, NOT_YET, Renderer, why_unwritten
+from trex_paxos.dashboard.render.sources import ListenerSource, follow
+from trex_paxos.dashboard.render.target import TargetFile, on_disk
+from trex_paxos.dashboard.render.template import load_template
+from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.process import only
+
+if TYPE_CHECKING:
+    from trex_paxos.listeners.listener import Listener
+
+RESTART_S: Final = 5.0
+
+
+def check_file(options: FileOptions) -> None:
+    """Raise :class:`RenderError` for a fault that shows without a cluster. Writes nothing."""
+    load_template(options)
+    _check_options(options)
+
+
+def _check_options(options: FileOptions) -> None:
+    try:
+        if why := options.why_unusable():
+            raise RenderError(why)
+    except OSError as error:
+        raise RenderError(why_unwritten(options.to, error)) from error
+    if options.has_blind_check:
+        raise RenderError(BLIND_CHECK)
+
+
+class KeptFile:
+    """Keeps the file of ``options`` up to date while :meth:`run` runs."""
+
+    def __init__(self, options: FileOptions) -> None:
+        self._options = options
+        self._renderer: Renderer | None = None
+        self._why_stopped = NOT_YET
+
+    @property
+    def error(self) -> str:
+        """Why the file or its program is not up to date; empty if the last try has succeeded."""
+        return self._renderer.error if self._renderer else self._why_stopped
+
+    async def run(self, listener: Listener) -> NoReturn:
+        """Follow ``listener``. A cancellation kills a running command, and ``then`` stays owed."""
+        while True:
+            try:
+                await self._follow(listener)
+            except OSError as error:
+                self._stopped(why_unwritten(self._options.to, error))
+            except Exception as error:  # noqa: BLE001 - the process also holds members
+                cause = only(error) if isinstance(error, ExceptionGroup) else error
+                self._stopped(str(cause) or repr(cause))
+            await anyio.sleep(RESTART_S)
+
+    async def _follow(self, listener: Listener) -> None:
+        options = self._options
+        template = await call_aside(partial(load_template, options))
+        await call_aside(partial(_check_options, options))
+        with closing(await on_disk(partial(TargetFile, options))) as target:
+            self._renderer = Renderer(template, target, options.pause_s)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._renderer.run)
+                await follow(ListenerSource(listener), self._renderer)
+
+    def _stopped(self, why: str) -> None:
+        if why != self._why_stopped:
+            fields = {"file": str(self._options.to), "why": why}
+            log_event(LOG, logging.ERROR, "render.file.kept", fields)
+        self._renderer, self._why_stopped = None, why

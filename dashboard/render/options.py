@@ -1,0 +1,48 @@
+"""What an operator says about one file. This module does not import Jinja2."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+BLIND_CHECK: Final = (
+    "--check does not name $TREX_FILE, which is the new file. A check of the old file lets bad "
+    'text in, and then refuses the correction. Pass "$TREX_FILE" to the command. If it cannot take '
+    "a file, move it to the beginning of --then, as in `nginx -t && nginx -s reload`"
+)
+
+
+class RenderError(Exception):
+    """The file or its program is not up to date. The text says why."""
+
+
+@dataclass(frozen=True)
+class FileOptions:
+    """The flags of ``trex render``, or a file's keys in the agent."""
+
+    template: Path
+    to: Path
+    check: str | None = None
+    then: str | None = None
+    allow_empty: bool = False
+    var: Mapping[str, str] = field(default_factory=dict)
+    pause_s: float = 0.0
+    deadline_s: float = 30.0
+    folder: Path | None = None
+    """Where the commands run."""
+
+    def why_unusable(self) -> str:
+        """What is wrong with these options; empty if nothing is. Raises ``OSError``."""
+        for flag, command in (("--check", self.check), ("--then", self.then)):
+            if command is not None and not command.strip():
+                return f"{flag} is empty. Give a command, or omit {flag}"
+        if self.to.exists() and self.template.exists() and self.to.samefile(self.template):
+            return "--to names the template itself. Give another file"
+        return ""
+
+    @property
+    def has_blind_check(self) -> bool:
+        """True if nothing shows that the check reads the new file."""
+        return self.check is not None and "TREX_FILE" not in self.check
