@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests import cluster_keys, sql_tables
+from tests import agent_keys, cluster_keys, sql_tables
 from tests.command_pages import commands
 from tests.core.monitoring.metric_tables import tables
 from tests.reference import reference
@@ -13,6 +13,7 @@ DOCS = Path(__file__).parent.parent / "docs"
 PARTS = {
     "monitoring.md": tables,
     "configuration.md": cluster_keys.keys,
+    "agent.md": agent_keys.keys,
     "sql.md": sql_tables.tables,
     "cli.md": commands,
     "reference.md": reference,

@@ -169,6 +169,10 @@ KNOWN = {
     "voters/txnfile.py": "http.txn",
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
     "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
+    "dashboard/agent/reading.py": None,  # the operator's own file
+    "dashboard/agent/control.py": None,  # lines of a socket that only its own user can reach
+    "dashboard/agent/life.py": None,  # the same
+    "dashboard/agent/handover.py": None,  # what its own process has passed on
     "dashboard/tui/past_events.py": None,  # a row of its own listener's store
     "src/trex_paxos/node/http/tickets.py": "http.ticket",
     "src/trex_paxos/node/http/caller.py": None,  # an error that its own service has encoded

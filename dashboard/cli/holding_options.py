@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from typing import Any, Final
+from typing import Any
 
 from trex_paxos.dashboard.cli.common import USAGE, end
-
-UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def seconds(text: str, option: str) -> float:
     """The time that ``option`` gives, such as 2m. Any other text is a usage error."""
-    from trex_paxos.voters.client.holding.options import SECONDS_MAX
+    from trex_paxos.voters.client.holding.options import seconds_in
 
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
-    if match is None or (time_s := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
-        end(USAGE, f"{option}: {text!r} is no usable time. Give one such as 30s, 2m or 1h")
-    return time_s
+    try:
+        return seconds_in(text)
+    except ValueError as error:
+        end(USAGE, f"{option}: {error}")
 
 
 def _seconds_above_0(text: str, option: str) -> float:

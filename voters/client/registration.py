@@ -67,8 +67,6 @@ class Registration:
         self._held: HeldLease | None = None
         self._end = ""
         """Why the member will not join again; "" as long as the member will rejoin after a loss."""
-        self._check_output = ""
-        """What the last check has printed or received, for TRex's own commands."""
         self._changed = anyio.Event()
         self._on_event = _on_event
         self._unlist = _unlist

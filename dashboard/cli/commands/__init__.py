@@ -47,6 +47,7 @@ GROUPS: Final = {
     "config": "config",
     "members": "members",
     "ring": "ring",
+    "agent": "agent",
     "lease": "locks",
     "partitions": "partitions.cli",
     "leader": "cluster",
@@ -62,7 +63,7 @@ GROUPS: Final = {
 """Groups of commands, each with the module that has ``NAME_app``."""
 SECTIONS: Final = {
     "Start": ("dev", "init", "deploy-files", "demo"),
-    "Read and write": ("config", "txn", "watch", "render", "sql", "members", "ring"),
+    "Read and write": ("config", "txn", "watch", "render", "sql", "members", "ring", "agent"),
     "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
     "Services": ("call", "service", "shards"),
     "Operate": ("status", "doctor", "leader", "voters", "listeners", "snapshot", "upgrade"),

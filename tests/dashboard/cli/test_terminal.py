@@ -122,6 +122,12 @@ service rehearse tests.service.groups:Diaries --from X.backup
 init X.new --voters 1 --seed X.json
 deploy-files X.deploy
 render X.j2 --to X.conf --once --allow-empty
+agent check X.json
+agent run X.json
+agent unlist --run-dir X.run
+agent relist --run-dir X.run
+agent reload --run-dir X.run
+agent status --run-dir X.run
 cert issue X --role reader
 cert issue w --role writer --prefix X
 cert show
@@ -147,6 +153,7 @@ members leave X
 members leave X X
 """.strip().splitlines()
 """Each command, with X for the text."""
+RUNS = ("partitions", "run"), ("agent", "run")
 
 
 def commands(group, before=()):
@@ -178,7 +185,7 @@ def in_a_process(*words: str) -> str:
 
 
 def on_terminal(*words: str) -> str:
-    if words[0] in ("lock", "elect", "render") or words[:2] == ("partitions", "run"):
+    if words[0] in ("lock", "elect", "render") or words[:2] in RUNS:
         return in_a_process(*words)
     screen = io.TextIOWrapper(io.BytesIO(), "utf-8", newline="", write_through=True)
     screen.isatty = lambda: True

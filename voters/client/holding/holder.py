@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -76,6 +76,23 @@ class Holder:
         self._is_unlisted: Final = anyio.Event()
         self._serves_until_s: float | None = None
 
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[Registration]:
+        """Hold the member during the block. Then unlist it, and free its id."""
+        try:
+            async with anyio.create_task_group() as group:
+                group.start_soon(self.run)
+                if self._options.wait:
+                    await self.has_joined.wait()
+                yield self.registration
+                await self.unlist()
+                group.cancel_scope.cancel()
+        finally:
+            with anyio.CancelScope(shield=True):
+                await self.release()
+                if self._options.checker:
+                    await self._options.checker.close()
+
     async def run(self) -> None:
         """Hold the member until it is removed. Raises if an awaited first join fails."""
         async with anyio.create_task_group() as self._tasks:
@@ -100,7 +117,6 @@ class Holder:
             await anyio.sleep_until(next_s)
 
     def _note_result(self, result: Result) -> None:
-        self.registration._check_output = result.output
         before = self._health
         self._health = health = before.after(result, self._options.rules, anyio.current_time())
         if (health.down, health.error) != (before.down, before.error):
@@ -185,9 +201,15 @@ class Holder:
                 await pause(OUTAGE_S_MAX if is_refused else pause_s)
                 pause_s = min(2 * pause_s, OUTAGE_S_MAX)
 
+    async def _next_lease(self) -> tuple[int, float]:
+        """A lease, and the moment from which its time counts."""
+        sent_s = clock_s()
+        granted = await self._client.grant(self._options.ttl_ms, deadline_s=self._left_s())
+        return granted.slot, sent_s
+
     async def _hold_on_new_lease(self) -> None:
-        ttl_ms, sent_s = self._options.ttl_ms, clock_s()
-        self._lease = (await self._client.grant(ttl_ms, deadline_s=self._left_s())).slot
+        ttl_ms = self._options.ttl_ms
+        self._lease, sent_s = await self._next_lease()
         async with self._keeper.keep(self._lease, ttl_ms, sent_s, on_revival=lambda: None) as held:
             while not (held.lost.is_set() or self.registration.is_removed):
                 await self._persist(partial(self._step, held))
@@ -298,6 +320,11 @@ class Holder:
         serves = self._health.down is None and not self._is_stopping
         return decisions.marks_to_keep(found, remembered, self._lease, serves=serves)
 
+    def _keep_fields_of(self, found: Member) -> None:
+        """An operator's changes outlast a lost lease. The checked address never changes."""
+        if self._holds or found.address == self._fields.address:
+            self._fields = replace(decisions.fields_of(found), address=self._fields.address)
+
     async def _write(self, held: HeldLease, found: Member | None) -> bool:
         """Make ``found`` what it should be. Returns False at once if it is that already."""
         if found is None and self._grace_ms and not self.has_joined.is_set():
@@ -305,11 +332,8 @@ class Holder:
         marks = self._marks_to_keep(found)
         if self._holds:
             self._note_marks(marks)
-        # An operator's changes outlast a lost lease. The checked address never changes.
         if found and found.joined_slot == self._joined_slot:
-            is_own = self._holds or found.address == self._fields.address
-            if is_own:
-                self._fields = replace(decisions.fields_of(found), address=self._fields.address)
+            self._keep_fields_of(found)
         health = STOPPED if self._is_stopping else self._health
         if health.down is None and self._awaits_on_lost:
             health = Health(marks.down or "stopped", marks.error)
@@ -426,17 +450,5 @@ async def registered(
     client: BaseClient, keeper: LeaseKeeper, options: Options
 ) -> AsyncIterator[Registration]:
     """See :meth:`Client.registered`."""
-    holder = Holder(client, keeper, options)
-    try:
-        async with anyio.create_task_group() as group:
-            group.start_soon(holder.run)
-            if options.wait:
-                await holder.has_joined.wait()
-            yield holder.registration
-            await holder.unlist()
-            group.cancel_scope.cancel()
-    finally:
-        with anyio.CancelScope(shield=True):
-            await holder.release()
-            if options.checker:
-                await options.checker.close()
+    async with Holder(client, keeper, options).holding() as registration:
+        yield registration

@@ -1,5 +1,6 @@
 """How a program wants its member to be kept."""
 
+import re
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,6 +11,7 @@ from trex_paxos.voters.client.marked import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, L
 from trex_paxos.voters.client.registration import Callback, OnEvent
 
 SECONDS_MAX: Final = 10**9
+UNITS_S: Final = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,6 +65,14 @@ class Options:
                 "a strict member has no grace time, because a silent member may get requests. "
                 "Omit grace_s"
             )
+
+
+def seconds_in(text: str) -> float:
+    """The seconds in a time such as "2m". Raises ``ValueError``."""
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
+    if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
+        raise ValueError(f"{text!r} is no usable time. Give one such as 30s, 2m or 1h")
+    return seconds
 
 
 def _validate_seconds(name: str, seconds: float) -> None:

@@ -11,6 +11,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
@@ -148,12 +149,13 @@ class Url:
 
 
 class Command:
-    """A check that passes if the shell's command ``text`` ends with 0."""
+    """A check that passes if the shell's command ``text``, run in ``folder``, ends with 0."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, folder: Path | None = None) -> None:
         self.output = b""
         """The end of what the last run has printed, also if that hangs."""
         self._text = text
+        self._folder = folder
 
     async def __call__(self) -> None:
         """Check once. No process of the command stays behind."""
@@ -162,6 +164,7 @@ class Command:
         process = subprocess.Popen(  # noqa: ASYNC220, S602
             self._text,
             shell=True,
+            cwd=self._folder,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -28,6 +28,9 @@ REFRESH_S: Final = 1.0
 """Interval between checks for renewed certificates, in seconds."""
 STOP_S: Final = 1.0
 """Seconds that responses in progress get to finish at shutdown."""
+DRAIN_S: Final = 2.0
+"""Seconds that an open connection gets for its next request, before another server takes over."""
+DRAIN_POLL_S: Final = 0.01
 LOG: Final = logging.getLogger("trex.http")
 
 
@@ -97,12 +100,32 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
         await sleep_about(REFRESH_S)
 
 
+async def _drain(state: ServerState, acceptor: Acceptor) -> None:
+    """End the connections by their answers. Closing one could cross a request on its way."""
+
+    async def wait_while(is_open: Callable[[], object]) -> None:
+        with anyio.move_on_after(DRAIN_S):
+            while is_open():
+                await anyio.sleep(DRAIN_POLL_S)
+
+    state.default_headers = [*state.default_headers, (b"connection", b"close")]
+    old = set(state.connections)
+    await wait_while(lambda: state.connections & old)
+    acceptor.stop_accepting()
+    await wait_while(lambda: acceptor.new or state.connections - old)
+
+
 @asynccontextmanager
 async def serving(
-    app: ASGIApp, sock: socket.socket, tls: Tls | None = None, shared: SharedPort | None = None
+    app: ASGIApp,
+    sock: socket.socket,
+    tls: Tls | None = None,
+    shared: SharedPort | None = None,
+    *,
+    drains: bool = False,
 ) -> AsyncIterator[None]:
     """Serve ``app`` on ``sock`` until the block ends. ``shared`` lets another protocol use the same
-    socket beside HTTP/1."""
+    socket beside HTTP/1. ``drains`` is for a socket on which another server goes on."""
     config = Config(
         app,
         http=Connection,
@@ -120,17 +143,22 @@ async def serving(
     protocol, alpn = shared or SharedPort(lambda config, state: Connection(config, state, {}), ())
     acceptor = _RenewedAcceptor(sock, lambda: protocol(config, state), tls, alpn)
     refreshing = asyncio.create_task(_refresh(state, acceptor))
+    lasting: set[asyncio.Task[None]] = set()
     try:
         yield
+        if drains:
+            refreshing.cancel()
+            lasting = set(state.tasks)  # new connections must not wait for a stream
+            await _drain(state, acceptor)
     finally:
         refreshing.cancel()
         try:
             await acceptor.aclose()
             for connection in tuple(state.connections):
                 connection.shutdown()
-            if state.tasks:
+            if answering := state.tasks - lasting:
                 with anyio.CancelScope(shield=True):
-                    await asyncio.wait(state.tasks, timeout=STOP_S)
+                    await asyncio.wait(answering, timeout=STOP_S)
         finally:
             for connection in tuple(state.connections):
                 cast("Connection", connection).abort()

@@ -118,6 +118,10 @@ class Acceptor:
         with suppress(OSError):
             oldest.shutdown(socket.SHUT_RDWR)  # the transport sees the end, and closes the socket
 
+    def stop_accepting(self) -> None:
+        """Leave further connections in the kernel's queue."""
+        self._accepting.cancel()
+
     async def aclose(self) -> None:
         """Stop accepting. Afterwards each connection is either closed or owned by a protocol."""
         self._accepting.cancel()

@@ -1,0 +1,4 @@
+"""``trex agent``: one process that holds a machine's members, keeps its files, and answers reads.
+
+Start reading at ``life.py``. ``settings.py`` has the keys of the agent's file.
+"""

@@ -1,0 +1,47 @@
+"""``trex agent check``: finds without a cluster what would fail in a running agent."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from pathlib import Path
+
+import anyio
+from trex_paxos.dashboard.render.options import RenderError
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.commands import RejectedResult, decode_result, encode_command
+from trex_paxos.core.metadata.state import EMPTY
+from trex_paxos.core.metadata.transitions import apply
+from trex_paxos.dashboard.agent.following import load_modules
+from trex_paxos.dashboard.agent.reading import read_settings
+from trex_paxos.dashboard.agent.settings import Settings
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.http.binding import listening
+
+
+def check_agent(file: Path, held_port: str | None) -> Settings:
+    """Raise unless this installation can run ``file``. With the ``held_port`` of a running agent,
+    any other port must be free."""
+    settings = read_settings(file)
+
+    def place(key: str) -> str:
+        return f"{settings.places[key]}: {key}"
+
+    import_module("trex_paxos.dashboard.agent.life")
+    load_modules(settings)
+    anyio.run(anyio.sleep, 0, backend_options=loop_options())  # loads the event loop's libraries
+    for name, member in settings.members.items():
+        _, result, _ = apply(EMPTY, 1, encode_command(member.options.join))
+        if isinstance(refusal := decode_result(result), RejectedResult):
+            raise ConfigError(f"{place(f'members.{name}')}: {refusal.detail}")
+    for name, options in settings.files.items():
+        from trex_paxos.dashboard.render.kept_file import check_file
+
+        try:
+            check_file(options)
+        except RenderError as error:
+            raise ConfigError(f"{place(f'files.{name}')}: {error}") from error
+    if settings.http and held_port not in (None, settings.http):
+        with listening(place("http"), settings.http):
+            pass
+    return settings

@@ -1,0 +1,153 @@
+"""The agent's listener, with its port and its files.
+
+They have a thread and an event loop of their own. However many requests and changes wait there, no
+check and no renewal of a lease queues behind them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from concurrent.futures import Future
+from contextlib import AsyncExitStack
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from trex_paxos.dashboard.agent.control import Answer
+from trex_paxos.dashboard.agent.parts import FindCluster, Part
+from trex_paxos.dashboard.agent.settings import Settings
+from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.process import collect_rarely
+
+if TYPE_CHECKING:
+    from trex_paxos.dashboard.render.kept_file import KeptFile
+
+    from trex_paxos.dashboard.agent.port import Port
+    from trex_paxos.listeners.listener import Listener
+
+END_S: Final = 15.0
+READY_S: Final = 5.0
+
+
+def load_modules(settings: Settings) -> None:
+    """Import what ``settings`` need, and no more. Later, an install may have replaced the files."""
+    modules = {
+        "listeners.listener": True,
+        "listeners.store.storage": settings.store,
+        "listeners.sql.unix_socket": settings.store,
+        "dashboard.agent.port": settings.http,
+        "dashboard.render.kept_file": settings.files,
+    }
+    for module, is_needed in modules.items():
+        if is_needed:
+            import_module(f"trex_paxos.{module}")
+
+
+class Following:
+    """Follows the cluster, and serves on ``sock``. The public methods are for other threads."""
+
+    def __init__(self, settings: Settings, find: FindCluster, sock: socket.socket | None) -> None:
+        self._settings = settings
+        self._find = find
+        self._sock = sock
+        self._part = Part("listener")
+        self._listener: Listener | None = None
+        self._files: dict[str, KeptFile] = {}
+        self._must_end: Future[None] = Future()
+        self._has_ended = anyio.Event()
+
+    async def run(self) -> None:
+        """Run the thread until :meth:`end`."""
+        await call_aside(partial(anyio.run, self._run, backend_options=loop_options()))
+        self._has_ended.set()
+
+    async def end(self) -> None:
+        """Answer the requests that have begun, end the files' commands, and close the store."""
+        if not self._must_end.done():
+            self._must_end.set_result(None)
+        with anyio.move_on_after(END_S):
+            await self._has_ended.wait()
+
+    def is_cut_off(self) -> bool:
+        """True if the listener has a state, which a new listener could not get. This blocks."""
+        if (listener := self._listener) is None or not listener.ready:
+            return False
+        try:
+            asyncio.run_coroutine_threadsafe(listener.barrier(), self._loop).result(END_S)
+        except TimeoutError:
+            return True
+        return False
+
+    def ring(self) -> Answer:
+        """The slot and the age of the state, or why there is none."""
+        listener = self._listener
+        if listener is None or not listener.ready:
+            return {"slot": None, "age_s": None, "error": self._why_not_ready()}
+        status = listener.status
+        error = status.trouble or status.store_error or ""
+        return {"slot": status.applied, "age_s": status.age_s, "error": error}
+
+    def files(self) -> list[Answer]:
+        """A row for each file."""
+        errors = {name: file.error for name, file in self._files.items()}
+        return [
+            {"name": name, "to": str(file.to), "error": errors.get(name, self._why_not_ready())}
+            for name, file in self._settings.files.items()
+        ]
+
+    def _why_not_ready(self) -> str:
+        return self._part.error or "the agent waits for the voters"
+
+    async def _run(self) -> None:
+        load_modules(self._settings)
+        collect_rarely()
+        self._loop, over = asyncio.get_running_loop(), anyio.Event()
+        asyncio.wrap_future(self._must_end).add_done_callback(lambda _: over.set())
+        async with AsyncExitStack() as stack:
+            port = None
+            if self._sock is not None:
+                from trex_paxos.dashboard.agent.port import Port
+
+                port = Port(self._sock, stack)
+            await self._part.keep_trying(partial(self._try_to_follow, port, over), over)
+
+    async def _try_to_follow(self, port: Port | None, over: anyio.Event) -> None:
+        try:
+            await self._follow(port, over)
+        except Exception:
+            self._listener, self._files = None, {}
+            if port is not None:
+                await port.refuse_reads()
+            raise
+
+    async def _follow(self, port: Port | None, over: anyio.Event) -> None:
+        from trex_paxos.listeners.listener import open_listener
+
+        settings, (cluster, credentials) = self._settings, self._find()
+        opening = open_listener(cluster, credentials, name=settings.name, directory=settings.store)
+        async with opening as listener, anyio.create_task_group() as tasks:
+            if settings.store:
+                await tasks.start(listener.serve_sql)
+            self._listener, self._part.error = listener, ""
+            tasks.start_soon(self._report_wait, listener)
+            if settings.files:
+                from trex_paxos.dashboard.render.kept_file import KeptFile
+
+                self._files = {name: KeptFile(each) for name, each in settings.files.items()}
+            for file in self._files.values():
+                tasks.start_soon(file.run, listener)
+            if port is not None:
+                await port.serve(listener, over)
+            await over.wait()
+            tasks.cancel_scope.cancel()
+
+    async def _report_wait(self, listener: Listener) -> None:
+        while not listener.ready:
+            try:
+                await listener.wait_ready(READY_S)
+            except TimeoutError as error:
+                self._part.note(error)

@@ -1,0 +1,81 @@
+"""A reload: the installed version checks the file, and then replaces this program in its process.
+
+The next program may be of an older or a newer version. So the types here, and the command that
+checks, must stay as they are, and a new field needs a default.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.voters.client.holding.steered import Held
+
+VARIABLE: Final = "_TREX_AGENT_HANDOVER"
+CHECK_S: Final = 60.0
+
+
+class PassedMember(msgspec.Struct, frozen=True):
+    """A member's lease and health, with the settings under which it was held."""
+
+    held: Held
+    digest: str
+    ttl_ms: int
+    linger_s: float
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """The members by their ids, and the descriptors of listening sockets by their addresses."""
+
+    members: dict[str, PassedMember] = {}
+    sockets: dict[str, int] = {}
+
+
+def take_handover() -> Handover:
+    """What the program before has passed on; nothing after an ordinary start."""
+    return msgspec.json.decode(os.environ.pop(VARIABLE, "{}"), type=Handover)
+
+
+def _program() -> list[str]:
+    if sys.argv[0].endswith("__main__.py"):
+        return [sys.executable, "-m", "trex_paxos.dashboard.cli"]
+    # Not this interpreter: a link in the path may lead to another environment by now.
+    return [str(Path(sys.argv[0]).absolute())]
+
+
+def check_installed(file: Path, http: str) -> None:
+    """Raise :class:`ConfigError` unless the installed version can run ``file`` in place of an agent
+    that listens at ``http``. This blocks."""
+    command = [*_program(), "agent", "check", f"--held-port={http}", str(file.absolute())]
+    try:
+        ran = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=CHECK_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise ConfigError(f"the installed TRex does not run: {error}. Install it again") from error
+    if ran.returncode:
+        why = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        if why.startswith("trex: "):
+            raise ConfigError(why.removeprefix("trex: "))
+        raise ConfigError(
+            f"the installed TRex is damaged, or has no agent. `trex agent check` ended with "
+            f"{ran.returncode}: {why}"
+        )
+
+
+def run_installed(handover: Handover) -> NoReturn:
+    """Replace this program."""
+    for descriptor in handover.sockets.values():
+        os.set_inheritable(descriptor, True)
+    command = [*_program(), *sys.argv[1:]]
+    environment = {**os.environ, VARIABLE: msgspec.json.encode(handover).decode()}
+    for handler in logging.getLogger().handlers:
+        handler.flush()
+    os.execve(command[0], command, environment)  # noqa: S606 - our own program

@@ -1,0 +1,195 @@
+"""The life of an agent: its start, the commands at its socket, a reload, and its stop."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import json
+import logging
+import os
+import signal
+import socket
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Final
+
+import anyio
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.dashboard.agent.control import SOCKET, Answer, ask, make_private
+from trex_paxos.dashboard.agent.following import Following
+from trex_paxos.dashboard.agent.handover import (
+    Handover,
+    check_installed,
+    run_installed,
+    take_handover,
+)
+from trex_paxos.dashboard.agent.members import CONFIRM_S, Members
+from trex_paxos.dashboard.agent.parts import LOG, FindCluster
+from trex_paxos.dashboard.agent.reading import read_settings
+from trex_paxos.dashboard.agent.settings import Settings
+from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.binding import listening
+from trex_paxos.runtime.logs import log_event, log_to_stderr
+from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.systemd import feed_watchdog, notify
+from trex_paxos.version import VERSION
+
+SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+
+
+def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
+    """Run the agent of ``file`` until SIGTERM. ``folder`` is for its marks and its socket."""
+    past, settings = take_handover(), read_settings(file)
+    make_private(folder)
+    if not past.sockets and ask(folder, "status", None, CONFIRM_S):
+        raise ConfigError(f"another agent runs in {folder}. Stop it, or give another --run-dir")
+    with ExitStack() as stack:
+        passed, sockets = dict(past.sockets), {}
+        for key, address in (("--run-dir", _address_in(folder)), ("http", settings.http)):
+            if address in passed:
+                sockets[address] = stack.enter_context(socket.socket(fileno=passed.pop(address)))
+                sockets[address].set_inheritable(False)
+            elif address:
+                sockets[address], _ = stack.enter_context(listening(key, address))
+        for descriptor in passed.values():
+            os.close(descriptor)
+        log_to_stderr(LOG, name=settings.name)
+        faulthandler.enable()  # systemd's watchdog ends a hung process with SIGABRT
+
+        async def run() -> None:
+            members = Members(settings.members, past.members, folder)
+            await Agent(file, settings, find, members, sockets).run(sockets[_address_in(folder)])
+
+        anyio.run(run, backend_options=loop_options())
+
+
+def _address_in(folder: Path) -> str:
+    return f"unix:{folder / SOCKET}"
+
+
+class Agent:
+    """The main thread of an agent. ``sockets`` are those that listen, by their addresses."""
+
+    def __init__(
+        self,
+        file: Path,
+        settings: Settings,
+        find: FindCluster,
+        members: Members,
+        sockets: dict[str, socket.socket],
+    ) -> None:
+        self._file = file
+        self._http = settings.http
+        self._find = find
+        self._members = members
+        self._sockets = sockets
+        self._following = Following(settings, find, sockets.get(settings.http))
+        self._over = anyio.Event()
+        self._hangup = asyncio.Event()
+        self._reloading = asyncio.Lock()
+        self._may_hand_over = anyio.Event()
+
+    async def run(self, control: socket.socket) -> None:
+        """Run until SIGTERM, or until another program takes the process."""
+        for number in SIGNALS:
+            event = self._hangup if number == signal.SIGHUP else self._over
+            asyncio.get_running_loop().add_signal_handler(number, event.set)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+        commands = Acceptor(
+            control, lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._serve)
+        )
+        async with anyio.create_task_group() as tasks:
+            async with anyio.create_task_group() as holding:
+                holding.start_soon(self._members.run, self._find, self._over)
+                for task in (self._following.run, self._on_hangup, self._hand_over, feed_watchdog):
+                    tasks.start_soon(task)
+                log_event(LOG, logging.INFO, "agent.run.started", {"version": VERSION})
+                notify("READY=1")
+                await self._over.wait()
+                log_event(LOG, logging.INFO, "agent.stop.asked", {})
+                notify("STOPPING=1")
+            await self._following.end()  # only now: servers route while they linger
+            tasks.cancel_scope.cancel()
+        await commands.aclose()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError, ValueError):  # the command was interrupted
+            request = json.loads(await reader.readline())
+            try:
+                answer = await self._answer(request["verb"], request["name"])
+            except ConfigError as error:
+                answer = {"error": str(error)}
+            if not writer.is_closing():
+                writer.write(json.dumps(answer).encode() + b"\n")
+
+    async def _answer(self, verb: str, name: str | None) -> Answer:
+        self._members.read_marks(name)
+        match verb:
+            case "unlist":
+                return await self._members.unlisted(name)
+            case "reload":
+                await self._begin_reload()
+                return {}
+            case "reloaded":
+                async with self._reloading:  # so only the next program answers
+                    return await self._members.reloaded()
+            case "status":
+                return {
+                    "version": VERSION,
+                    "pid": os.getpid(),
+                    "ring": self._following.ring(),
+                    "members": self._members.status(),
+                    "files": self._following.files(),
+                }
+            case _:
+                raise ConfigError(f"the agent still runs {VERSION}. Run `trex agent reload` first")
+
+    async def _on_hangup(self) -> None:
+        while not self._may_hand_over.is_set():
+            await self._hangup.wait()
+            with suppress(ConfigError):  # it is in the log
+                await self._begin_reload()
+
+    async def _begin_reload(self) -> None:
+        """Check, and let the handover begin. After that, ``_reloading`` is never released."""
+        await self._reloading.acquire()
+        self._hangup.clear()
+        try:
+            await call_aside(self._check_reload)
+        except Exception as error:  # a damaged installation may raise anything
+            self._reloading.release()
+            log_event(LOG, logging.ERROR, "agent.reload.refused", {"why": str(error)})
+            raise ConfigError(f"The agent runs on as before: {error}") from error
+        self._may_hand_over.set()
+
+    def _check_reload(self) -> None:
+        """Raise :class:`ConfigError` if the next program would lack what this one has."""
+        check_installed(self._file, self._http)
+        if self._members.client or self._following.ring()["slot"] is not None:
+            cluster, credentials = self._find()
+            Credentials(credentials, cluster.cluster_id_bytes)
+        if self._http and self._following.is_cut_off():
+            raise ConfigError(
+                "it does not hear the voters, so after a reload its port would have no ring to "
+                "answer from. Reload when the voters are back, or restart the agent"
+            )
+
+    async def _hand_over(self) -> None:
+        await self._may_hand_over.wait()
+        if self._over.is_set():
+            return
+        log_event(LOG, logging.INFO, "agent.reload.started", {})
+        await self._following.end()
+        await self._members.end_checks()
+        # A blocked signal waits for the handlers of the next program.
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        await self._members.renew()
+        if self._over.is_set():
+            return
+        if self._hangup.is_set():
+            signal.raise_signal(signal.SIGHUP)
+        sockets = {address: each.fileno() for address, each in self._sockets.items()}
+        run_installed(Handover(self._members.to_pass(), sockets))

@@ -1,0 +1,159 @@
+"""The members of an agent: one client, and a holder for each."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import anyio
+from msgspec.structs import replace
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.request_errors import TrexError
+from trex_paxos.dashboard.agent.control import Answer, is_unlisted
+from trex_paxos.dashboard.agent.handover import PassedMember
+from trex_paxos.dashboard.agent.parts import FindCluster, Part
+from trex_paxos.dashboard.agent.settings import MemberSettings, MemberTable
+from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.holding.steered import Held, SteeredHolder
+
+CONFIRM_S: Final = 5.0
+"""For how long a command waits for the voters."""
+RENEW_S: Final = 1.0
+
+
+class Members:
+    """Holds the ``wanted`` members, and gives up the others that were ``passed`` on."""
+
+    def __init__(
+        self, wanted: dict[str, MemberSettings], passed: dict[str, PassedMember], folder: Path
+    ) -> None:
+        self.client: Client | None = None
+        self._wanted = wanted
+        self._passed = dict(passed)
+        self._folder = folder
+        self._holders: dict[str, SteeredHolder] = {}
+        self._has_holder = {name: anyio.Event() for name in wanted}
+        self._connection = Part("client")
+        self._parts = {name: Part(f"members.{name}") for name in wanted}
+        ttls_ms = {each.options.join.id: each.options.ttl_ms for each in wanted.values()}
+        # A lease cannot get another time to live.
+        self._dropped = {id_: old for id_, old in passed.items() if old.ttl_ms != ttls_ms.get(id_)}
+        self._has_dropped = anyio.Event()
+
+    async def run(self, find: FindCluster, over: anyio.Event) -> None:
+        """Hold the members until ``over`` is set. Then unlist all together, and linger."""
+
+        async def hold_all() -> None:
+            async with connect(*find()) as client, anyio.create_task_group() as tasks:
+                self.client, self._connection.error = client, ""
+                for name, part in self._parts.items():
+                    hold = partial(self._hold, client, name, over)
+                    tasks.start_soon(part.keep_trying, hold, over)
+                await self._give_up_dropped(client)
+
+        if self._wanted or self._dropped:
+            await self._connection.keep_trying(hold_all, over)
+
+    async def _give_up_dropped(self, client: Client) -> None:
+        async with anyio.create_task_group() as tasks:
+            for member, old in self._dropped.items():
+                options = MemberTable(member, ttl=old.ttl_ms / 1000).options(self._folder)
+                tasks.start_soon(SteeredHolder(client, options, old.held).give_up)
+        for member in self._dropped:
+            self._passed.pop(member, None)
+        self._has_dropped.set()
+
+    async def _hold(self, client: Client, name: str, over: anyio.Event) -> None:
+        options, ring, digest = self._wanted[name]
+        if options.join.id in self._dropped:
+            await self._has_dropped.wait()
+        past: Held | None = None
+        if old := self._passed.pop(options.join.id, None):
+            past = old.held if old.digest == digest else replace(old.held, is_changed=True)
+        holder = self._holders[name] = SteeredHolder(client, options, past, ring)
+        holder.set_listed(not is_unlisted(self._folder, name))
+        self._parts[name].error = ""
+        self._has_holder[name].set()
+        async with holder.holding():
+            await over.wait()
+
+    def read_marks(self, name: str | None) -> None:
+        """Unlist and relist as the marks say. Raises :class:`ConfigError` for a wrong ``name``."""
+        for each, holder in self._holders.items():
+            holder.set_listed(not is_unlisted(self._folder, each))
+        if name is not None and name not in self._wanted:
+            names = ", ".join(self._wanted) or "none"
+            raise ConfigError(f"the agent has no [members.{name}]. It has: {names}")
+
+    async def unlisted(self, name: str | None) -> Answer:
+        """Wait until the voters know that ``name``, or each member, is stopped."""
+        names = [name] if name else list(self._wanted)
+        unconfirmed = set(names)
+
+        async def confirm(each: str) -> None:
+            await self._has_holder[each].wait()
+            await self._holders[each].wait_unlisted()
+            unconfirmed.remove(each)
+
+        with anyio.move_on_after(CONFIRM_S):
+            async with anyio.create_task_group() as tasks:
+                for each in names:
+                    tasks.start_soon(confirm, each)
+        linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
+        return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed)}
+
+    async def reloaded(self) -> Answer:
+        """Wait until the members are out that the file no longer has."""
+        if self._dropped:
+            with anyio.move_on_after(CONFIRM_S):
+                await self._has_dropped.wait()
+        return {"linger_s": max((each.linger_s for each in self._dropped.values()), default=0)}
+
+    async def end_checks(self) -> None:
+        """End the running checks, and begin no others."""
+        async with anyio.create_task_group() as tasks:
+            for holder in self._holders.values():
+                tasks.start_soon(holder.end_checks)
+
+    async def renew(self) -> None:
+        """Give the next program the whole time of each lease for its start."""
+        leases = tuple(each.held.lease for each in self.to_pass().values())
+        if self.client and leases:
+            with suppress(TrexError):
+                await self.client.driver.renew(leases, RENEW_S)
+
+    def to_pass(self) -> dict[str, PassedMember]:
+        """The members that have a lease."""
+        passed = dict(self._passed)
+        for name, holder in self._holders.items():
+            options, _, digest = self._wanted[name]
+            if (held := holder.held()).lease:
+                member = PassedMember(held, digest, options.ttl_ms, options.linger_s)
+                passed[options.join.id] = member
+        return passed
+
+    def status(self) -> list[Answer]:
+        """A row for each member."""
+        return [self._row(name) for name in self._wanted]
+
+    def _row(self, name: str) -> Answer:
+        state, error, output = "waiting", self._connection.error or self._parts[name].error, ""
+        if holder := self._holders.get(name):
+            state, error = holder.state, error or str(holder.registration.error or "")
+            if holder.registration.is_removed:
+                state, error = "removed", f"{error} until `trex agent reload`"
+            elif state == "waiting":
+                error = error or "the voters have not confirmed its lease"
+            if result := holder.last_result:
+                error, output = error or result.error, result.output
+        return {
+            "name": name,
+            "id": self._wanted[name].options.join.id,
+            "state": state,
+            "unlisted": is_unlisted(self._folder, name),
+            "error": error,
+            "output": output,
+        }

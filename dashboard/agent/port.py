@@ -1,0 +1,69 @@
+"""The agent's HTTP port: a listener's reads, health and metrics."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import AsyncExitStack
+
+import anyio
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from trex_paxos.core.monitoring.vitals import EtcdState
+from trex_paxos.listeners.http.app import application
+from trex_paxos.listeners.listener import Listener, replica_of, report_http
+from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
+from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.guard import Guard
+from trex_paxos.runtime.http.monitor import Monitor, open_to_all
+from trex_paxos.runtime.http.server import serving
+
+
+def _reads(listener: Listener) -> ASGIApp:
+    api, monitor = application(listener), Monitor()
+    health = monitor.application(status=False)
+
+    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"] in OPEN_PATHS:
+            monitor.vitals = listener.vitals(replica_of(listener).network.certificate().until_s)
+            await health(scope, receive, send)
+        elif scope["path"] == SQL_PATH:  # any user's query could take the memory of the holders
+            why = "The agent's port answers no SQL. Use `trex sql`, or the port of trex-listener"
+            await RefusedError(403, "forbidden", why).response()(scope, receive, send)
+        else:
+            await api(scope, receive, send)
+
+    return answer
+
+
+async def _not_ready(scope: Scope, receive: Receive, send: Send) -> None:
+    why = "The agent cannot follow the cluster yet. `trex agent status` says why"
+    refusal = RefusedError(503, "not_ready", why).response()
+    response = PlainTextResponse("ok\n") if scope["path"] == "/livez" else refusal
+    await response(scope, receive, send)
+
+
+class Port:
+    """Serves on copies of ``sock``, which so stays open. Closing ``refusing`` ends the refusals."""
+
+    def __init__(self, sock: socket.socket, refusing: AsyncExitStack) -> None:
+        self._sock = sock
+        self._refusing = refusing
+        self._refuses = False
+
+    async def refuse_reads(self) -> None:
+        """Answer with 503 until there is a listener."""
+        if not self._refuses:
+            self._refuses = True
+            server = serving(open_to_all(_not_ready), self._sock.dup(), drains=True)
+            await self._refusing.enter_async_context(server)
+
+    async def serve(self, listener: Listener, over: anyio.Event) -> None:
+        """Answer from ``listener`` until ``over`` is set."""
+        await self._refusing.aclose()
+        self._refuses = False
+        host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
+        guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
+        report_http(listener, EtcdState.ONLY_READS)
+        async with serving(Guarded(_reads(listener), guard), self._sock.dup(), drains=True):
+            await over.wait()

@@ -1,0 +1,177 @@
+"""The tables of an agent's file. The manual's list of keys is made from these types."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple, TypeAlias
+
+from msgspec import Meta, Struct
+from trex_paxos.dashboard.render.options import FileOptions
+
+from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
+from trex_paxos.voters.client.holding.checks import Check, Checker
+from trex_paxos.voters.client.holding.health import Rules
+from trex_paxos.voters.client.holding.options import Options
+from trex_paxos.voters.client.holding.probes import Command
+from trex_paxos.voters.client.locks import TTL_MS
+from trex_paxos.voters.client.marked import (
+    CHECK_FAILURES,
+    CHECK_INTERVAL_S,
+    CHECK_TIMEOUT_S,
+    LINGER_S,
+)
+
+TTL_S_MIN: Final = 2
+"""A lease must outlast the start of the next program at a reload."""
+DAY_S: Final = 86400.0
+
+# Each float is a time in seconds. The marks after a type are for ``reading``.
+Shell: TypeAlias = Annotated[str, "shell"]
+Url: TypeAlias = Annotated[str, "url"]
+Time: TypeAlias = Annotated[float, Meta(gt=0)]
+Weight: TypeAlias = Annotated[int, Meta(ge=1, le=WEIGHT_MAX)]
+Count: TypeAlias = Annotated[int, Meta(ge=1)]
+
+
+class TopTable(Struct, frozen=True):
+    """The keys above the first table."""
+
+    http: str = ""
+    """Serve reads, `/readyz` and `/metrics` at this loopback HOST:PORT, or at unix:PATH."""
+    store: str = ""
+    """The folder of a DuckDB file, for `trex sql --dir`. The port answers no SQL."""
+    name: str = "agent-${HOSTNAME}"
+    """The name that `trex listeners` shows."""
+
+
+class MemberTable(Struct, frozen=True):
+    """The keys of ``[members.NAME]``."""
+
+    id: str
+    """The member's id, which no other machine may use."""
+    ring: str = ""
+    """The member joins only once this ring exists, and the id belongs to it."""
+    address: str = ""
+    """Where other programs reach the server."""
+    zone: str = ""
+    """Where the server runs."""
+    weight: Weight = 1
+    """With 2, the member gets about twice as many keys as with 1."""
+    attribute: dict[str, str] = {}
+    """Its attributes, such as `{ version = "2" }`."""
+    token: tuple[int, ...] = ()
+    """Its places on the ring, if not those that follow from the id and the weight."""
+    ttl: Annotated[float, Meta(ge=TTL_S_MIN)] = TTL_MS / 1000
+    """The time until the member is down if this machine fails."""
+    check: Url = ""
+    """The member is up only while this URL answers: `http://`, `https://` or `tcp://HOST:PORT`."""
+    check_command: Shell = ""
+    """The member is up only while this command ends with 0."""
+    check_interval: Time = CHECK_INTERVAL_S
+    """The time from the start of one check to the next."""
+    check_timeout: Time = CHECK_TIMEOUT_S
+    """A check that takes longer has failed."""
+    check_failures: Count = CHECK_FAILURES
+    """The member goes down after this many failed checks in a row."""
+    strict: bool = False
+    """The member gets no requests while it is down, even if most of its ring is."""
+    grace: Time = 0.0
+    """After a stop or a crash of the agent, the member keeps its place for this time."""
+    linger: float = LINGER_S
+    """The time that routers get to learn that the member is unlisted."""
+
+    def __post_init__(self) -> None:
+        if self.check and self.check_command:
+            raise ValueError("a member has one check. Omit check or check_command")
+        if self.strict and self.grace:
+            raise ValueError("a strict member has no grace time. Omit strict or grace")
+        rules = self.check_interval, self.check_timeout, self.check_failures, self.strict
+        has_rules = rules != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S, CHECK_FAILURES, False)
+        if has_rules and not (self.check or self.check_command):
+            raise ValueError("strict and the settings of a check need check or check_command")
+
+    def options(self, folder: Path) -> Options:
+        """The options of the member's holder. A command runs in ``folder``."""
+        check: Check = Command(self.check_command, folder) if self.check_command else self.check
+        join = MemberJoin(
+            self.id,
+            address=self.address or None,
+            zone=self.zone or None,
+            weight=self.weight,
+            attributes=self.attribute,
+            tokens=tuple(sorted(self.token)) or None,
+        )
+        return Options(
+            join=join,
+            ttl_ms=round(self.ttl * 1000),
+            checker=Checker(check or _passes, self.check_timeout if check else DAY_S, self.address),
+            check_interval_s=self.check_interval if check else DAY_S,
+            check_timeout_s=self.check_timeout,
+            rules=Rules(self.check_failures, self.strict),
+            grace_s=self.grace or None,
+            linger_s=self.linger,
+            wait=False,
+            deadline_s=None,
+            on_joined=None,
+            on_lost=None,
+            on_event=None,
+        )
+
+
+async def _passes() -> None:
+    """The check of a member that has none, so that it can be unlisted like any other."""
+
+
+class FileTable(Struct, frozen=True):
+    """The keys of ``[files.NAME]``."""
+
+    template: str
+    """The Jinja2 template."""
+    to: str
+    """The file to keep up to date."""
+    check: Shell = ""
+    """A command that tests the new file, `$TREX_FILE`, before it replaces the old one."""
+    then: Shell = ""
+    """A command to run after each change. It is tried until it succeeds."""
+    allow_empty: bool = False
+    """Write the file even if a list of members, or the whole text, is empty."""
+    var: dict[str, str] = {}
+    """What the template sees as `var`, such as `{ zone = "${ZONE}" }`."""
+    pause: float = 0.0
+    """The least time from one run of `then` to the next change."""
+    deadline: Time = 30.0
+    """A command that takes longer is killed."""
+
+    def options(self, folder: Path) -> FileOptions:
+        """The options of the file's renderer. Paths are relative to ``folder``."""
+        return FileOptions(
+            template=folder / self.template,
+            to=folder / self.to,
+            check=self.check or None,
+            then=self.then or None,
+            allow_empty=self.allow_empty,
+            var=self.var,
+            pause_s=self.pause,
+            deadline_s=self.deadline,
+            folder=folder,
+        )
+
+
+class MemberSettings(NamedTuple):
+    """One member. ``digest`` stands for the keys that its table gives, in every version."""
+
+    options: Options
+    ring: str | None
+    digest: str
+
+
+class Settings(Struct):
+    """What all files of an agent say."""
+
+    name: str
+    http: str = ""
+    store: Path | None = None
+    members: dict[str, MemberSettings] = {}
+    files: dict[str, FileOptions] = {}
+    places: dict[str, str] = {}
+    """For messages: where each thing is set that may be set only once."""

@@ -1,0 +1,114 @@
+"""The agent's file, as people write and save it."""
+
+import re
+import socket
+
+import pytest
+from typer.main import get_command
+
+from tests.command import ROOT, Ran, app
+from trex_paxos.dashboard.agent.reading import read_settings
+from trex_paxos.dashboard.agent.settings import FileTable, MemberTable
+
+SAMPLE = re.search(r"```toml\n(.*?)```", (ROOT / "docs/agent.md").read_text(), re.DOTALL)[1]
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    monkeypatch.setenv("PRIVATE_IP", "127.0.0.7")
+    monkeypatch.delenv("HOSTNAME", raising=False)
+    monkeypatch.setattr(socket, "gethostname", lambda: "web-7.example.com")
+    (tmp_path / "settings.json.j2").write_text("{{ config.color }}")
+    (tmp_path / "a.toml").write_text(SAMPLE)
+    return tmp_path / "a.toml"
+
+
+def fault(path):
+    ran = Ran("agent", "check", str(path))
+    assert ran.code == 1, ran.out
+    return ran.err
+
+
+def test_the_file_of_the_manual_needs_no_cluster(file):
+    assert "web/web-7/app\n  address: 127.0.0.7:8000" in Ran("agent", "check", str(file)).out
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("\n", "\r\n"), ("\n", "\r"), ("\n", " \n\t"), ("http =", "\ufeffhttp ="), ('"2m"', "120")],
+)
+def test_another_way_to_save_it_changes_no_member(file, old, new):
+    before = read_settings(file)
+    file.write_bytes(SAMPLE.replace(old, new).encode())
+    after = read_settings(file)
+    assert (after.http, after.files) == (before.http, before.files)
+    assert after.members["web"].digest == before.members["web"].digest
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_another_encoding_is_named(file, encoding):
+    file.write_bytes(f"# café\n{SAMPLE}".encode(encoding))
+    assert "Save it again as UTF-8" in fault(file)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "why"),
+    [
+        ("check_timeout", "timeout", "web: timeout: there is no such key. Did you mean check_time"),
+        ("[members.", "[member.", "Did you mean members?"),
+        ("[members.web]", "[[members]]", "[members.NAME]"),
+        ("[members.web]", "[members]", "[members.NAME]"),
+        ("grace", "store", "above the first table"),
+        ("id =", "zone =", "id is missing"),
+        ('"2m"', "2m", "line 8"),
+        ('"2m"', "\u201c2m\u201d", r"\u201c"),
+        ('"2m"', '"2 min"', "grace: '2 min' is no usable time"),
+        ('"2m"', "0", "> 0"),
+        ('"2m"', '"2m"\nstrict = true', "no grace time"),
+        ('"2m"', '"2m"\ncheck_command = "true"', "one check"),
+        ('"2m"', '"2m"\nattribute = { version = 1.10 }', "a table of texts"),
+        ('"2m"', '"2m"\ntoken = [1, 1]', "tokens"),
+        ("check =", "# check =", "need check"),
+        ('check = "http://', 'check = "', "check: '127.0.0.1:8000/health' cannot be checked"),
+        ("${PRIVATE_IP}", "${NOT_SET}", "address: the variable NOT_SET is missing"),
+        ("${HOSTNAME}", "$HOSTNAME", "Write ${NAME}"),
+        ("${HOSTNAME}", "${HOSTNAME:-a}", "Write ${NAME}"),
+        ('/app"', '/app "', "a space at an end"),
+        (".j2", ".j3", "files.settings: "),
+        pytest.param(SAMPLE, "", "it is empty", id="empty"),
+    ],
+)
+def test_a_fault_names_its_file_and_cause(file, old, new, why):
+    file.write_text(SAMPLE.replace(old, new))
+    text = fault(file)
+    assert text.startswith(f"trex: {file}: ") and why in text
+
+
+def test_commands_stay_as_they_are_and_a_variable_can_be_a_number(file, monkeypatch):
+    monkeypatch.setenv("CORES", "4")
+    file.write_text(SAMPLE.replace("curl", "${X} $$").replace('grace = "2m"', 'weight="${CORES}"'))
+    settings = read_settings(file)
+    assert settings.files["settings"].then.startswith("${X} $$")
+    assert settings.members["web"].options.join.weight == 4
+
+
+def test_a_folder_has_each_thing_once(file):
+    for name in (".#a.toml", "a.toml~", "a.toml.dpkg-old"):
+        file.with_name(name).write_text(SAMPLE)
+    other = file.with_name("b.toml")
+    other.write_text('members.api.id = "api"')
+    assert list(read_settings(file.parent).members) == ["web", "api"]
+    for text in ('members.web.id = "b"', 'members.b.id = "web/web-7/app"', 'http = "unix:s"'):
+        other.write_text(text)
+        assert f"is already in {file}" in fault(file.parent)
+
+
+def test_the_keys_are_the_flags():
+    def keys(command):
+        names = {each.opts[0].removeprefix("--").replace("-", "_") for each in command.params}
+        return names - {"config", "credentials", "json"}
+
+    commands = get_command(app).commands
+    assert keys(commands["render"]) - {"once", "via"} == set(FileTable.__struct_fields__)
+    different = keys(commands["members"].commands["join"]) ^ set(MemberTable.__struct_fields__)
+    assert different == {"id", "member", "keep", "lease", "state", "deadline"}

@@ -1,0 +1,28 @@
+# ruff: noqa: E501 - one mutant on each line
+"""Mutants of the files in ``dashboard/agent/``."""
+
+from tests.mutants.tree import one
+
+CONTROL = "dashboard/agent/control.py"
+PORT = "dashboard/agent/port.py"
+READING = "dashboard/agent/reading.py"
+TEST = "dashboard/agent/test_rights.py::test_"
+OWNER = TEST + "only_its_owner_can_change_the_folder_of_marks"
+INSIDE = TEST + "a_mark_stays_in_its_folder"
+READS = TEST + "the_port_only_reads"
+WHO = "only the agent's user and root can unlist"
+ROOT = "root changes nothing outside the agent's folder"
+LOCAL = "the agent's port only reads, and only for this machine"
+
+# fmt: off
+MUTANTS = (
+    one("agent-open-folder", WHO, CONTROL, "mode=0o700", "mode=0o777", OWNER),
+    one("agent-group-writes", WHO, CONTROL, "stat.S_IWGRP | ", "", OWNER),
+    one("agent-others-write", WHO, CONTROL, " | stat.S_IWOTH", "", OWNER),
+    one("agent-follows-link", ROOT, CONTROL, "exist_ok=False", "exist_ok=True", INSIDE),
+    one("agent-any-name", ROOT, CONTROL, "    check_name(name)\n", "", INSIDE),
+    one("agent-any-address", LOCAL, READING, "if not is_loopback(host):", "if not host:", TEST + "the_port_is_local"),
+    one("agent-no-guard", LOCAL, PORT, "Guarded(_reads(listener), guard)", "_reads(listener)", READS),
+    one("agent-sql", LOCAL, PORT, 'scope["path"] == SQL_PATH', "False", READS),
+)
+# fmt: on

@@ -1,0 +1,159 @@
+"""The holder of an agent's member. It can list the member again, and outlast an ``exec``."""
+
+from __future__ import annotations
+
+import anyio
+import msgspec
+
+from trex_paxos.core.metadata.commands import Member, Reason
+from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.marks import Marks, Why
+from trex_paxos.core.metadata.rings.specs import ring_name_of
+from trex_paxos.core.request_errors import Rejected
+from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.holding.checks import Checker
+from trex_paxos.voters.client.holding.health import STOPPED, Health, Result, Streak
+from trex_paxos.voters.client.holding.holder import Holder
+from trex_paxos.voters.client.holding.options import Options
+from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.plans.view import specs_of
+from trex_paxos.voters.client.rings import Rings
+from trex_paxos.voters.driver.connection_state import clock_s
+
+# ruff: noqa: SLF001 - the private parts of a client and a registration are for their holders
+
+
+class Held(msgspec.Struct, frozen=True):
+    """What a holder passes on. Other versions read it, so a new field needs a default."""
+
+    lease: int
+    is_changed: bool = False
+    """True if the member has new settings, which are not written yet."""
+    down: Why | None = "stopped"
+    error: str = ""
+    failing_since_s: float = 0.0
+    failures: int = 0
+    is_certain: bool = False
+    alike: int = 0
+
+    def health(self) -> Health:
+        """The health that these fields were taken from."""
+        cause = Marks(grace_ms=0, down=self.down, error=self.error).cause
+        streak = Streak(self.failing_since_s, self.failures, (), self.is_certain, self.alike)
+        return Health(self.down, self.error, cause, streak=streak if self.failures else None)
+
+
+class SteeredHolder(Holder):
+    """Holds a member that has a check. It goes on from ``past``, and joins only ``ring``."""
+
+    def __init__(
+        self, client: BaseClient, options: Options, past: Held | None, ring: str | None = None
+    ) -> None:
+        super().__init__(client, client._keeper, options)
+        self.last_result: Result | None = None
+        self._ring = ring
+        self._state = "waiting"
+        self._is_listed = self._may_check = True
+        self._checking = anyio.CancelScope()
+        self._is_out = anyio.Event()
+        """Set when the voters have the unlisted member as stopped."""
+        self._lease = self._passed_lease = past.lease if past else 0
+        self._is_changed = past is not None and past.is_changed
+        # A changed member stays as it is until its first check, and so need not go down.
+        self._knows_health = anyio.Event()
+        if not self._is_changed:
+            self._health = past.health() if past else STOPPED
+            self._knows_health.set()
+
+    @property
+    def state(self) -> str:
+        """The member's condition in the cluster, or "waiting" if it is not surely held."""
+        return self._state if self.registration.joined else "waiting"
+
+    def set_listed(self, is_listed: bool) -> None:
+        """Keep the member stopped, or let a check decide that begins after this call."""
+        if is_listed != self._is_listed:
+            self._is_listed, self._health, self._is_out = is_listed, STOPPED, anyio.Event()
+            self._checking.cancel()
+            self._knows_health.set()
+            self._wake.set()
+
+    async def wait_unlisted(self) -> None:
+        """Wait until the voters have confirmed the unlisting."""
+        if not self.registration.is_removed:
+            await self._is_out.wait()
+
+    async def end_checks(self) -> None:
+        """Check no more, so that no command outlives this program."""
+        assert self._options.checker is not None
+        self._may_check = False
+        self._checking.cancel()
+        await self._options.checker.close()
+
+    def held(self) -> Held:
+        """What the next program needs. This one must write nothing afterwards."""
+        streak = self._health.streak or Streak(0.0)
+        return Held(
+            lease=0 if self.registration.is_removed else self._lease,
+            is_changed=self._is_changed,
+            down=self._health.down,
+            error=self._health.error,
+            failing_since_s=streak.began_s,
+            failures=streak.length,
+            is_certain=streak.is_certain,
+            alike=streak.alike,
+        )
+
+    async def give_up(self) -> None:
+        """Free the id that was passed on, in place of holding it."""
+        self._is_unlisted.set()  # so slow voters get the whole deadline
+        await self.release()
+
+    async def unlist(self) -> None:
+        """See :meth:`Registration.unlist`."""
+        self._knows_health.set()
+        await super().unlist()
+
+    async def _keep_checking(self, checker: Checker) -> None:
+        while not (self._is_stopping or self.registration.is_removed):
+            with anyio.CancelScope() as self._checking:
+                if not (self._is_listed and self._may_check):
+                    await anyio.sleep_forever()
+                await super()._keep_checking(checker)
+
+    def _note_result(self, result: Result) -> None:
+        if not self._checking.cancel_called:  # else the check began before an unlisting
+            self.last_result = result
+            super()._note_result(result)
+            self._knows_health.set()
+
+    async def _next_lease(self) -> tuple[int, float]:
+        if lease := self._passed_lease:
+            self._passed_lease = 0
+            return lease, clock_s() - self._options.ttl_ms / 1000  # only a renewal makes it sure
+        if self._ring is not None:
+            its = ring_name_of(specs_of(await Rings(self._client).list()), self._id)
+            if (its or "default") != (self._ring or "default"):
+                raise Rejected(
+                    Reason.INVALID,
+                    f"member {self._id!r} would not be in the ring {self._ring!r}. Create that "
+                    "ring, or begin the id with its prefix, which `trex ring list` shows",
+                )
+        return await super()._next_lease()
+
+    async def _step(self, held: HeldLease) -> None:
+        await self._knows_health.wait()
+        await super()._step(held)
+
+    def _keep_fields_of(self, found: Member) -> None:
+        if not self._is_changed:
+            super()._keep_fields_of(found)
+
+    async def _write(self, held: HeldLease, found: Member | None) -> bool:
+        has_written = await super()._write(held, found)
+        if found and not has_written:
+            self._is_changed = False
+            self._state = condition_of(found).why or found.state
+            if not self._is_listed:
+                self._is_out.set()
+        return has_written
