@@ -74,7 +74,7 @@ def test_alerts_are_raised_when_they_should_be():
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
 def test_units_are_sound_and_protected(unit, tmp_path):
     here = tmp_path / unit.name
-    here.write_text(re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", unit.read_text()))
+    here.write_text(re.sub(r"(ExecStart|ExecReload)=\S+", r"\1=/bin/true", unit.read_text()))
     ran = subprocess.run(["systemd-analyze", "verify", here], capture_output=True, text=True)
     assert (ran.returncode, ran.stderr) == (0, "")
     ran = subprocess.run(

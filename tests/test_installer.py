@@ -144,6 +144,17 @@ def test_after_a_failure_the_old_version_runs_and_the_new_one_is_removed(server,
     assert server.all_is("b")
 
 
+@pytest.mark.parametrize("unit", ["trex-agent", "trex-agent.service"])
+def test_a_running_agent_is_never_stopped_and_a_failed_reload_switches_back(server, unit):
+    server.fails_at = "reload"
+    with pytest.raises(server.script.InstallError, match="journalctl -u trex-agent"):
+        server.script.install(server.wheels("b"), [unit])
+    assert server.all_is("a")
+    server.script.install(server.wheels("b"), [unit])
+    assert server.steps[-1] == ("reload", "b")
+    assert not {"stop", "restart"} & {name for name, _ in server.steps}
+
+
 def test_a_unit_that_had_failed_before_is_mended(server):
     server.runs, server.has_failed = None, True
     server.install("a")

@@ -33,6 +33,7 @@ UNITS: Final = Path("/etc/systemd/system")
 COMMANDS: Final = Path("/usr/local/bin")
 VARIABLES: Final = Path("/etc/environment")
 CLUSTER_FILE: Final = "/etc/trex/cluster.toml"
+AGENT: Final = ("trex-agent", "trex-agent.service")
 CONSTRAINTS: Final = "trex_paxos/deploy/constraints.txt"
 
 STEP_S: Final = 1800
@@ -206,10 +207,15 @@ def take_into_use(old: Path | None, units: list[str]) -> None:
     """Run ``units`` with the version in /opt/trex. If that fails, the units that ran before go on
     with the environment ``old``."""
     running = [unit for unit in units if unit_is("active", unit)]
+    # A restart would take the agent's members out. After a failed reload, it runs on as before.
+    reloaded = [unit for unit in running if unit in AGENT]
     try:
         set_up_system()
         for unit in units:
-            restart(unit)
+            if unit not in reloaded:
+                restart(unit)
+        if reloaded:
+            run("systemctl", "reload", *reloaded, limit_s=START_S)
     except (InstallError, OSError) as error:
         if old is None or not running:
             raise
@@ -217,7 +223,8 @@ def take_into_use(old: Path | None, units: list[str]) -> None:
         try:
             set_up_system()
         finally:
-            run("systemctl", "restart", *running, limit_s=START_S)
+            if restarted := [unit for unit in running if unit not in reloaded]:
+                run("systemctl", "restart", *restarted, limit_s=START_S)
         raise InstallError(
             f"{error}. The version from before runs again. For the cause, read "
             f"`journalctl -u {running[0]}`"

@@ -32,8 +32,8 @@ from trex_paxos.dashboard.local import Child
 from trex_paxos.voters.client import Unauthorized
 
 GUIDE = README.parent / "docs" / "guides" / "fleet.md"
-BIND, TRUST, IMAGE, BOOT, SHARED, STOLEN, ROTATE = blocks("sh", GUIDE)
-(AGENT_UNIT,) = blocks("ini", GUIDE)
+BIND, TRUST, IMAGE, BOOT, DEPLOY, SHARED, STOLEN, ROTATE = blocks("sh", GUIDE)
+VAULT_UNIT, SERVER_UNIT = blocks("ini", GUIDE)
 LIFE_S = 60
 """Vault backdates by 30 s, and the agent counts those too. So it renews after about 15 s."""
 
@@ -98,8 +98,8 @@ class Site:
 
     def start_agent(self):
         (settings,) = blocks("hcl", GUIDE)
-        (self.home / "etc" / "agent.hcl").write_text(self._here(settings) + "\n")
-        return self._start("agent", re.search("ExecStart=(.*)", AGENT_UNIT)[1], MACHINE="web-7")
+        (self.home / "etc" / "vault.hcl").write_text(self._here(settings) + "\n")
+        return self._start("agent", re.search("ExecStart=(.*)", VAULT_UNIT)[1], MACHINE="web-7")
 
     def until_s(self):
         certificate = x509.load_pem_x509_certificate((self.folder / "node.pem").read_bytes())
