@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import os
 import random
 import re
+import shlex
 import shutil
+import signal
 import subprocess
 from contextlib import closing
 
 import pytest
 
 from tests.dashboard.render.test_template import facts
+from tests.dashboard.render.test_template import member as plain_member
 from tests.e2e.docs.proxy_site import (
     NUMBERS,
     PAGE,
@@ -28,6 +32,7 @@ from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, Member
 from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.dashboard.render.options import BLIND_CHECK
 from trex_paxos.dashboard.render.template import FileTemplate
 
 pytestmark = pytest.mark.e2e
@@ -47,7 +52,7 @@ SPECIAL = [
 ]
 SERVER_LINES = {
     "nginx": r"^ +server (\S+):(\d+) weight=(\d+); # (\S+)[ -~]*\n",
-    "haproxy": r"^ +server s\d+ (\S+):(\d+) weight (\d+) # (\S+)[ -~]*\n",
+    "haproxy": r"^ +server s\d+ (\S+):(\d+) id \d+ weight (\d+) # (\S+)[ -~]*\n",
 }
 
 
@@ -94,6 +99,61 @@ def test_the_settings_file_follows_its_keys(tmp_path):
             client.delete("shop/greeting")
         render.wait_for_line("there is no key 'shop/greeting'", SOON_S)
         assert settings() == {"greeting": 'Say "hello"', "log_level": level}
+
+
+def test_the_table_of_what_a_template_can_read():
+    state = facts(plain_member(attributes={"tags": "a,b"}), **{"shop/size": "7"})
+    sources = re.findall(r"\| `({.*})` \|", PAGE.read_text())
+    texts = [FileTemplate(each, "t", var={"site": "paris"}).text(state) for each in sources]
+    assert b"".join(texts) == b"10.0.0.1:80 up web/1 web size=7 paris test"
+
+
+def test_a_leave_changes_no_other_server_of_haproxy():
+    template = FileTemplate(PROXIES["haproxy"].template, "t")
+    first, *others = (plain_member(f"web/{number}") for number in NUMBERS)
+    before = template.text(facts(first, *others)).splitlines()
+    assert set(template.text(facts(*others)).splitlines()) < set(before)
+
+
+@pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not on the PATH")
+def test_a_reload_that_haproxy_has_not_made_is_no_success(tmp_path):
+    proxy = PROXIES["haproxy"]
+    _, start_proxy, follow = proxy.commands
+    with open_site(tmp_path) as site:
+        template = FileTemplate(with_ports(proxy.template, site.ports), "t", allow_empty=True)
+        (site.folder / proxy.file).write_bytes(template.text(facts()))
+        master = site.type(start_proxy)
+        until(lambda: site.ask() == 503)
+        *_, then, _ = shlex.split(follow)
+        os.kill(master.pid, signal.SIGSTOP)
+        try:
+            waiting = site.type(shlex.join(["sh", "-xc", then]) + " &")
+            until(lambda: waiting.output.count("+ sleep") > 1, explain=lambda: waiting.output)
+        finally:
+            os.kill(master.pid, signal.SIGCONT)
+
+
+@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not on the PATH")
+def test_the_advice_for_an_included_file_lets_a_correction_in(tmp_path):
+    (advice,) = re.findall(r"`--then '(nginx -t[^']+)'`", PAGE.read_text())
+    assert advice in BLIND_CHECK
+    then, proxy = advice.replace("nginx", "nginx -p . -c nginx.conf"), PROXIES["nginx"]
+    with open_site(tmp_path) as site:
+        main = with_ports(proxy.template, site.ports).replace(
+            "proxy_pass http://web", "include part"
+        )
+        (site.folder / proxy.file).write_bytes(
+            FileTemplate(main, "t").text(facts(plain_member("web/1", "127.0.0.1:1")))
+        )
+        (site.folder / "part").write_text("return 200;")
+        (site.folder / "part.j2").write_text("return {{ config.get('status', 'bad') }};")
+        site.type(proxy.commands[1])
+        until(lambda: site.ask() == 200)
+        render = site.type(f"trex render part.j2 --to part --then '{then}' &")
+        render.wait_for_line("render.then.failed", SOON_S)
+        assert site.ask() == 200
+        site.type("trex config put status 201")
+        until(lambda: site.ask() == 201)
 
 
 def drawn_member(draw, number, odd_field):
