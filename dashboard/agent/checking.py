@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from importlib import import_module
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from trex_paxos.runtime.http.binding import listening
 
 def check_agent(file: Path, held_port: str | None) -> Settings:
     """Raise unless this installation can run ``file``. With the ``held_port`` of a running agent,
-    any other port must be free."""
+    any other port must be free, and the store's folder writable."""
     settings = read_settings(file)
 
     def place(key: str) -> str:
@@ -44,4 +45,8 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     if settings.http and held_port not in (None, settings.http):
         with listening(place("http"), settings.http):
             pass
+    if settings.store and held_port is not None:
+        nearest = next(each for each in (settings.store, *settings.store.parents) if each.exists())
+        if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
+            raise ConfigError(f"{place('store')}: {nearest} is no folder that the agent may write")
     return settings

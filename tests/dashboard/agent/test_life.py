@@ -65,6 +65,8 @@ def test_only_a_sound_file_and_installation_are_taken_up(machine, trex_client):
         machine.member("b", check_command="false")
         machine.write("top", f'http = "127.0.0.1:{server.port}"')
         assert "not possible to listen" in refusal()
+        machine.write("top", 'store = "a.toml/store"')
+        assert "no folder that the agent may write" in refusal()
         machine.write("top", f'http = "127.0.0.1:{machine.port}"')
         machine.install("broken", "sys.modules['uvicorn'] = None")
         assert "uvicorn" in refusal()
@@ -103,6 +105,27 @@ def test_a_reload_changes_only_what_the_file_changes(machine, trex_cluster, trex
     lease = int(trex_client.member("longer").attributes["trex.lease"])
     assert trex_client.lease_info(lease).ttl_ms == 90_000
     assert [trex_client.member(name) for name in ("closed", "unlisted")] == before
+
+
+def test_no_check_outlasts_an_unlisting_or_a_reload(machine):
+    def running_check():
+        pid = machine.until(note.read_text).strip()
+        note.write_text("")
+        return Path("/proc", pid)
+
+    note = machine.files / "pid"
+    note.touch()
+    machine.member("a", check_command="echo $$ > pid; exec sleep 300", check_timeout=300)
+    machine.start()
+    first = running_check()
+    machine.do("unlist")
+    machine.do("relist")
+    second = running_check()
+    machine.do("reload")
+    third = running_check()
+    machine.process.terminate()
+    assert machine.process.wait(120) == 0
+    machine.until(lambda: not any(each.exists() for each in (first, second, third)))
 
 
 def test_sigterm_unlists_all_together_and_serves_on(machine, trex_client):

@@ -1,5 +1,6 @@
 """Who may unlist, and what the agent's port allows."""
 
+import os
 import stat
 
 import pytest
@@ -14,6 +15,21 @@ def test_only_its_owner_can_change_the_folder_of_marks(run_dir):
     for mode in (0o770, 0o707):
         run_dir.chmod(mode)
         assert "other users can write" in Ran("agent", "unlist").err
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_another_user_is_told_who_may(run_dir):
+    verbs = "status", "reload", "relist", "unlist"
+    for verb in verbs:  # also loads the modules, which the other user may be unable to read
+        assert "No agent runs" in Ran("agent", verb).err
+    run_dir.parent.chmod(0o755)
+    os.seteuid(65534)
+    try:
+        refusals = [Ran("agent", verb) for verb in verbs]
+    finally:
+        os.seteuid(0)
+    assert all(each.code == 1 and "Only the agent's user" in each.err for each in refusals)
+    assert (run_dir / "unlisted").exists()
 
 
 def test_a_mark_stays_in_its_folder(run_dir, tmp_path):
