@@ -52,7 +52,7 @@ Credentials = Annotated[
         "--credentials",
         envvar="TREX_CREDENTIALS",
         help="Folder of your certificate and keys (default: credentials/admin beside the cluster "
-        "file).",
+        "file). Without that folder, commands that only show something use this machine's own.",
     ),
 ]
 GroupFiles = Annotated[
@@ -255,6 +255,8 @@ class Call(NamedTuple):
     kept: Rows | None = None
     """Collects the JSON rows instead of stdout, if this call is for one of several groups of a
     sharded service."""
+    only_reads: bool = False
+    """True if the command changes nothing, so that it may use this machine's credentials."""
 
     def read_cluster(self) -> tuple[ClusterConfig, Path]:
         """Read the cluster file. Returns the configuration and the file's folder. Raises
@@ -266,8 +268,10 @@ class Call(NamedTuple):
 
     def credentials_folder(self, base: Path) -> Path:
         """The folder of the user's credentials. ``base`` is the folder of the cluster file."""
-        from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder
+        from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, reading_credentials
 
+        if self.only_reads:
+            return reading_credentials(base, self.credentials)
         return credentials_folder(base, self.credentials, ADMIN)
 
     def ports(self, via: list[str]) -> tuple[tuple[PortAddress, ...], Path | None]:
@@ -368,6 +372,7 @@ def on_cluster(
     config_first: bool = False,
     groups: bool = False,
     cluster_wins: bool = False,
+    only_reads: bool = False,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Decorate a command that uses a cluster.
 
@@ -376,7 +381,7 @@ def on_cluster(
     these options after the command's own, except that ``config_first`` puts ``--config`` first.
     With ``groups`` the command gets ``--group`` too, and the shared options may also precede a
     subcommand. With ``cluster_wins``, TREX_GROUP counts only if the command would find no cluster
-    file.
+    file. For ``only_reads``, see :class:`Call`.
 
     An ``async def`` takes a connected ``client`` first, and may return rows to print. A plain
     ``def`` is for a command that must check or read something before connecting, or needs no
@@ -406,6 +411,7 @@ def on_cluster(
             if cluster_wins and (os.environ.get("TREX_CONFIG") or os.path.lexists("cluster.toml")):
                 arguments["groups"] = None  # groups on the command line are read from the context
             call = (_take_groups if groups else _take_call)(context, arguments)
+            call = call._replace(only_reads=only_reads)
             if "call" in own:
                 arguments["call"] = call
             if inspect.iscoroutinefunction(function):

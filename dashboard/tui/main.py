@@ -23,7 +23,12 @@ import typer
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.dashboard.fmt import visible
 from trex_paxos.runtime import files
-from trex_paxos.runtime.cluster_file import ADMIN, credentials_folder, read_cluster
+from trex_paxos.runtime.cluster_file import (
+    ADMIN,
+    credentials_folder,
+    read_cluster,
+    reading_credentials,
+)
 from trex_paxos.runtime.help import PlainCommand
 from trex_paxos.version import VERSION
 
@@ -166,7 +171,10 @@ def dash(
                 opened = _replayed(replay, place, 1.0 if speed is None else speed, at or 0.0)
             else:
                 cluster, base = read_cluster(config)
-                folder = credentials_folder(base, credentials, ADMIN)
+                if admin:
+                    folder = credentials_folder(base, credentials, ADMIN)
+                else:
+                    folder = reading_credentials(base, credentials)
                 called = name or default_name(kept=directory is not None)
                 record = record and _opened_early(record, streams)
                 opened = _live(cluster, folder, called, place, record)

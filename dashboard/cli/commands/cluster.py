@@ -599,7 +599,7 @@ def _doctor(call: Call, directory: Path | None, seconds: float) -> None:
 
 
 @leader_app.callback(invoke_without_command=True)
-@on_cluster()
+@on_cluster(only_reads=True)
 async def leader(client: Client, call: Call) -> Rows:
     """Show the leader and the ballot under which it was elected."""
     found = await client.driver.find_leader()

@@ -99,7 +99,7 @@ def _show(call: Call, entries: Iterable[ConfigEntry], empty: str = "") -> None:
 
 
 @config_app.command("get")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def config_get(
     client: Client,
     call: Call,
@@ -207,7 +207,7 @@ def config_cas(
 
 
 @config_app.command("list")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def config_list(
     client: Client,
     call: Call,

@@ -28,7 +28,7 @@ WAIT_S: Final = 30.0
 
 
 @app.command()
-@on_cluster()
+@on_cluster(only_reads=True)
 def listeners(
     call: Call,
     wait_s: Annotated[

@@ -134,7 +134,7 @@ def elect(
 
 
 @app.command()
-@on_cluster()
+@on_cluster(only_reads=True)
 async def locks(
     client: Client, call: Call, prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = ""
 ) -> None:
@@ -249,7 +249,7 @@ async def lease_revoke(client: Client, lease: LeaseId) -> Rows:
 
 
 @lease_app.command("list")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def lease_list(client: Client, call: Call) -> None:
     """List the leases."""
     rows: Rows = [{"lease": lease.id, "ttl_ms": lease.ttl_ms} for lease in await client.leases()]

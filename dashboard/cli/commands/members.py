@@ -159,7 +159,7 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
 
 @members_app.callback(invoke_without_command=True)
 @members_app.command("list")
-@on_cluster(config_first=True)
+@on_cluster(config_first=True, only_reads=True)
 async def members_list(
     client: Client, call: Call, ring: RingName = None, local: Local = False
 ) -> None:

@@ -304,7 +304,7 @@ def _follows(rule: Rule) -> bool:
     return rule.follows or rule.role == "listener"
 
 
-@on_cluster()
+@on_cluster(only_reads=True)
 async def cert_rules(client: Client, call: Call) -> None:
     """List the rules for other authorities, in the order in which they decide, and the names that
     are shut out."""

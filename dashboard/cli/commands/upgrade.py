@@ -30,7 +30,7 @@ from all listeners."""
 
 
 @upgrade_app.callback(invoke_without_command=True)
-@on_cluster(groups=True, cluster_wins=True)
+@on_cluster(groups=True, cluster_wins=True, only_reads=True)
 def upgrade(call: Call) -> None:
     """Show the feature level of the cluster, the highest level that each voter and listener
     supports, and what to do next.
@@ -45,7 +45,7 @@ def upgrade(call: Call) -> None:
 
 
 @upgrade_app.command("status")
-@on_cluster(groups=True, cluster_wins=True)
+@on_cluster(groups=True, cluster_wins=True, only_reads=True)
 def status(call: Call) -> None:
     """The same as `trex upgrade`: versions, levels, and which processes to upgrade first."""
     for_each_group(call, lambda one: one.run(lambda client: _show(client, one)))

@@ -30,7 +30,7 @@ app = typer.Typer()
 
 
 @app.command()
-@on_cluster()
+@on_cluster(only_reads=True)
 def watch(
     call: Call,
     since: Annotated[

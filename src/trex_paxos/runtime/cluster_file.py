@@ -71,15 +71,17 @@ def credentials_folder(base: Path, given: Path | str | None, name: str) -> Path:
 
 
 def reading_credentials(base: Path, given: Path | str | None) -> Path:
-    """The folder of credentials for a command that only reads the status. This is the default of
+    """The folder of credentials for a command that only reads. This is the default of
     :func:`credentials_folder` if that folder exists. A node's machine lacks that folder: the result
-    is then the first sibling folder whose key this user can read, a voter's folder before any
-    other."""
+    is then the first sibling folder whose key this user can read. A voter's and the listener's come
+    first, because an application's certificate may see only a part of the data."""
     folder = credentials_folder(base, given, ADMIN)
     if given or os.environ.get("TREX_CREDENTIALS") or os.path.exists(folder):  # noqa: PTH110 - never raises
         return folder
     usable = [each for each in folder.parent.glob("*") if os.access(each / PRIVATE_FILE, os.R_OK)]
-    return min(usable, key=lambda each: (not each.name.startswith("voter-"), each), default=folder)
+    of_voters = [each for each in usable if each.name.startswith("voter-")]
+    of_listeners = [each for each in usable if each.name == "listener"]
+    return min(of_voters or of_listeners or usable, default=folder)
 
 
 def find_cluster(

@@ -47,7 +47,7 @@ def test_on_a_voters_machine_its_credentials_are_used(fake, tmp_path, monkeypatc
 
 def test_credentials_that_were_named_are_never_replaced(tmp_path, monkeypatch):
     monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
-    for name in ("listener", "voter-2", "admin"):
+    for name in ("app", "listener", "voter-2", "admin"):
         (made := tmp_path / "credentials" / name).mkdir(parents=True)
         (made / "node.key").touch()
         assert reading_credentials(tmp_path, None) == made
@@ -68,3 +68,20 @@ def test_status_fails_at_once_after_the_majority_was_killed(tmp_path, monkeypatc
             cluster.voter(voter).kill()
         ran = Ran("status")
     assert ran.code == 4, ran.out
+
+
+def test_on_a_listeners_machine_commands_read_with_its_credentials(tmp_path, monkeypatch):
+    monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
+    monkeypatch.setenv("TREX_DEADLINE", "60")
+    with LocalCluster(tmp_path, voters=1) as cluster:
+        cluster.start_voters()
+        monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))
+        assert Ran("members", "join", "web-7").code == Ran("config", "put", "a", "1").code == 0
+        machine = tmp_path / "machine"
+        shutil.copytree(cluster.credentials("listener"), machine / "credentials" / "listener")
+        monkeypatch.setenv("TREX_CONFIG", shutil.copy(cluster.config_path, machine))
+        assert "web-7" in Ran("members").out
+        for command in ("ring", "ring list", "ring owner a", "config get a", "leader", "locks"):
+            ran = Ran(*command.split())
+            assert ran.code == 0, (command, ran.err)
+        assert "credentials/admin" in Ran("members", "leave", "web-7").err

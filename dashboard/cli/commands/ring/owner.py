@@ -31,7 +31,7 @@ meanwhile.
 
 
 @app.command("owner")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring_owner(
     client: Client, call: Call, key: Key, name: RingName = None, local: Local = False
 ) -> Rows:

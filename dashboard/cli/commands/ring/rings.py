@@ -41,7 +41,7 @@ ASK_AGAIN_S_MAX: Final = 4.0
 
 
 @ring_app.callback(invoke_without_command=True)
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring(client: Client, call: Call, name: RingName = None) -> None:
     """Show each member with its share of all keys, its zone and its status. Below that: how many
     keys lack copies, which nodes are reported, what each plan waits for, and what the failure of a
@@ -106,7 +106,7 @@ def _evenness(view: NodeRing, ratio: float) -> str:
 
 
 @ring_app.command("health")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring_health(client: Client, call: Call, name: RingName = None) -> None:
     """Show what share of the keys lacks copies: now, and if a zone failed.
 
@@ -132,7 +132,7 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
 
 
 @ring_app.command("may-stop")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring_may_stop(
     client: Client,
     call: Call,
@@ -275,7 +275,7 @@ async def ring_create(
 
 
 @ring_app.command("list")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring_list(client: Client, call: Call, local: Local = False) -> None:
     """List the rings with their settings, and how many of their members are up. The default ring
     has no name and no prefix."""

@@ -61,7 +61,7 @@ UntilDone = Annotated[
 
 
 @app.command("plans")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def ring_plans(
     client: Client,
     call: Call,

@@ -65,7 +65,7 @@ def _saying_warnings() -> Iterator[None]:
 
 
 @partitions_app.callback(invoke_without_command=True)
-@on_cluster()
+@on_cluster(only_reads=True)
 async def partitions(client: Client, call: Call) -> None:
     """List the groups of workers. The workers of a group share its partitions, so that each
     partition has one owner.
@@ -83,7 +83,7 @@ async def partitions(client: Client, call: Call) -> None:
 
 
 @partitions_app.command("show")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def partitions_show(client: Client, call: Call, group: Group) -> None:
     """Show the workers of GROUP, who owns what and since when, and what is being handed over.
 
@@ -111,7 +111,7 @@ async def partitions_show(client: Client, call: Call, group: Group) -> None:
 
 
 @partitions_app.command("owner")
-@on_cluster()
+@on_cluster(only_reads=True)
 async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
     """Show the partition of KEY, and its owner, address and fencing token.
 
