@@ -198,7 +198,15 @@ def _targets(listener: Listener, about: OfMembers, access: ReadAccess) -> Conten
     """List the members that have an address, for Prometheus (`http_sd_configs`)."""
     state, asked = listener.state, _members_asked(listener, about, access)
     members = (each for each in asked if not _is_retired(state, each))
-    return responses.pieces(b"[", responses.targets(members), b"]")
+
+    def ring_of(member: Member) -> str:
+        name = ring_name_of(state.rings, member.id)
+        prefix = state.rings[name].prefix if name else ""
+        if not access.has(prefix):  # as in the list of rings
+            return ""
+        return name or DEFAULT_RING
+
+    return responses.pieces(b"[", responses.targets(members, ring_of), b"]")
 
 
 def _is_retired(state: MetadataState, member: Member) -> bool:

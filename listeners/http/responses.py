@@ -480,13 +480,14 @@ def labels_of(attributes: Mapping[str, str]) -> dict[str, str]:
     return labels
 
 
-def targets(members: Iterable[Member]) -> Iterator[Targets]:
+def targets(members: Iterable[Member], ring_of: Callable[[Member], str]) -> Iterator[Targets]:
     """The members that have an address, with their attributes as labels."""
     for each in members:
         if each.address:
             # Marks change at each restart, and a changed label would begin new time series.
             labels = labels_of(own_attributes(each.attributes))
             meta = {"id": each.id, "zone": each.zone or "", "state": each.state}
+            meta["ring"] = ring_of(each)
             labels |= {f"__meta_trex_{name}": value for name, value in meta.items()}
             yield Targets((each.address,), labels)
 

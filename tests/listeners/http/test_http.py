@@ -119,6 +119,7 @@ async def test_prometheus_finds_the_members_that_have_an_address(here):
         "__meta_trex_id": "m1",
         "__meta_trex_zone": "z1",
         "__meta_trex_state": "up",
+        "__meta_trex_ring": "default",
     }
 
 

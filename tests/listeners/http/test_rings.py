@@ -111,6 +111,7 @@ async def test_members_and_targets_are_listed_by_ring(rings):
         assert [each["id"] for each in (await ask(f"/v1/members?{query}")).json["members"]] == ids
         targets = (await ask(f"/v1/prometheus/targets?{query}")).json
         assert [each["targets"][0] for each in targets] == ids
+    assert {each["labels"]["__meta_trex_ring"] for each in targets} == {"cache"}
 
 
 async def test_a_drained_member_is_a_target_only_while_its_process_lives(rings):

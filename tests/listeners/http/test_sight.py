@@ -59,6 +59,7 @@ async def test_lists_are_cut_and_other_things_are_refused_whether_they_exist_or_
     assert [each["id"] for each in (await ask("/v1/members")).json["members"]] == SEEN
     targets = (await ask("/v1/prometheus/targets")).json
     assert [each["targets"] for each in targets] == [[f"{name}:1"] for name in SEEN]
+    assert {each["labels"]["__meta_trex_ring"] for each in targets} == {""}
     for kind in ("config", "members"):
         assert (await ask(f"/v1/{kind}/pub%2Fa")).status == 200
         assert (await ask(f"/v1/{kind}/pub%2Fmissing")).status == 404
