@@ -14,21 +14,22 @@ const PAUSE_MS = 250;
 export class Listener {
   /** `address` is unix:PATH or a URL. For https, `credentials` is a folder of `trex cert issue`. */
   constructor(address, credentials) {
-    const file = (name) => readFileSync(`${credentials}/${name}`);
     const isUnix = address.startsWith("unix:");
     this.url = new URL(isUnix ? "http://localhost" : address);
     this.options = {
       timeout: SILENCE_MS,
       ...(isUnix && { socketPath: address.slice(5) }),
-      ...(credentials && { ca: file("ca.pem"), cert: file("node.pem"), key: file("node.key") }),
     };
+    this.credentials = credentials;
+    tlsOptions(credentials); // a wrong folder fails now, and is not tried without end
   }
 
   /** The response to one request, once its head has come. */
   open(method, path, headers = {}, body = undefined) {
     return new Promise((resolve, reject) => {
       const protocol = this.url.protocol === "https:" ? https : http;
-      const request = protocol.request(this.url, { ...this.options, method, path, headers });
+      const options = { ...this.options, ...tlsOptions(this.credentials), method, path, headers };
+      const request = protocol.request(this.url, options);
       request.on("response", resolve).on("error", reject);
       request.on("timeout", () => request.destroy(new Error(`no word for ${SILENCE_MS} ms`)));
       request.end(body);
@@ -53,8 +54,9 @@ export class Listener {
         continue;
       }
       if (status === 200) return answer;
+      const needsRenewal = status === 403 && /certificate.* has expired/.test(answer.message);
       // A listener that was killed may never learn the outcome: let the caller decide.
-      if ((status < 500 && status !== 429) || status === 504) {
+      if ((status < 500 && status !== 429 && !needsRenewal) || status === 504) {
         throw Object.assign(new Error(answer.message), { code: answer.error });
       }
       console.error(`${answer.message}; asking again`);
@@ -96,6 +98,16 @@ export class Listener {
       }
     }
   }
+}
+
+/** The files as they are now. Node opens a new connection when they have been renewed. */
+function tlsOptions(credentials) {
+  if (!credentials) return {};
+  const file = (name) => readFileSync(`${credentials}/${name}`);
+  const ca = [file("ca.pem")];
+  // Node itself ignores this variable for a request that has `ca`.
+  if (process.env.NODE_EXTRA_CA_CERTS) ca.push(readFileSync(process.env.NODE_EXTRA_CA_CERTS));
+  return { ca, cert: file("node.pem"), key: file("node.key") };
 }
 
 /** The fields of each event, once all of it has arrived. */
