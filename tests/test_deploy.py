@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -97,8 +99,11 @@ def test_the_kubelet_evicts_ordinary_pods_before_voters_and_listeners(file):
         for each in yaml.safe_load_all((DEPLOY / "kubernetes" / file).read_text())
     }
     pod = (parts.get("DaemonSet") or parts["StatefulSet"])["spec"]["template"]["spec"]
-    assert pod["priorityClassName"] == parts["PriorityClass"]["metadata"]["name"]
-    assert parts["PriorityClass"]["value"] > 0
+    classes = yaml.safe_load_all((DEPLOY / "priorities" / "classes.yaml").read_text())
+    values = {each["metadata"]["name"]: each["value"] for each in classes}
+    name = f"trex-{pod['containers'][0]['name']}"
+    assert values[name] > 0
+    assert f'"priorityClassName":"{name}"' in (DEPLOY.parent / "docs/kubernetes.md").read_text()
     storage = pod["containers"][0]["resources"]["requests"]["ephemeral-storage"]
     if "DaemonSet" in parts:
         assert pod["tolerations"] == [{"operator": "Exists"}]
@@ -138,3 +143,39 @@ def test_images_have_the_version_of_the_source():
         for found in re.findall(r"trex:([0-9]+\.[0-9.]*[0-9])", path.read_text())
     }
     assert named == {VERSION}
+
+
+@pytest.mark.parametrize("folder", ["kubernetes", "member", "store", "backup"])
+def test_manifests_need_nothing_outside_their_namespace_and_have_no_bare_pod(folder):
+    controllers = {"StatefulSet", "DaemonSet", "Deployment", "CronJob"}
+    others = {"Service", "PodDisruptionBudget", "PersistentVolumeClaim"}
+    text = "---\n".join(path.read_text() for path in (DEPLOY / folder).glob("*.yaml"))
+    kinds = {each["kind"] for each in yaml.safe_load_all(text)}
+    assert kinds and kinds <= controllers | others
+    assert "ClassName" not in text
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("setpriv"), reason="needs root, setpriv")
+def test_the_render_unit_can_signal_the_program_of_another_user():
+    unit = (DEPLOY / "trex-render@.service").read_text()
+    names = re.search(r"^CapabilityBoundingSet=(.*)", unit, re.MULTILINE)[1].lower().split()
+    bounds = ",".join(["-all", *(name.replace("cap_", "+") for name in names)])
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=65534) as program:
+        limited = ["setpriv", "--inh-caps=-all", f"--bounding-set={bounds}"]
+        subprocess.run([*limited, "sh", "-c", f"kill {program.pid}"], check=True)
+
+
+LEAVES_AN_ORPHAN = """
+import os, subprocess, time
+orphan = int(subprocess.check_output("sleep 60 >/dev/null & echo $!", shell=True))
+os.kill(orphan, 9)
+while os.path.exists(f"/proc/{orphan}"):
+    time.sleep(0.01)
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("tini"), reason="needs root and tini")
+def test_the_first_process_of_the_image_leaves_no_zombie():
+    entry = re.search(r"^ENTRYPOINT (.*)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE)
+    container = ["unshare", "--pid", "--kill-child", "--mount-proc", *json.loads(entry[1])]
+    subprocess.run([*container, sys.executable, "-c", LEAVES_AN_ORPHAN], check=True, timeout=60)

@@ -1,12 +1,4 @@
 # A listener on each machine. docs/kubernetes.md describes how to install it.
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata:
-  name: trex-listener
-  labels: {app: trex}
-description: A machine's programs need its listener. So it gets a place on a full machine, and is evicted after them.
-value: 1000000
----
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -19,7 +11,6 @@ spec:
     metadata:
       labels: {app: trex, part: listener}
     spec:
-      priorityClassName: trex-listener
       # A program on a tainted machine reaches no other listener. To leave machines out, extend nodeSelector.
       tolerations:
         - operator: Exists

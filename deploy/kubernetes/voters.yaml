@@ -20,14 +20,6 @@ spec:
   selector:
     matchLabels: {app: trex, part: voter}
 ---
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata:
-  name: trex-voter
-  labels: {app: trex}
-description: All listeners and clients need the voters. So a voter is evicted after them.
-value: 2000000
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -44,7 +36,6 @@ spec:
     metadata:
       labels: {app: trex, part: voter}
     spec:
-      priorityClassName: trex-voter
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

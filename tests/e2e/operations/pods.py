@@ -23,6 +23,7 @@ BIN = ROOT / ".venv" / "bin"
 DEADLINE_S = 120
 PODS = ("trex-0", "trex-1", "trex-2")
 LISTENER, ADMIN = "trex-listener", "trex-admin"
+IN_ADMIN_POD = "kubectl -n trex exec deploy/trex-admin -- "
 GUIDE = ROOT / "docs" / "kubernetes.md"
 KUBECTL = """kubectl() {
   [ "$3" = create ] || return 0
@@ -51,7 +52,7 @@ def manifest(kind, name):
 
 def spec_of(pod):
     if pod == ADMIN:
-        return manifest("Pod", ADMIN)["spec"]
+        return manifest("Deployment", ADMIN)["spec"]["template"]["spec"]
     owner = manifest("DaemonSet", pod) if pod == LISTENER else manifest("StatefulSet", "trex")
     return owner["spec"]["template"]["spec"]
 
@@ -133,7 +134,7 @@ class Cluster:
         writable = {"data", *(each["name"] for each in spec["volumes"] if "emptyDir" in each)}
         mounts = [
             (self._volumes[pod][each["name"]], each["mountPath"], each["name"] in writable)
-            for each in container["volumeMounts"]
+            for each in container.get("volumeMounts", ())
         ]
         image = {"/usr", "/bin", "/lib", "/lib64", str(ROOT), sys.prefix, sys.base_prefix}
         mounts += [(each, each, False) for each in sorted(image) if Path(each).exists()]
@@ -150,7 +151,8 @@ class Cluster:
         words = ["chroot", f"--userspec={user}:{user}", ".", "/usr/bin/env", "-i", "-C"]
         words += [container.get("workingDir", "/var/lib/trex"), *map("=".join, variables.items())]
         own = f"{self.addresses[pod]}:9080"  # all pods share one network here
-        words += [each.replace("0.0.0.0:9080", own) for each in command or container["command"]]
+        command = command or container.get("command") or container["args"]
+        words += [each.replace("0.0.0.0:9080", own) for each in command]
         script += [f"exec {shlex.join(words)}"]
         return [shutil.which("unshare"), "--mount", "sh", "-euc", "\n".join(script)]
 

@@ -7,26 +7,38 @@ read-only root. Names are found in a file of hosts, and a pod gets another addre
 from __future__ import annotations
 
 import json
+import re
 import shutil
 
 import kubernetes_validate
 import pytest
 
+from tests.e2e.operations import pods
 from tests.e2e.operations.pods import (
+    DEADLINE_S,
     GUIDE,
+    IN_ADMIN_POD,
     KUBECTL,
     LISTENER,
     MANIFESTS,
     PODS,
+    ROOT,
     Cluster,
     documents,
+    finished,
     manifest,
+    spec_of,
 )
 from tests.network import ip, own_network
 from tests.readme import blocks
+from tests.waiting import until
+from trex_paxos.voters.client.marked import LINGER_S
+
+MEMBER = ROOT / "deploy" / "member" / "deployment.yaml"
+PRIORITIES = ROOT / "deploy" / "priorities" / "classes.yaml"
 
 
-@pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", [*MANIFESTS, MEMBER, PRIORITIES], ids=lambda path: path.stem)
 def test_manifests_fit_the_schemas(path):
     for each in documents(path):
         kubernetes_validate.validate(each, "1.31", strict=True)
@@ -34,9 +46,8 @@ def test_manifests_fit_the_schemas(path):
 
 @pytest.fixture
 def cluster(tmp_path):
-    for program in ("openssl", "curl"):
-        if not shutil.which(program):
-            pytest.skip(f"{program} is not installed")
+    if not shutil.which("curl"):
+        pytest.skip("curl is not installed")
     made = Cluster(tmp_path)
     with own_network():
         ip("link add pods type veth peer name nodes")
@@ -99,8 +110,17 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
     assert "revision" in cluster.follow(f"{etcd} --cert node.pem --key node.key")
     assert "403" in cluster.follow(f"{etcd} 2>&1 || true")
 
+    if cluster.execute("command -v node || true"):
+        program = (
+            f'import {{ Listener }} from "{ROOT}/examples/http/trex.mjs";'
+            'const near = new Listener("https://trex-listener.trex:8270", process.argv[1]);'
+            'console.log(await near.ask("GET", "/v1/config/colour?read=linearizable"));'
+        )
+        node = f"node --input-type=module -e '{program}' $TREX_CREDENTIALS"
+        assert "green" in cluster.execute(node)
+
     (curl,) = (each for each in blocks("text", GUIDE) if each.startswith("curl"))
-    cluster.follow("cp k8s/https.crt .; cp -r k8s/credentials/admin app")
+    cluster.follow("cp -r k8s/credentials/admin app")
     resolve = f"--resolve trex-listener.trex:8270:{cluster.addresses[LISTENER]} --noproxy '*'"
     read = f"{curl} {resolve} --fail --retry 30 --retry-delay 1"
     assert json.loads(cluster.follow(read))["value"] == "green"
@@ -112,3 +132,50 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
     for pod in (*PODS, LISTENER):
         for line in (cluster.place / f"{pod}.log").read_text().splitlines():
             assert "traceback" not in json.loads(line), line
+
+
+def filled_in(container, address):
+    """``container`` of the pod web-a, with the values that the kubelet fills in."""
+    fields, values = {"metadata.name": "web-a", "status.podIP": address}, {}
+
+    def expand(text):
+        return re.sub(r"\$\((\w+)\)", lambda found: values[found[1]], text)
+
+    for each in container["env"]:
+        text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+        values[each["name"]] = expand(text)
+    env = [{"name": name, "value": value} for name, value in values.items()]
+    return container | {"args": list(map(expand, container["args"])), "env": env}
+
+
+@pytest.mark.e2e
+@pytest.mark.timeout(600)
+def test_a_pod_is_ready_when_its_member_is_up_and_is_unlisted_while_it_serves(cluster, monkeypatch):
+    pod = documents(MEMBER)[-1]["spec"]["template"]["spec"]
+    containers = {each["name"]: each for each in pod["containers"]}
+    hook_s = containers["server"]["lifecycle"]["preStop"]["sleep"]["seconds"]
+    assert LINGER_S < hook_s < pod["terminationGracePeriodSeconds"]
+
+    def spec_of_container(name):
+        if name not in containers:
+            return spec_of(name)
+        return pod | {"containers": [filled_in(containers[name], cluster.addresses["server"])]}
+
+    def probe():
+        command = containers["holder"]["startupProbe"]["exec"]["command"]
+        return finished(cluster.inside("holder", command))
+
+    monkeypatch.setattr(pods, "spec_of", spec_of_container)
+    cluster.install()
+    (block,) = (each for each in blocks("sh", GUIDE) if "deploy/member" in each)
+    cluster.follow(KUBECTL + block)
+    cluster.execute(re.search(f"{IN_ADMIN_POD}(.*)", block)[1] + f" --deadline {DEADLINE_S}")
+    cluster.create("server")
+    cluster.start("holder")
+    cluster.pods["holder"].wait_for_line("the check fails", DEADLINE_S)
+    until(lambda: "is not up" in probe().stderr)
+    cluster.restart("server")
+    until(lambda: probe().returncode == 0)
+    assert cluster.pods["holder"].terminate(DEADLINE_S) == 0
+    until(lambda: "is not up" in probe().stderr)
+    cluster.follow(f"curl -sS --fail --noproxy '*' http://{cluster.addresses['server']}:8000/")

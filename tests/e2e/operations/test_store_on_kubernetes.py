@@ -22,6 +22,7 @@ from tests.e2e.operations import pods as pods_module
 from tests.e2e.operations.pods import (
     DEADLINE_S,
     GUIDE,
+    IN_ADMIN_POD,
     KUBECTL,
     PODS,
     ROOT,
@@ -44,7 +45,6 @@ PORTS = {each["name"]: each["containerPort"] for each in CONTAINER["ports"]}
 USERS_PORT = PORTS[SERVICE["ports"][0]["targetPort"]]
 ZONES = ("a", "b", "c", "")
 """Of each pod. The last one has no label, as before Kubernetes 1.35."""
-IN_ADMIN_POD = "kubectl -n trex exec trex-admin -- "
 
 
 def test_the_manifest_fits_the_schemas():
@@ -215,8 +215,6 @@ def lines_of(word):
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    if not shutil.which("openssl"):
-        pytest.skip("openssl is not installed")
     made = StoreCluster(tmp_path)
     monkeypatch.setattr(pods_module, "spec_of", made.spec_of)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
