@@ -77,6 +77,6 @@ class KeptFile:
 
     def _stopped(self, why: str) -> None:
         if why != self._why_stopped:
-            fields = {"file": str(self._options.to), "why": why}
+            fields: dict[str, object] = {"file": str(self._options.to), "why": why}
             log_event(LOG, logging.ERROR, "render.file.kept", fields)
         self._renderer, self._why_stopped = None, why

@@ -134,7 +134,7 @@ def render(
         with closing(TargetFile(options)) as target:
             log_to_stderr(LOG)
             if options.has_blind_check:  # no error, because a script may read the variable itself
-                fields = {"file": str(target.path), "why": BLIND_CHECK}
+                fields: dict[str, object] = {"file": str(target.path), "why": BLIND_CHECK}
                 log_event(LOG, logging.WARNING, "render.check.doubted", fields)
             work = partial(_run, source, Renderer(parsed, target, options.pause_s), options, once)
             try:
