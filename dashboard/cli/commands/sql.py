@@ -33,7 +33,7 @@ UNIT_DATA whose name is UNIT_PREFIX and then NAME.
 
 
 @app.command()
-@on_cluster(only_reads=True)
+@on_cluster()
 def sql(
     call: Call,
     query: Annotated[

@@ -132,7 +132,7 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
 
 
 @ring_app.command("may-stop")
-@on_cluster(only_reads=True)
+@on_cluster()
 async def ring_may_stop(
     client: Client,
     call: Call,
