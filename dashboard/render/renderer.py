@@ -70,6 +70,8 @@ class Renderer:
         self._woken = asyncio.Event()
         self._troubles: dict[str, str] = {}
         self._has_tried = False
+        self._is_taken = False
+        """True if ``then`` has moved the file away, which so is not missed."""
         self._meanwhile: dict[tuple[str, str], Change] | None = None
         """The changes that come while the template runs. Only its end shows which ones matter."""
 
@@ -134,6 +136,7 @@ class Renderer:
         """Run ``--then`` if it is owed. True if it has run. Raises :class:`RenderError` and
         ``OSError``."""
         if has_run := await self._target.reload():
+            self._is_taken = await self._is_missing()
             self._log(logging.INFO, "render.then.succeeded")
         return has_run
 
@@ -155,7 +158,12 @@ class Renderer:
             is_idle = due_s == math.inf
             with anyio.move_on_after(LOOK_S if is_idle else due_s - anyio.current_time()) as wait:
                 await self._woken.wait()
-            if is_idle and wait.cancelled_caught and await self._is_missing():
+            if (
+                is_idle
+                and wait.cancelled_caught
+                and not self._is_taken
+                and await self._is_missing()
+            ):
                 return
 
     async def _is_missing(self) -> bool:

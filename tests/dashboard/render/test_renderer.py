@@ -18,7 +18,7 @@ from trex_paxos.dashboard.render.template import FileTemplate
 
 
 @asynccontextmanager
-async def rendering(file, source="{{ config.color }}", pause_s=0, **var):
+async def rendering(file, source="{{ config.color }}", pause_s=0, then=None, **var):
     """Yields a function that changes the color, which is red at first."""
     config = {"color": "red"}
 
@@ -26,7 +26,7 @@ async def rendering(file, source="{{ config.color }}", pause_s=0, **var):
         config["color"] = color
         running.changed([Change("config", "color", None, None)])
 
-    with closing(TargetFile(FileOptions(Path("t"), file))) as target:
+    with closing(TargetFile(FileOptions(Path("t"), file, then=then))) as target:
         running = renderer.Renderer(FileTemplate(source, "t", var=var), target, pause_s)
         running.begin(lambda: facts(**config))
         async with anyio.create_task_group() as tasks:
@@ -69,3 +69,19 @@ async def test_a_change_waits_for_the_end_of_the_pause(tmp_path, monkeypatch):
         paint("blue")
         await holds(tmp_path / "f", "blue")
     assert anyio.current_time() - began_s > 0.29  # a busy machine only adds time
+
+
+async def test_a_file_that_then_has_moved_is_not_written_again(tmp_path, monkeypatch):
+    waits = []
+    move_on_after = anyio.move_on_after
+
+    def counted(seconds, **options):
+        waits.append(seconds)
+        return move_on_after(seconds, **options)
+
+    monkeypatch.setattr(renderer, "LOOK_S", 0.001)
+    monkeypatch.setattr(anyio, "move_on_after", counted)
+    then = f'cat "$TREX_FILE" >> {tmp_path}/taken && rm "$TREX_FILE"'
+    async with rendering(tmp_path / "f", then=then):
+        await until_async(lambda: waits.count(0.001) > 5)
+    assert (tmp_path / "taken").read_text() == "red"
