@@ -7,7 +7,6 @@ from importlib import import_module
 from pathlib import Path
 
 import anyio
-from trex_paxos.dashboard.render.options import RenderError
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import RejectedResult, decode_result, encode_command
@@ -16,6 +15,7 @@ from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.agent.following import load_modules
 from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
+from trex_paxos.dashboard.render.options import RenderError
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.http.binding import listening
 

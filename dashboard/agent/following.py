@@ -24,9 +24,8 @@ from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.process import collect_rarely
 
 if TYPE_CHECKING:
-    from trex_paxos.dashboard.render.kept_file import KeptFile
-
     from trex_paxos.dashboard.agent.port import Port
+    from trex_paxos.dashboard.render.kept_file import KeptFile
     from trex_paxos.listeners.listener import Listener
 
 END_S: Final = 15.0

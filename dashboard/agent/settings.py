@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct
-from trex_paxos.dashboard.render.options import FileOptions
 
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
+from trex_paxos.dashboard.render.options import FileOptions
 from trex_paxos.voters.client.holding.checks import Check, Checker
 from trex_paxos.voters.client.holding.health import Rules
 from trex_paxos.voters.client.holding.options import Options

@@ -31,6 +31,8 @@ def convert(value: object, kind: object, info: ParameterInfo) -> object:
     """Convert ``value`` as typer does for a parameter of type ``kind``. Raises
     :class:`UnusualValueError` if the value is invalid or no simple case, so that typer has to
     convert the value."""
+    if kind is Path and isinstance(value, Path):  # a default
+        value = str(value)
     if get_origin(kind) is list:
         if value is None:
             return ()

@@ -37,7 +37,7 @@ def test_a_mark_stays_in_its_folder(run_dir, tmp_path):
     (run_dir / "unlisted.a").symlink_to(tmp_path / "other")
     assert Ran("agent", "unlist", "a").code == 0
     assert not (tmp_path / "other").exists()
-    assert "[members.NAME]" in Ran("agent", "unlist", "web/host/app").err
+    assert "[members.NAME]" in Ran("agent", "relist", "web/host/app").err
     assert Ran("agent", "relist").code == 0
     assert not list(run_dir.iterdir())
 

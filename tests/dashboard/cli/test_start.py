@@ -36,13 +36,13 @@ NEVER = {
 }  # fmt: skip
 
 
-def loaded(*words: str) -> set[str]:
+def loaded(*words: str, code: int = 0) -> set[str]:
     """The modules that ``trex`` has imported when it ends."""
     ran = subprocess.run(
         [sys.executable, "-P", "-c", PROGRAM, *words],
         capture_output=True, text=True, timeout=120, env={**os.environ, "TREX_DEADLINE": "60"},
     )  # fmt: skip
-    assert ran.returncode == 0, ran.stderr
+    assert ran.returncode == code, ran.stderr
     return set(ran.stderr.split())
 
 
@@ -53,6 +53,12 @@ def test_a_get_loads_only_its_own_command_and_the_client(fake):
     assert not modules & {f"trex_paxos.core.metadata.{each}" for each in ("nodes", "transitions")}
     prefix = f"{commands.__name__}."
     assert {each for each in modules if each.startswith(prefix)} == {f"{prefix}config"}
+
+
+def test_an_agent_with_its_default_folder_loads_only_what_its_file_needs(tmp_path):
+    modules = loaded("agent", "run", str(tmp_path / "missing.toml"), code=1)
+    assert "trex_paxos.dashboard.agent.life" in modules
+    assert not modules & {"pydantic", "rich", "duckdb", "jinja2", "starlette"}
 
 
 @pytest.mark.parametrize("words", [("--help",), ("config", "get", "--help"), ("--version",)])
