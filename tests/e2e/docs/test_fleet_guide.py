@@ -68,7 +68,7 @@ class Site:
         self._address = f"127.0.0.1:{free_port()}"
         self._server = Server(free_port())
         stack.callback(self._server.stop)
-        self._port = free_port()
+        self.port = free_port()
         self._environment = {
             "TREX_AGENT_RUN_DIR": stack.enter_context(tempfile.TemporaryDirectory()),
             "PATH": f"{BIN}:{os.environ['PATH']}",
@@ -82,7 +82,7 @@ class Site:
             "/run/platform/token": f"{self.home}/token",
             "/opt/trex/bin": str(BIN),
             ":8000": f":{self._server.port}",
-            ":8270": f":{self._port}",
+            ":8270": f":{self.port}",
             "/usr/bin/vault": "vault",
             "https://vault.example.com:8200": f"http://{self._address}",
             "-o trex": f"-o {getpass.getuser()}",
@@ -133,7 +133,7 @@ class Site:
 
     def wait_for_pick(self, member):
         def is_picked():
-            status, body = request(self._port, "/v1/ring/pick?ring=web&key=KEY")
+            status, body = request(self.port, "/v1/ring/pick?ring=web&key=KEY")
             return status == 200 and json.loads(body)["id"] == member
 
         until(is_picked, explain=lambda: self.type("trex agent status"))
@@ -180,7 +180,7 @@ def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
         assert client.member(MEMBER).lease == lease
         site.type("trex agent unlist")
         site.wait_for_pick(None)
-        assert "multicast" in as_admin(cluster, "listeners")
+        until(lambda: b'"multicast"} 1' in request(site.port, "/metrics")[1])
         assert not re.search(r"certificate\.(ends|invalid)|credentials\.refused", agent.output)
 
         site.type(STOLEN)
