@@ -45,6 +45,7 @@ def test_a_restart_of_one_of_two_servers_fails_no_request(machine, trex_client):
         more()
         server.start()
         machine.wait(a="up")
+    assert "client.member.unlisted" in machine.log() and "client.member.lost" not in machine.log()
     mistyped = Ran("agent", "unlist", "aa")
     assert mistyped.code == 1 and "It has: a, b" in mistyped.err
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import anyio
 import msgspec
 
@@ -10,12 +12,13 @@ from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import Marks, Why
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.request_errors import Rejected
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.health import STOPPED, Health, Result, Streak
 from trex_paxos.voters.client.holding.holder import Holder
 from trex_paxos.voters.client.holding.options import Options
-from trex_paxos.voters.client.leases import HeldLease
+from trex_paxos.voters.client.leases import LOG, HeldLease
 from trex_paxos.voters.client.plans.view import specs_of
 from trex_paxos.voters.client.rings import Rings
 from trex_paxos.voters.driver.connection_state import clock_s
@@ -126,6 +129,12 @@ class SteeredHolder(Holder):
             self.last_result = result
             super()._note_result(result)
             self._knows_health.set()
+
+    def _count_loss(self, why: str) -> None:
+        if self._holds and not self._is_listed:  # an operator has asked for that
+            log_event(LOG, logging.INFO, "client.member.unlisted", {"member": self._id})
+        else:
+            super()._count_loss(why)
 
     async def _next_lease(self) -> tuple[int, float]:
         if lease := self._passed_lease:
