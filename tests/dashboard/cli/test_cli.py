@@ -567,6 +567,8 @@ def test_every_verb_takes_the_cluster_file():
         ("trex", "init"), ("trex", "demo"), ("trex", "config"), ("trex", "lease"),
         ("trex", "snapshot", "verify"), ("trex", "dev"), ("trex", "service", "load"),
         ("trex", "user", "add"), ("trex", "user", "list"), ("trex", "user", "remove"),
+        ("trex", "agent", "check"), ("trex", "agent", "status"), ("trex", "agent", "reload"),
+        ("trex", "agent", "unlist"), ("trex", "agent", "relist"),
     }  # fmt: skip
 
 

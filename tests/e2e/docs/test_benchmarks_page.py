@@ -9,7 +9,13 @@ from tests.readme import README
 
 FOLDER = README.parent / "benchmarks"
 PAGE = FOLDER / "README.md"
-STARTED_BY_OTHERS = {"peers.followers", "peers.load", "peers.syncobj", "voters.probed"}
+STARTED_BY_OTHERS = {
+    "fleet.plain_server",
+    "peers.followers",
+    "peers.load",
+    "peers.syncobj",
+    "voters.probed",
+}
 
 
 def test_the_table_has_every_program_and_no_other():
