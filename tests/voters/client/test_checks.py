@@ -22,7 +22,11 @@ PASSED = Result(Outcome.PASSED)
 
 
 async def result_of(check, address=None):
-    return await Checker(check, SOON_S, address).result()
+    checker = Checker(check, SOON_S, address)
+    try:
+        return await checker.result()
+    finally:
+        await checker.close()
 
 
 @contextmanager
@@ -121,6 +125,22 @@ async def test_hung_function_has_failed_and_takes_one_thread():
     checker.timeout_s = SOON_S
     assert await checker.result() == PASSED
     assert len(calls) == 2
+
+
+async def test_only_a_url_keeps_its_thread_until_the_end(monkeypatch):
+    threads = []
+
+    def note_thread(*_):
+        threads.append(threading.current_thread())
+
+    monkeypatch.setattr(probes.Url, "__call__", note_thread)
+    for check, is_kept in (("tcp://127.0.0.1:1", True), (note_thread, False)):
+        checker = Checker(check, SOON_S)
+        assert await checker.result() == await checker.result() == PASSED
+        assert (threads[-1] is threads[-2]) == is_kept
+        await checker.close()
+        threads[-1].join(SOON_S)
+        assert not threads[-1].is_alive()
 
 
 async def test_hung_command_ends_with_its_children(tmp_path):

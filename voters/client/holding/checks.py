@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import inspect
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeAlias
 
 import anyio
 
+from trex_paxos.runtime.aio.green_threads import has_real_threads
+from trex_paxos.runtime.aio.thread_pool import Workers, tell
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.holding.health import Outcome, Result
 from trex_paxos.voters.client.holding.probes import CheckFailedError, Command, Url
@@ -34,6 +36,7 @@ class Checker:
             raise TypeError(f"check must be a function or a URL, not {check!r:.100}")
         self._running: list[asyncio.Future[Result] | asyncio.Future[object]] = []
         """The task of the last check, and the result of its thread."""
+        self._thread: Workers | None = None
 
     async def result(self) -> Result:
         """Check once."""
@@ -58,13 +61,16 @@ class Checker:
         return Result(Outcome.ERROR, f"the check has not ended within {self.timeout_s:g} s")
 
     async def close(self) -> None:
-        """Give a cancelled check time to clean up. A thread cannot be cancelled, and is left."""
+        """Give a cancelled check time to clean up. A thread ends only when its check returns."""
+        if self._thread:
+            self._thread.close()
+            self._thread = None
         if self._running:
             await asyncio.wait(self._running[:1], timeout=CLEAN_UP_S)
 
     async def _wait_idle(self) -> None:
         """Wait until the last check has ended."""
-        if self._running:
+        if not all(each.done() for each in self._running):
             await asyncio.wait(self._running)
 
     async def _call(self) -> Result:
@@ -72,7 +78,7 @@ class Checker:
             if isinstance(self._function, Command) or inspect.iscoroutinefunction(self._function):
                 result: object = await self._function()
             else:
-                outcome = _in_thread(self._function)
+                outcome = self._call_in_thread()
                 self._running.append(outcome)
                 result = await asyncio.shield(outcome)
                 if inspect.isawaitable(result):
@@ -86,6 +92,28 @@ class Checker:
             return Result(Outcome.NO, f"the check returned {result!r}")
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever the program raises
             return _failure(error)
+
+    def _call_in_thread(self) -> asyncio.Future[object]:
+        """What the function returns or raises. The thread is not shared: a hung check must neither
+        take a thread that the client needs, nor keep the program from ending."""
+        loop = asyncio.get_running_loop()
+        outcome: asyncio.Future[object] = loop.create_future()
+
+        def run() -> None:
+            try:
+                result = self._function()
+            except BaseException as error:  # noqa: BLE001 - whatever the program raises
+                result = error
+            tell(loop, partial(outcome.set_result, result))
+
+        # Starting a thread is expensive. But a program's function gets a new one each time,
+        # because its libraries may keep a dead connection for as long as the thread lives.
+        if isinstance(self._function, Url) and has_real_threads():
+            self._thread = self._thread or Workers("trex-check")
+            self._thread.submit(run)
+        else:
+            threading.Thread(target=run, name="trex-check", daemon=True).start()
+        return outcome
 
 
 def _failure(error: BaseException) -> Result:
@@ -101,18 +129,3 @@ def _short(text: str) -> str:
 
 def _line(text: str) -> str:
     return "".join(each if each.isprintable() else "?" for each in " ".join(text.split()))
-
-
-def _in_thread(function: Callable[[], object]) -> asyncio.Future[object]:
-    """What ``function`` returns or raises. The thread is in no pool: a hung check must neither take
-    a thread that the client needs, nor keep the program from ending."""
-    outcome: concurrent.futures.Future[object] = concurrent.futures.Future()
-
-    def run() -> None:
-        try:
-            outcome.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - whatever the program raises
-            outcome.set_result(error)
-
-    threading.Thread(target=run, name="trex-check", daemon=True).start()
-    return asyncio.wrap_future(outcome)

@@ -11,13 +11,18 @@ from __future__ import annotations
 import threading
 from _queue import SimpleQueue
 
-__all__ = ["SimpleQueue", "check_threads"]
+__all__ = ["SimpleQueue", "check_threads", "has_real_threads"]
+
+
+def has_real_threads() -> bool:
+    """False if ``threading`` starts green threads."""
+    return threading.get_ident.__module__ == "_thread"
 
 
 def check_threads() -> None:
     """Raise ``RuntimeError``, with advice, if ``threading`` does not start real threads."""
-    library = threading.get_ident.__module__.partition(".")[0]
-    if library != "_thread":
+    if not has_real_threads():
+        library = threading.get_ident.__module__.partition(".")[0]
         patch = "monkey_patch" if library == "eventlet" else "monkey.patch_all"
         raise RuntimeError(
             f"{library} has replaced Python's threads, and TRex needs a real one for its event "
