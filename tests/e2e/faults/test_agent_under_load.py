@@ -126,12 +126,13 @@ def test_no_other_member_goes_down_under_all_loads_at_once(tmp_path):
         health_pages() as pages,
     ):
         cluster.start_voters()
+        with connect_blocking(cluster.config_path, deadline_s=SOON_S) as client:
+            client.rings.create("web", prefix="web/")
         with (
             connect_blocking(cluster.config_path, deadline_s=SOON_S) as client,
             running_agent(cluster, block.ports[0], pages) as agent,
         ):
             wait = partial(until, within_s=2 * SOON_S, every_s=0.2, explain=lambda: agent.output)
-            client.rings.create("web", prefix="web/")
             wait(lambda: all(each and each.state == "up" for each in map(client.member, HEALTHY)))
             before = list(map(client.member, HEALTHY))
             wait(lambda: "/hung" in pages.asked)
