@@ -31,7 +31,7 @@ def new_key(kind: str = "ecdsa"):
 
 
 class Made:
-    """A certificate with its key, valid from two days ago until ``left_s`` seconds from now.
+    """A certificate with its key, valid from ``from_s`` until ``left_s`` seconds from now.
     Without an ``issuer``, the certificate is a root. A text as ``subject`` is the common name."""
 
     def __init__(
@@ -44,6 +44,9 @@ class Made:
         is_authority: bool = False,
         key=None,
         left_s: int = DAY_S,
+        from_s: int = -2 * DAY_S,
+        path_length: int | None = None,
+        critical: Sequence[x509.ExtensionType] = (),
         uses: Sequence[x509.ObjectIdentifier] = (),
         serial: int = 0,
         more: Sequence[x509.ExtensionType] = (),
@@ -59,21 +62,22 @@ class Made:
             subject,
             self.key.public_key(),
             serial or x509.random_serial_number(),
-            dt.datetime.fromtimestamp(now_s - 2 * DAY_S, dt.UTC),
+            dt.datetime.fromtimestamp(now_s + from_s, dt.UTC),
             dt.datetime.fromtimestamp(self.not_after_s, dt.UTC),
         )
         extensions = [
-            x509.BasicConstraints(ca=is_authority, path_length=None),
+            x509.BasicConstraints(ca=is_authority, path_length=path_length),
             x509.SubjectKeyIdentifier.from_public_key(self.key.public_key()),
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.key.public_key()),
             *more,
+            *critical,
         ]
         if names := [*map(x509.DNSName, dns), *map(x509.UniformResourceIdentifier, uris)]:
             extensions.append(x509.SubjectAlternativeName(names))
         if uses:
             extensions.append(x509.ExtendedKeyUsage(uses))
         for extension in extensions:
-            builder = builder.add_extension(extension, critical=False)
+            builder = builder.add_extension(extension, critical=extension in critical)
         digest = None if isinstance(signer.key, ed25519.Ed25519PrivateKey) else hashes.SHA256()
         signed = builder.sign(signer.key, digest)
         self.der = signed.public_bytes(serialization.Encoding.DER)

@@ -130,6 +130,8 @@ KNOWN = {
     "trex_core/chain.py": "journal.survey",
     "trex_core/access/grants.py": "access.",
     "trex_core/access/chains.py": "outside.certificate",
+    "trex_core/access/hiding.py": "outside.",
+    "trex_core/access/issuers.py": "outside.",
     "trex_core/access/outside.py": "outside.parse_rule",
     "trex_core/access/outside_certificates.py": "outside.",
     "listeners/source/key_fetcher.py": "keys.GivenKeys",

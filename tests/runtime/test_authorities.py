@@ -140,6 +140,34 @@ def test_no_authority_of_a_bundle_is_skipped_in_silence(tmp_path, second, caplog
     assert (port.verdict(session), port_trouble(port.tls)) == ("user app", None)
 
 
+def test_files_without_a_last_newline_may_be_joined(tmp_path):
+    file = replaced(tmp_path / "ca", ROOT.pem.strip() + OTHER.pem.strip())
+    assert len(tls_of(client_ca=file).authorities.trusted()) == 2
+
+
+def test_an_expired_copy_of_an_intermediate_does_no_harm(tmp_path):
+    expired = Issued("team", ROOT, -60, renews=TEAM)
+    port = Port(tmp_path, ROOT, expired)
+    assert port.verdict(port.connect()) == "user app"
+    file = Issued("server", TEAM).write(tmp_path / "both.pem")
+    assert tls_of(replaced(file, file.read_bytes() + expired.pem)).validity.until_s == TEAM.until_s
+
+
+def test_a_port_shows_a_renewed_certificate_only_once_it_is_valid(tmp_path, monkeypatch):
+    file = Issued("server").write(tmp_path / "server.pem")
+    tls = tls_of(file)
+    old = tls.context
+    Issued("server", from_s=DAY_S).write(file)
+    with pytest.raises(ConfigError, match="not valid before"):
+        tls.refresh()
+    tls.refresh()
+    assert tls.context is old
+    tomorrow = SimpleNamespace(time=lambda: time.time() + DAY_S)
+    monkeypatch.setattr("trex_paxos.runtime.http.credentials.time", tomorrow)
+    tls.refresh()
+    assert tls.context is not old
+
+
 def test_a_bundle_may_have_comments_keys_and_the_marks_of_windows(tmp_path):
     windows = b"\xef\xbb\xbf" + OTHER.pem.replace(b"\n", b"\r\n")
     removed = b"".join(b"# " + line for line in TEAM.pem.splitlines(keepends=True))

@@ -26,6 +26,7 @@ import msgspec
 
 from trex_paxos.core.access.chains import vouched_until_s
 from trex_paxos.core.access.grants import NAME_CHARS_MAX, RESERVED_PREFIX, Grant, Holder, Role
+from trex_paxos.core.access.issuers import valid_at
 from trex_paxos.core.access.outside_certificates import OutsideCertificate, certificates_of
 from trex_paxos.core.access.patterns import (
     SPIFFE,
@@ -241,8 +242,9 @@ class OutsideRules:
             raise ConfigError(why)
         others: list[str] = []
         has_expired = False
+        known = valid_at(self.authorities, now_s)
         for name, rule in self.rules.items():
-            until_s = vouched_until_s(certificate.chain, rule.authorities)
+            until_s = vouched_until_s(certificate.chain, rule.authorities, known)
             if now_s >= until_s:
                 has_expired = has_expired or until_s > 0
             elif fitting := rule.fitting(certificate):

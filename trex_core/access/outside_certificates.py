@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from trex_paxos.core.access.chains import UNREADABLE, Chain
+from trex_paxos.core.access.issuers import Authority
 from trex_paxos.core.cluster import ConfigError
 
 _ROLE_SCHEME: Final = "trex:"
@@ -30,6 +31,8 @@ class OutsideCertificate(msgspec.Struct, frozen=True):
     is_authority: bool
     is_for_clients: bool
     is_for_servers: bool
+    issuers: tuple[Authority, ...] = ()
+    """The authorities above a process's own certificate, as far as its file has them."""
 
     @property
     def names(self) -> tuple[str, ...]:

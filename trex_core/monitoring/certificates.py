@@ -73,6 +73,18 @@ def is_due(certificate: Dated, now_s: float) -> bool:
     return certificate.not_after_s - now_s < min(last_part_s, CERTIFICATE_WARN_S)
 
 
+def is_issuer_due(not_before_s: int, not_after_s: int, issued: Dated, now_s: float) -> bool:
+    """True if an authority with these dates, above the certificate ``issued``, should have been
+    renewed by now.
+
+    It is due in the last twentieth of its life. But an issuer may stop as soon as a new certificate
+    would outlast it. So it is also due in its last third, once two more would not fit.
+    """
+    life_s, issued_life_s = not_after_s - not_before_s, issued.not_after_s - issued.not_before_s
+    last_part_s = max(life_s / 20, min(life_s / 3, 2 * issued_life_s))
+    return 0 < not_after_s - now_s < min(last_part_s, CERTIFICATE_WARN_S)
+
+
 def standing_of(certificate: Dated, now_s: float) -> Standing:
     """Judge ``certificate``."""
     return Standing(certificate.not_after_s, is_due(certificate, now_s), certificate.is_outside)

@@ -864,7 +864,8 @@ class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A certificate in use that expires soon or has expired, at ``until_s`` (seconds since 1970).
 
     ``kind`` is "client" or "caller" (of a listener's port), with the ``name`` in the certificate;
-    or "listener" or "port", with the listener's name. The last use was ``unused_s`` seconds ago.
+    or "listener" or "port", with the listener's name; or "authority", with the subject of an
+    authority above a client's certificate. The last use was ``unused_s`` seconds ago.
     """
 
     kind: str

@@ -35,6 +35,7 @@ from trex_paxos.voters.client.marked import (
     LINGER_S,
 )
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
+from trex_paxos.voters.driver.own_certificate import once_valid
 
 if TYPE_CHECKING:
     from trex_paxos.partitions.client.groups import Partitions
@@ -313,7 +314,8 @@ async def connect(
     A cluster that is down is only noticed at the first call, and so is a cluster that runs a
     ``Machine`` of your own: there, all but the administrative calls raise :class:`Rejected`."""
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    driver = Driver(cluster, folder, deadline_s, in_flight_max, machine=METADATA)
+    make = partial(Driver, cluster, folder, deadline_s, in_flight_max, machine=METADATA)
+    driver = await once_valid(make, deadline_s)
     keeper = LeaseKeeper(driver)
     async with driver.opened(keeper.run):
         yield Client(driver, keeper)

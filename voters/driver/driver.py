@@ -80,6 +80,7 @@ from trex_paxos.voters.driver.deadlines import Deadlines, OneShot, Pacing, loop_
 from trex_paxos.voters.driver.dispatcher import Dispatcher
 from trex_paxos.voters.driver.leader_connection import LOG, PendingRequest
 from trex_paxos.voters.driver.local_reads import LocalReads
+from trex_paxos.voters.driver.own_certificate import once_valid
 from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline, Ticket
 from trex_paxos.voters.driver.topology import Topology
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
@@ -915,6 +916,7 @@ async def open_driver(
     number ``next_sequence``. Such a session is not closed at the end.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
-    driver = Driver(cluster, folder, deadline_s, in_flight_max, session, next_sequence)
+    make = partial(Driver, cluster, folder, deadline_s, in_flight_max, session, next_sequence)
+    driver = await once_valid(make, deadline_s)
     async with driver.opened():
         yield driver

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.credentials import NotYetValidError
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
 from trex_paxos.runtime.credentials import Credentials
@@ -16,6 +20,7 @@ from trex_paxos.runtime.logs import spell_out
 
 LOG: Final = logging.getLogger("trex.client.certificate")
 LOG.addFilter(spell_out)
+T = TypeVar("T")
 
 
 @lru_cache(maxsize=256)
@@ -33,3 +38,16 @@ def look_at(credentials: Credentials) -> Standing:
         credentials.refresh(same_name=True)
     _expiry_of(credentials.folder).look(credentials)
     return own_standing(credentials)
+
+
+async def once_valid(make: Callable[[], T], deadline_s: float) -> T:
+    """The result of ``make``, which reads credentials. If the certificate begins within
+    ``deadline_s``, wait for that: the clock of its issuer may be a little ahead."""
+    try:
+        return make()
+    except NotYetValidError as error:
+        wait_s = error.begins_s - time.time()
+        if wait_s > deadline_s:
+            raise
+    await asyncio.sleep(wait_s + 0.05)  # a timer may fire a little early
+    return make()

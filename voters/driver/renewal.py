@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Final
 
 from trex_paxos.core.cluster import VoterEntry
@@ -52,6 +52,7 @@ class Renewal:
             yield
         finally:
             task.cancel()
+            self._credentials.still_shown = None
             if (unused := self.take()) is not None:
                 unused.close()
 
@@ -62,8 +63,9 @@ class Renewal:
             look_at(self._credentials)
             if self._credentials.holder == self._shown:
                 continue
-            # While the new certificate is refused, the old connection goes on.
-            with suppress(_LinkLost):
+            try:
                 self._successor, _ = await self._greet(self._place)
+            except _LinkLost:  # the old connection goes on, and reports its end to the tools
+                self._credentials.still_shown = self._shown
             pause_s = min(2 * pause_s, LOOK_S_MAX)
         ready()

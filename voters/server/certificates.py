@@ -7,16 +7,22 @@ so that a change of leader or a restart loses none.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from trex_paxos.core.access import Holder
+from trex_paxos.core.access.chains import Chain, has_same_key
+from trex_paxos.core.access.issuers import authority_of, issuers_of
+from trex_paxos.core.monitoring.alarms import one_line
 from trex_paxos.core.monitoring.certificates import (
+    SHORT_NAME_BYTES,
     CertificateUses,
     Standing,
     first_to_end,
     is_due,
+    is_issuer_due,
     of_listener,
     standing_of,
 )
@@ -32,6 +38,24 @@ def _ending_at(holder: Holder, until_s: int) -> Holder:
     return replace(holder, not_before_s=until_s - life_s, not_after_s=until_s)
 
 
+def _due_issuers(client: ClientConnection, now_s: float) -> Iterator[EndingCertificate]:
+    """The authorities that are due between the certificate of ``client`` and its rule."""
+    certificate, rules = client.holder.certificate, client.server.gate.rules
+    rule = rules.rules.get(client.holder.grant.rule)
+    if certificate is None or rule is None:
+        return
+    own, *above = (link.der for link in certificate.chain)
+    for issuer in issuers_of(own, rules.authorities.union(above)):
+        # A later certificate of this authority in another rule does not help this rule.
+        in_rule = [each for each in rule.authorities if has_same_key(each, issuer.der)]
+        last = max(map(authority_of, in_rule), default=issuer)
+        if is_issuer_due(last.not_before_s, last.not_after_s, client.holder, now_s):
+            name = one_line(last.subject, 2 * SHORT_NAME_BYTES)
+            yield EndingCertificate("authority", name, last.not_after_s)
+        if in_rule:
+            return
+
+
 class CertificateWatch:
     """Collects the certificates that are due for renewal. ``now_ms`` is always the wall clock."""
 
@@ -41,6 +65,8 @@ class CertificateWatch:
         """The certificates in use that expire first, as of the last :meth:`sum_up`."""
         self._connected: dict[ClientConnection, Standing] = {}
         """The clients that have reported a certificate which is due for renewal."""
+        self._by_issuers: dict[tuple[str, Chain], set[ClientConnection]] = {}
+        """The clients of other authorities, by their rule and their issuers."""
         self._listener_is_due = False
         """True if a listener in the roster may have a certificate that is due for renewal."""
 
@@ -49,6 +75,10 @@ class CertificateWatch:
         certificate by now than the connection shows.
         """
         holder, until_s = client.holder, request.certificate_until_s
+        # A client that reports its certificate also moves to a new connection at each renewal.
+        if until_s and holder.certificate is not None:
+            shared = holder.grant.rule, holder.certificate.chain[1:]
+            self._by_issuers.setdefault(shared, set()).add(client)
         if not until_s and holder.is_outside:
             return  # the connection's certificate has probably been renewed since
         if not until_s:
@@ -80,4 +110,15 @@ class CertificateWatch:
             for report in roster.running(roster_ms):
                 of_listeners += of_listener(report, now_ms)
             self._listener_is_due = bool(of_listeners)
-        self.ending = first_to_end((*self.uses.ending("client", now_ms), *of_listeners))
+        authorities = self._due_authorities(now_ms / 1000)
+        self.ending = first_to_end(
+            (*authorities, *self.uses.ending("client", now_ms), *of_listeners)
+        )
+
+    def _due_authorities(self, now_s: float) -> Iterator[EndingCertificate]:
+        for shared, clients in tuple(self._by_issuers.items()):
+            clients.difference_update([client for client in clients if not client.open])
+            if clients:
+                yield from _due_issuers(next(iter(clients)), now_s)
+            else:
+                del self._by_issuers[shared]

@@ -81,6 +81,10 @@ def cert_trust(
         bool, typer.Option("--confirm", help="Turn the rule on again after a restore.")
     ] = False,
     remove: Annotated[bool, typer.Option("--remove", help="Remove the rule.")] = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Go on although one rule's authority may hide another's."),
+    ] = False,
 ) -> None:
     """Give rights to the certificates of another authority, such as Vault or cert-manager.
 
@@ -114,7 +118,7 @@ def cert_trust(
     own = Credentials(call.credentials_folder(base), cluster.cluster_id_bytes).authorities
     bundle = bundle_in(ca, own, time.time())
     if match is None:
-        _change(call, name, lambda old: replace(_existing(name, old), ca=bundle))
+        _change(call, name, lambda old: replace(_existing(name, old), ca=bundle), force=force)
         return
     known = next((each for each in RULE_ROLES if each == role), None)
     if known is None:
@@ -125,7 +129,7 @@ def cert_trust(
     except ConfigError as error:
         end(USAGE, str(error))
     # A script that sets up the rules knows nothing of the shut-outs that a restore has lost.
-    _change(call, name, lambda old: replace(new, cluster=old.cluster) if old else new)
+    _change(call, name, lambda old: replace(new, cluster=old.cluster) if old else new, force=force)
 
 
 def _existing(name: str, rule: Rule | None) -> Rule:
@@ -138,14 +142,17 @@ def _existing(name: str, rule: Rule | None) -> Rule:
     return rule
 
 
-def _change(call: Call, name: str, change: Callable[[Rule | None], Rule]) -> None:
+def _change(
+    call: Call, name: str, change: Callable[[Rule | None], Rule], *, force: bool = False
+) -> None:
     """Replace the rule ``name`` by the result of ``change``, which gets the present rule."""
 
     async def work(client: Client) -> Rows:
         _check_versions(await _voters_for_admin(call, client))
-        rules = await _write_rule(client, name, change)
+        rules = await _write_rule(client, name, change, force=force)
         await _say_who_lacks(client, client.driver.slot)
         _say_competitors(name, rules)
+        _say_hidings(rules)
         if not rules.is_on(rules.rules[name]):
             say(_off_words(name))
         return [_rule_row(call, name, rules)]
@@ -154,7 +161,7 @@ def _change(call: Call, name: str, change: Callable[[Rule | None], Rule]) -> Non
 
 
 async def _write_rule(
-    client: Client, name: str, change: Callable[[Rule | None], Rule]
+    client: Client, name: str, change: Callable[[Rule | None], Rule], *, force: bool
 ) -> OutsideRules:
     """Write the rule, and return all rules after that."""
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
@@ -173,6 +180,10 @@ async def _write_rule(
                 f"the cluster has {len(slots)} rules, and takes at most {RULES_MAX}. Remove one "
                 "with `trex cert trust RULE --remove`, or use a * in the patterns",
             )
+        keys = RuleKeys(rules.keys.rules | {name: text})
+        after = OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
+        if not force:
+            _refuse_hiding(rules, after)
         try:
             await client.cas(RULE_PREFIX + name, slots.get(name, 0), text)
         except Rejected as error:
@@ -180,8 +191,7 @@ async def _write_rule(
                 raise
         else:
             _say_dropped(rules.rules.get(name), text)
-            keys = RuleKeys(rules.keys.rules | {name: text})
-            return OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
+            return after
     raise TrexError(f"another command keeps changing the rule {name!r}. Stop it, and repeat this")
 
 
@@ -223,6 +233,26 @@ def _check_versions(found: dict[int, Status | Unavailable]) -> None:
         )
 
 
+def _refuse_hiding(before: OutsideRules, after: OutsideRules) -> None:
+    """Exit if the change may lock out holders who are admitted now. A new rule has none."""
+    from trex_paxos.core.access.hiding import hidings
+    from trex_paxos.dashboard.health.judge.certificates import hiding_in_words
+
+    known = hidings(before, time.time())
+    for hiding in hidings(after, time.time()):
+        if hiding not in known and hiding.hidden in before.rules:
+            danger, cure = hiding_in_words(hiding)
+            end(REFUSED, f"nothing was changed: {danger}. {cure} To go on anyway, give --force")
+
+
+def _say_hidings(rules: OutsideRules) -> None:
+    from trex_paxos.core.access.hiding import hidings
+    from trex_paxos.dashboard.health.judge.certificates import hiding_in_words
+
+    for danger, cure in map(hiding_in_words, hidings(rules, time.time())):
+        say(f"Warning: {danger}. {cure}")
+
+
 def _say_competitors(name: str, rules: OutsideRules) -> None:
     from trex_paxos.dashboard.admin.trust import may_compete
 
@@ -238,10 +268,14 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
 
 def _say_dropped(old: Rule | None, new_text: str) -> None:
     """Name the authorities that the rule ``old`` has lost. A wrong file locks the fleet out."""
+    from trex_paxos.core.access.chains import has_same_key
+    from trex_paxos.core.access.issuers import valid_at
     from trex_paxos.core.access.outside import parse_rule
     from trex_paxos.core.access.outside_certificates import subject_of
 
-    dropped = old.authorities - parse_rule(new_text).authorities if old else ()
+    had = valid_at(old.authorities if old else (), time.time())
+    has = valid_at(parse_rule(new_text).authorities, time.time())
+    dropped = [each for each in had - has if not any(has_same_key(each, new) for new in has)]
     for subject in sorted(map(subject_of, dropped)):
         say(
             f"Warning: the rule has lost the authority {subject!r}. A machine whose certificate "
@@ -257,7 +291,7 @@ def _off_words(name: str) -> str:
 
 
 async def _remove(call: Call, client: Client, name: str) -> Rows:
-    from trex_paxos.core.access.outside import RULE_PREFIX
+    from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys
     from trex_paxos.dashboard.admin.trust import may_compete
     from trex_paxos.dashboard.health.gather.trust_rules import read_rules
 
@@ -265,8 +299,11 @@ async def _remove(call: Call, client: Client, name: str) -> Rows:
     rules, slots = await read_rules(client)
     if name not in slots:
         end(REFUSED, f"there is no rule {name!r}. `trex cert rules` lists the rules")
+    others = {other: text for other, text in rules.keys.rules.items() if other != name}
+    after = OutsideRules(RuleKeys(others), client.driver.cluster.cluster_id_bytes)
     slot = (await client.delete(RULE_PREFIX + name)).slot
     await _say_who_lacks(client, slot)
+    _say_hidings(after)
     if removed := rules.rules.get(name):
         if removed.role == "writer":
             say("The holders' members may still get requests. Look for them with `trex members`.")

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
-from cryptography import x509
 
+from trex_paxos.core.access.hiding import Hiding, hidings
+from trex_paxos.core.access.issuers import Authority, authority_of
 from trex_paxos.core.access.outside import Rule
 from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_MAX, is_filling
 from trex_paxos.core.errors import quoted
@@ -41,10 +42,13 @@ _ADVICE: Final = {
     "listener's log names. The new file is used without a restart.",
     "caller": "Run `trex cert renew {name}`, or ask the authority of --client-ca that has issued "
     "the certificate. Then the caller must connect with the new one.",
+    "authority": "Machines still have it in their chain, and are refused from then on. Renew or "
+    "replace it at the issuer. If a rule has it (`trex cert rules`), first add the new one there.",
 }
 _OUTSIDE_ADVICE: Final = (
     "Another authority issues it. Check the program that renews it on that machine. The event "
-    "`{kind}.certificate.ends` in the log there names the files."
+    "`{kind}.certificate.ends` in the log there names the files, and says if the cause is an "
+    "intermediate, or a renewed certificate that is refused."
 )
 _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
 
@@ -160,24 +164,24 @@ def revocations(evidence: Evidence) -> Iterator[Finding]:
     )  # fmt: skip
 
 
-class Authority(NamedTuple):
-    """One certificate in the bundle of a rule. Times are seconds since 1970."""
-
-    not_after_s: int
-    not_before_s: int
-    subject: str
-
-
 def authorities_of(rule: Rule) -> list[Authority]:
     """The authorities of ``rule``. The last one expires last."""
-    return sorted(
-        Authority(
-            int(each.not_valid_after_utc.timestamp()),
-            int(each.not_valid_before_utc.timestamp()),
-            each.subject.rfc4514_string(),
-        )
-        for each in map(x509.load_der_x509_certificate, rule.authorities)
+    return sorted(map(authority_of, rule.authorities))
+
+
+def hiding_in_words(hiding: Hiding) -> tuple[str, str]:
+    """The danger of ``hiding``, and the cure."""
+    hidden, by, subject = hiding
+    danger = (
+        f"the authority {subject!r} of the rule {by!r} may lock out holders of the rule "
+        f"{hidden!r}: TLS stops at that authority, and the bundles do not link it to {hidden!r}"
     )
+    cure = (
+        f"If holders of {hidden!r} have {subject!r} in their chain, add it to that rule's "
+        f"authorities: `trex cert trust {hidden} --ca FILE`. If not, add its issuers up to the "
+        f"root to {by!r}, which then trusts those too."
+    )
+    return danger, cure
 
 
 def how_to_confirm(name: str) -> str:
@@ -220,6 +224,11 @@ def authorities(evidence: Evidence) -> Iterator[Finding]:
                 f"`trex cert trust {name} --ca FILE`.",
                 "authority_ends", f"authority {verb}",
             )  # fmt: skip
+    for hiding in hidings(rules, now_s):
+        yield Finding(
+            CHECK, "warn", f"rule {hiding.hidden}", *hiding_in_words(hiding),
+            "authority_hidden", "may be hidden by another rule",
+        )  # fmt: skip
     for voter, status in evidence.statuses.items():
         if rules.rules and not status.has_rules:
             yield Finding(

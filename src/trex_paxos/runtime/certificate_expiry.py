@@ -21,15 +21,36 @@ AGAIN_S: Final = 86400
 
 
 def own_standing(credentials: Credentials) -> Standing:
-    """The more urgent of the holder's certificate and the cluster's ``ca.pem``. The latter must be
-    named in time also if the holder's certificate lasts only an hour."""
+    """The most urgent of the holder's certificate, its issuers and the cluster's ``ca.pem``. The
+    authorities must be named in time also if the holder's certificate lasts only an hour."""
+    if shown := credentials.still_shown:
+        return Standing(shown.not_after_s, is_due=True, is_outside=True)
     now_s, holder = time.time(), credentials.holder
     authority_s = credentials.authority_until_s
     of_holder = Standing(credentials.until_s, is_due(holder, now_s), holder.is_outside)
     of_authority = Standing(
         authority_s, authority_s - now_s < CERTIFICATE_WARN_S, holder.is_outside
     )
-    return most_urgent((of_holder, of_authority))
+    issuer = credentials.due_issuer
+    of_issuer = Standing(issuer.not_after_s if issuer else 0, is_due=True, is_outside=True)
+    return most_urgent((of_holder, of_authority, of_issuer))
+
+
+def _what_ends(credentials: Credentials, until_s: int) -> tuple[str, str]:
+    """The certificate that ends at ``until_s`` in words, and advice without a full stop."""
+    file, issuer = credentials.files.certificate, credentials.due_issuer
+    if credentials.still_shown:
+        advice = (
+            f"Check that {file} has all intermediates, and that a rule has its authority and fits "
+            "its name (`trex cert rules`)"
+        )
+        return "the leader does not accept the renewed certificate, and the old one", advice
+    if issuer and issuer.not_after_s == until_s:
+        return f"the authority {issuer.subject!r} in {file}", credentials.how_to_renew
+    if until_s > credentials.until_s:
+        advice = f"Copy the authority's newest {AUTHORITY_FILE} to {credentials.folder}"
+        return f"the cluster's {AUTHORITY_FILE}", advice
+    return credentials.first_to_end, credentials.how_to_renew
 
 
 class Expiry:
@@ -58,13 +79,10 @@ class Expiry:
             if why:
                 advice = "Until then, this process can neither open nor accept a connection."
                 self._log(logging.ERROR, "invalid", why, advice)
-            elif standing.until_s > credentials.until_s:
-                ends = f"the cluster's {AUTHORITY_FILE} ends on {date(standing.until_s)}"
-                advice = f"Copy the authority's newest {AUTHORITY_FILE} to {credentials.folder}."
-                self._log(logging.WARNING, "ends", ends, advice)
             else:
-                ends = f"{credentials.first_to_end} ends on {date(credentials.until_s)}"
-                self._log(logging.WARNING, "ends", ends, f"{credentials.how_to_renew}.")
+                what, advice = _what_ends(credentials, standing.until_s)
+                ends = f"{what} ends on {date(standing.until_s)}"
+                self._log(logging.WARNING, "ends", ends, f"{advice}.")
         return why
 
     def _log(self, level: int, event: str, why: str, advice: str) -> None:

@@ -8,6 +8,7 @@ keys. The certificate may also be of another authority, whose agent renews the f
 from __future__ import annotations
 
 import logging
+import math
 import os
 import ssl
 import time
@@ -22,6 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from trex_paxos.core.access import Grant, Holder, holder_of
+from trex_paxos.core.access.issuers import Authority
 from trex_paxos.core.access.outside_certificates import certificates_of, subject_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import (
@@ -42,6 +44,7 @@ from trex_paxos.core.credentials import (
     why_not_good,
 )
 from trex_paxos.core.errors import quoted
+from trex_paxos.core.monitoring.certificates import is_issuer_due
 from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.runtime.files import how_to_own, read_regular
 from trex_paxos.runtime.logs import log_event
@@ -71,6 +74,10 @@ class _OutsideMismatchError(NotIssuedError):
 
 class _OutsideExpiredError(ExpiredError, NotIssuedError):
     """The certificate of another authority has expired."""
+
+
+def _issuers(holder: Holder) -> tuple[Authority, ...]:
+    return holder.certificate.issuers if holder.certificate else ()
 
 
 def _has_content(path: Path) -> bool:
@@ -103,6 +110,10 @@ class Credentials:
         """The certificates of the cluster's authority that this process has read, as DER."""
         self.are_files_refused = False
         """True if the folder has changed into something unusable, so older files are in use."""
+        self.still_shown: Holder | None = None
+        """The earlier certificate on which a client depends, as the leader refuses the new one."""
+        self._again_s = math.inf
+        """When to read the files again although they have not changed, in seconds since 1970."""
         self._told_grant: Grant | None = None
         self._given_public: Mapping[int, bytes] = {}
         self._given_stream: KeyRing | None = None
@@ -132,7 +143,7 @@ class Credentials:
         now_s = time.time()
         if why := why_not_good(self.holder, now_s, date):
             if now_s < self.holder.not_before_s:
-                raise NotYetValidError(f"{self.folder}: {why}")
+                raise NotYetValidError(f"{self.folder}: {why}", self.holder.not_before_s)
             raise (_OutsideExpiredError if self.holder.is_outside else ExpiredError)(
                 f"{self.folder}: {why}"
             )
@@ -209,6 +220,18 @@ class Credentials:
         return self._authority_until_s
 
     @property
+    def due_issuer(self) -> Authority | None:
+        """The first to expire of the authorities in the certificate's file that are due. One that
+        has expired does not count: if this process is still admitted, no rule needs that one."""
+        holder, now_s = self.holder, time.time()
+        due = (
+            each
+            for each in _issuers(holder)
+            if is_issuer_due(each.not_before_s, each.not_after_s, holder, now_s)
+        )
+        return min(due, default=None)
+
+    @property
     def first_to_end(self) -> str:
         """The certificate that ends at :attr:`until_s`, in words."""
         if self.until_s < self.holder.not_after_s:
@@ -218,6 +241,11 @@ class Credentials:
     @property
     def how_to_renew(self) -> str:
         """Advice for a certificate that ends, without a full stop."""
+        if issuer := self.due_issuer:
+            return (
+                f"Renew or replace the authority {issuer.subject!r} at the issuer, and check the "
+                f"program that brings the new chain to {self.folder}"
+            )
         if self.holder.is_outside and self.until_s == self.holder.not_after_s:
             return (
                 f"Check the program that renews the files in {self.folder}, and its issuer. New "
@@ -236,11 +264,16 @@ class Credentials:
         likely cause; else "". TLS does not tell a client why its certificate was rejected."""
         if self.holder.certificate is None:
             return ""
+        expired = "".join(
+            f". The authority {each.subject!r} in that file expired on {date(each.not_after_s)}"
+            for each in _issuers(self.holder)
+            if each.not_after_s <= time.time()
+        )
         return (
             "it closed the connection when it saw the certificate. Either no rule trusts the "
             f"authority {self.holder.certificate.issuer!r} (`trex cert trust`), an intermediate "
             f"in {self.files.certificate} is missing or has expired, or it runs TRex 0.5.0 or "
-            "older. A voter logs the cause as voter.client.refused"
+            f"older{expired}. A voter logs the cause as voter.client.refused"
         )
 
     def why_invalid(self) -> str:
@@ -257,10 +290,12 @@ class Credentials:
         """Reload the folder if the files changed, and return True if they did. Raises
         :class:`ConfigError` if the new files are invalid, are of another role or another voter, or,
         with ``same_name``, have another holder's name. The object then keeps the old credentials.
+        A certificate that is not valid yet is taken by the first call after it has begun.
         """
         stamp = self._file_stamps()
-        if stamp == self._stamp:
+        if stamp == self._stamp and time.time() < self._again_s:
             return False
+        self._again_s = math.inf
         try:
             self._take_files(same_name=same_name)
         except ConfigError:
@@ -285,6 +320,7 @@ class Credentials:
                 f"{self.folder}: {self.files.certificate} is now of another authority than at the "
                 "start of this process. Restart the process, or restore the files"
             )
+        self._check_dates(holder)
         if holder.is_outside:
             # The new key may be of another kind, and a context keeps one certificate of each kind.
             server = self._context(ssl.PROTOCOL_TLS_SERVER)
@@ -298,6 +334,22 @@ class Credentials:
         self.holder, self._folder_keys = holder, keys
         self._join_keys()
         self._read_authority()
+
+    def _check_dates(self, new: Holder) -> None:
+        """Raise :class:`ConfigError` if the certificate in use is valid, and ``new`` is not."""
+        now_s = time.time()
+        if why_not_good(self.holder, now_s, date):
+            return
+        begins_s = max([new.not_before_s, *(each.not_before_s for each in _issuers(new))])
+        if now_s < begins_s:
+            self._again_s = min(begins_s, self.holder.not_after_s)
+            raise NotYetValidError(
+                f"{self.folder}: the new {self.files.certificate} is not valid before "
+                f"{date(begins_s)}, so the old one stays in use until then. Check the clocks of "
+                "this machine and of the issuer"
+            )
+        if why := why_not_good(new, now_s, date):
+            raise ExpiredError(f"{self.folder}: {why}")
 
     def _reload_contexts(self, holder: Holder, *, same_name: bool) -> None:
         """Load a new certificate of the cluster. The contexts stay the same objects, because a
@@ -407,7 +459,10 @@ class Credentials:
         except (ssl.SSLError, OSError) as error:
             why = f"{self.folder}: {key} is not the key of {certificate}, or one of them is damaged"
             if self.holder.is_outside:
-                advice = "Check the program that writes them. The key must have no password"
+                advice = (
+                    "Check the program that writes them. The key must have no password, and each "
+                    "-----BEGIN must start a line"
+                )
                 raise _OutsideMismatchError(f"{why}. {advice}") from error
             raise ConfigError(f"{why}. `trex cert issue` makes new ones") from error
 

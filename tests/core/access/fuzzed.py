@@ -13,6 +13,7 @@ import msgspec
 from tests.fuzz.mutate import message, spoilt
 from tests.outside import CLIENTS, authority, new_key, rule_for
 from trex_paxos.core.access.chains import ChainLink, is_signed_by
+from trex_paxos.core.access.hiding import hidings
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import outside_certificate, subject_of
 from trex_paxos.core.credentials import assembled
@@ -52,7 +53,9 @@ def take_rule(text: str) -> object:
     """What each port does with a rule."""
     for each in parse_rule(text).authorities:
         subject_of(each)
-    return OutsideRules(RuleKeys({"fleet": text}), CLUSTER).holder_for(MACHINE.read, time.time())
+    rules = OutsideRules(RuleKeys({"fleet": text, "other": rule_text(RULE)}), CLUSTER)
+    hidings(rules, time.time())
+    return rules.holder_for(MACHINE.read, time.time())
 
 
 def certificate_case(chance: Random) -> tuple[bytes, bytes]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from tests.outside import DAY_S, Made, authority, new_key
+from tests.outside import CLIENTS, DAY_S, SERVERS, Made, authority, new_key
 from trex_paxos.core.access.chains import ChainLink, is_signed_by, vouched_until_s
 
 ROOT = authority("root")
@@ -77,3 +77,32 @@ def test_an_authority_with_an_unreadable_extension_does_not_take_over():
     damaged = x509.UnrecognizedExtension(x509.ExtensionOID.NAME_CONSTRAINTS, b"damaged")
     assert until_s(LEAF.chain, authority("middle", ROOT, key=MIDDLE.key, more=[damaged])) == 0
     assert until_s((LEAF.chain[0], ChainLink(b"damaged", LEAF.not_after_s)), ROOT) == 0
+
+
+def linked_until_s(policy: Made, trusted: Made = ROOT) -> float:
+    """TLS has stopped below ``policy``, which only another rule has."""
+    chain = authority("issuing", policy).issue().chain[:2]
+    return vouched_until_s(chain, frozenset([trusted.der]), frozenset([policy.der, ROOT.der]))
+
+
+def test_another_rules_authority_is_a_link_and_vouches_for_nothing():
+    policy = authority("policy", ROOT, left_s=100, path_length=1, uses=[CLIENTS])
+    assert linked_until_s(policy) == policy.not_after_s
+    assert linked_until_s(policy, authority("root")) == 0
+
+
+def test_no_limit_of_a_link_is_passed_over():
+    unknown = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"")
+    only_signatures = x509.KeyUsage(True, *[False] * 8)
+    for limit in (
+        {"path_length": 0},
+        {"uses": [SERVERS]},
+        {"more": [ONLY_SHOP]},
+        {"more": [only_signatures]},
+        {"critical": [unknown]},
+    ):
+        assert linked_until_s(authority("policy", ROOT, **limit)) == 0, limit
+    assert linked_until_s(Made("no authority", ROOT)) == 0
+    assert linked_until_s(authority("policy", ROOT, more=[unknown])) > 0
+    short = authority("short", path_length=1)
+    assert linked_until_s(authority("policy", short), short) == 0

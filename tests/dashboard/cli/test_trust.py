@@ -127,6 +127,32 @@ def test_many_names_are_shut_out_at_once(ca):
     assert [row["shut_out"] for row in cert("rules", "--json").rows[1:]] == names
 
 
+@pytest.mark.usefixtures("patient_for_voters")
+def test_a_rule_that_may_hide_another_is_refused_with_the_cures(trex_cluster, tmp_path):
+    def rule(name, bundle, *more) -> Ran:
+        file = tmp_path / "bundle.pem"
+        file.write_bytes(b"".join(each.pem for each in bundle))
+        return cert("trust", name, "--ca", file, "--match", name, "--role", "writer", *more)
+
+    root, other = authority("root"), authority("other")
+    issuing, unrelated = authority("issuing", authority("policy", root)), authority("below", other)
+    assert rule("fleet", [root, authority("expired", left_s=-60)]).code == 0
+    refused = rule("proxy", [issuing])
+    assert refused.code == 1 and "`trex cert trust fleet --ca FILE`" in refused.err
+    assert len(cert("rules", "--json").rows) == 1
+    for cured in (rule("fleet", [root, issuing]), rule("proxy", [issuing])):
+        assert cured.code == 0 and "Warning" not in cured.err
+    own = (trex_cluster.credentials() / "ca.pem").read_bytes()
+    folder = issuing.issue("fleet").write(tmp_path / "machine", own)
+    with connect_blocking(credentials=folder, deadline_s=SOON_S) as machine:
+        machine.put("key", "admitted")
+    assert rule("proxy", [issuing, unrelated]).code == 1
+    forced = rule("proxy", [issuing, unrelated], "--force")
+    assert forced.code == 0 and "may lock out" in forced.err
+    cured = rule("proxy", [issuing, unrelated, other])
+    assert cured.code == 0 and "Warning" not in cured.err
+
+
 def test_a_bundle_that_no_rule_should_trust_is_refused(tmp_path):
     own = Issued("cluster")
     good, ended = Issued("good"), Issued("ended", left_s=-60)

@@ -38,6 +38,13 @@ def test_the_last_authority_of_a_bundle_is_named_before_it_expires(age_days, lef
     assert found({"a": rule(last, ended)}) == ([("rule a", level)] if level else [])
 
 
+def test_a_rule_that_another_may_hide_is_named_until_it_has_the_intermediate():
+    root = Issued("root")
+    issuing = Issued("issuing", Issued("policy", root))
+    assert found({"a": rule(root), "b": rule(issuing)}) == [("rule a", "warn")]
+    assert found({"a": rule(root, issuing), "b": rule(issuing)}) == []
+
+
 def test_an_unreadable_rule_is_named_and_an_old_voter_while_there_are_rules():
     assert found({}, has_rules=False) == []
     rules = {"a": rule(Issued("good")), "b": "{}"}

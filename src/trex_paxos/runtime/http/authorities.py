@@ -21,7 +21,8 @@ from trex_paxos.runtime.tls_chains import KeptChains
 
 LOG: Final = logging.getLogger("trex.http")
 _BLOCK: Final = re.compile(
-    rb"^-----BEGIN (?:X509 )?CERTIFICATE-----([^-]*)-----END (?:X509 )?CERTIFICATE-----",
+    rb"(?:^|(?<=-----))"  # `cat` joins two files in one line if the first lacks its last newline
+    rb"-----BEGIN (?:X509 )?CERTIFICATE-----([^-]*)-----END (?:X509 )?CERTIFICATE-----",
     re.MULTILINE,
 )
 _REMAINS: Final = re.compile(rb"(BEGIN|END) ([A-Z0-9]+ )?(CERTIFICATE|PKCS7)(?! REQ)|[\0-\x08]")

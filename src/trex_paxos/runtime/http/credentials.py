@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import hmac
 import logging
+import math
 import os
 import ssl
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.core.access.issuers import valid_at
 from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
-from trex_paxos.runtime.credentials import Credentials, trust_also
+from trex_paxos.runtime.credentials import Credentials, date, trust_also
 from trex_paxos.runtime.http.authorities import LOG, Authorities
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
@@ -104,6 +107,8 @@ class Tls:
         if client_ca:
             own = "".join(map(ssl.DER_cert_to_PEM_cert, credentials.authorities)).encode()
             self.authorities = Authorities(Path(client_ca), own, self.chains)
+        self._again_s = math.inf
+        """When to load a renewed certificate that was not valid yet."""
         self._loaded = self._sources()
         self.context, self.validity = self._load()
         """The context for new connections, and the certificate's dates. :meth:`refresh` may replace
@@ -145,6 +150,10 @@ class Tls:
                 "certificate, those that lead to its authority, and its private key without a "
                 "password, as PEM"
             ) from error
+        self._trust(context)
+        return context, validity
+
+    def _trust(self, context: ssl.SSLContext) -> None:
         self._credentials.trust_cluster(context)
         _, trusted, of_rules = self._loaded
         if trusted:
@@ -152,7 +161,6 @@ class Tls:
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in etcd, no root is needed
         if of_rules:
             trust_also(context, of_rules, self._credentials.authorities)
-        return context, validity
 
     def _sources(self) -> tuple[tuple[int, ...], frozenset[bytes], frozenset[bytes]]:
         """Values that change when the TLS context must be rebuilt: the file status of the port's
@@ -160,16 +168,27 @@ class Tls:
         stamp = stamp_of(self._certificate) if self._certificate else ()
         of_option = self.authorities.trusted() if self.authorities else frozenset()
         of_rules = self._ruled.rules().authorities if self._ruled else frozenset()
-        return stamp, of_option, of_rules
+        now_s = time.time()
+        return stamp, valid_at(of_option, now_s), valid_at(of_rules, now_s)
 
     def refresh(self) -> None:
         """Load renewed certificates. Raises :class:`ConfigError` if they are unusable, and then
         keeps the old ones."""
         sources = self._sources()
-        if self._credentials.refresh() or sources != self._loaded:
+        if self._credentials.refresh() or sources != self._loaded or time.time() >= self._again_s:
             self._loaded = sources  # first, so that a fault is reported only once
+            self._again_s = math.inf
             # A context cannot forget an authority, or a certificate with another kind of key.
-            self.context, self.validity = self._load()
+            context, validity = self._load()
+            if self.validity.is_valid() and time.time() < validity.from_s:
+                self._again_s = min(validity.from_s, self.validity.until_s)
+                self._trust(self.context)
+                raise ConfigError(
+                    f"the new certificate of {self.option} is not valid before "
+                    f"{date(validity.from_s)}, so the old one stays in use until then. Check the "
+                    "clocks of this machine and of the issuer"
+                )
+            self.context, self.validity = context, validity
 
 
 def port_trouble(tls: Tls | None, tokens: Tokens | None = None) -> EtcdState | None:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from cryptography import x509
 
-from trex_paxos.core.access.chains import UNREADABLE
+from trex_paxos.core.access.chains import UNREADABLE, has_same_key
 from trex_paxos.core.access.grants import SCHEME
 from trex_paxos.core.monitoring.certificates import Standing, standing_of
 from trex_paxos.runtime.certificate_expiry import AGAIN_S
@@ -46,15 +46,23 @@ def dates_of(certificate: x509.Certificate) -> Dates:
     )
 
 
+def _is_renewed(der: bytes, found: dict[bytes, Dates]) -> bool:
+    """True if ``der`` is an issuer of which ``found`` has a later certificate, as in the chains
+    that Vault writes. The first in ``found`` is the port's own."""
+    later = (each for each in found if found[each].not_after_s > found[der].not_after_s)
+    return der != next(iter(found)) and any(has_same_key(der, each) for each in later)
+
+
 class Validity:
     """The time in which all certificates in ``pem`` are valid. ``pem`` is the content of ``file``,
     which the port of ``option`` presents. Raises ``ValueError``."""
 
     def __init__(self, pem: bytes, file: Path, option: str) -> None:
-        chain: list[Dates] = []
+        found: dict[bytes, Dates] = {}
         for each in certificates_in(pem):
             with suppress(*UNREADABLE):  # OpenSSL has accepted this certificate, so serve it
-                chain.append(dates_of(x509.load_der_x509_certificate(each)))
+                found[each] = dates_of(x509.load_der_x509_certificate(each))
+        chain = [dates for each, dates in found.items() if not _is_renewed(each, found)]
         self.from_s = max((each.not_before_s for each in chain), default=0)
         self._first_to_end = min(chain, key=lambda each: each.not_after_s, default=None)
         self.until_s = self._first_to_end.not_after_s if self._first_to_end else 0

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from trex_paxos.core.access import Holder, holder_of
 from trex_paxos.core.access.chains import is_signed_by
+from trex_paxos.core.access.issuers import valid_at
 from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.access.outside_certificates import outside_certificate
 from trex_paxos.core.cluster import ConfigError
@@ -60,7 +61,7 @@ class Gate:
 
     def _context(self, protocol: int) -> ssl.SSLContext | None:
         """None if only the cluster's authority is to pass."""
-        own, authorities = self._credentials.holder, self.rules.authorities
+        own, authorities = self._credentials.holder, valid_at(self.rules.authorities, time.time())
         if not authorities:
             return None
         held = self._contexts.get(protocol)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
@@ -28,6 +29,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.service.shards.buckets import GroupReport, GroupTable
 from trex_paxos.voters.driver.driver import IN_FLIGHT_MAX, Driver
+from trex_paxos.voters.driver.own_certificate import once_valid
 
 Folders: TypeAlias = Path | str | Sequence[Path | str | None] | None
 """The folder of credentials for one cluster, or a list of folders for several clusters."""
@@ -168,10 +170,10 @@ async def open_groups(
 
     A client sends nothing to a cluster whose state machine is not the one that ``machine`` names.
     """
-    groups = [
-        ShardGroup(name, Driver(cluster, folder, deadline_s, in_flight_max, machine=machine))
-        for name, cluster, folder in found
-    ]
+    groups = []
+    for name, cluster, folder in found:
+        make = partial(Driver, cluster, folder, deadline_s, in_flight_max, machine=machine)
+        groups.append(ShardGroup(name, await once_valid(make, deadline_s)))
     closing = anyio.Event()
 
     async def keep_open(group: ShardGroup, task_status: TaskStatus[None]) -> None:

@@ -1,0 +1,66 @@
+"""Which authority of one rule may lock out the holders of another rule.
+
+All rules share one TLS store, and TLS stops at the first authority that it finds there. Suppose
+that one rule has a root, and another rule an intermediate two levels below. TLS then stops at the
+intermediate, and nothing shows that the chain leads to the root.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from cryptography import x509
+
+from trex_paxos.core.access.chains import UNREADABLE, ChainLink, has_same_key, vouched_until_s
+from trex_paxos.core.access.issuers import authority_of, issuers_of, valid_at
+from trex_paxos.core.access.outside import OutsideRules
+
+
+class Hiding(NamedTuple):
+    """The authority ``subject`` of the rule ``by`` may lock out holders of the rule ``hidden``."""
+
+    hidden: str
+    by: str
+    subject: str
+
+
+def hidings(rules: OutsideRules, now_s: float) -> list[Hiding]:
+    """All cases that the bundles cannot rule out at ``now_s``."""
+    known = valid_at(rules.authorities, now_s)
+    found = {
+        Hiding(hidden, by, authority_of(authority).subject)
+        for by, rule in rules.rules.items()
+        for authority in rule.authorities & known
+        for hidden in _hidden_by(authority, rules, known)
+    }
+    return sorted(found)
+
+
+def _hidden_by(authority: bytes, rules: OutsideRules, known: frozenset[bytes]) -> Iterator[str]:
+    any_holder = ChainLink(b"", math.inf)
+    chain = (any_holder, ChainLink(authority, math.inf))
+    for name, rule in rules.rules.items():
+        trusted = rule.authorities & known
+        may_be_below = any(_may_be_below(authority, each, known) for each in trusted)
+        if may_be_below and not vouched_until_s(chain, trusted, known):
+            yield name
+
+
+def _may_be_below(lower: bytes, upper: bytes, known: frozenset[bytes]) -> bool:
+    if any(has_same_key(each.der, upper) for each in issuers_of(lower, known)):
+        return True
+    # Two authorities that lead to the same missing issuer are side by side below that one.
+    return _missing_issuer(lower, known) not in (None, _missing_issuer(upper, known))
+
+
+def _missing_issuer(authority: bytes, known: frozenset[bytes]) -> x509.Name | None:
+    """The first issuer above ``authority`` that is not ``known``; None if a root is reached."""
+    above = issuers_of(authority, known)
+    top = x509.load_der_x509_certificate(above[-1].der if above else authority)
+    with suppress(*UNREADABLE):
+        if top.issuer != top.subject:
+            return top.issuer
+    return None
