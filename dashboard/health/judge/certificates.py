@@ -48,7 +48,8 @@ _ADVICE: Final = {
 _OUTSIDE_ADVICE: Final = (
     "Another authority issues it. Check the program that renews it on that machine. The event "
     "`{kind}.certificate.ends` in the log there names the files, and says if the cause is an "
-    "intermediate, or a renewed certificate that is refused."
+    "intermediate, or a renewed certificate that is refused. If that one has a new authority, add "
+    "it to the rule: `trex cert trust RULE --ca FILE`."
 )
 _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
 

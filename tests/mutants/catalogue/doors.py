@@ -35,7 +35,7 @@ _EDITS = (
     ("claims-a-role", "a certificate that claims a role is refused", OUTSIDE, "if certificate.claims_role:", "if False:", REFUSED),
     ("is-an-authority", "an authority is no holder", OUTSIDE, "if certificate.is_authority:", "if False:", REFUSED),
     ("expired", "an expired certificate is refused as such", OUTSIDE, "if now_s >= certificate.not_after_s:", "if False:", REFUSED),
-    ("any-authority", "a rule admits only its own authorities", OUTSIDE, "vouched_until_s(certificate.chain, rule.authorities)", "vouched_until_s(certificate.chain, self.authorities)", RULE + "one_rule_decides_and_one_without_a_star_comes_first"),
+    ("any-authority", "a rule admits only its own authorities", OUTSIDE, "vouched_until_s(certificate.chain, rule.authorities, known)", "vouched_until_s(certificate.chain, self.authorities)", RULE + "one_rule_decides_and_one_without_a_star_comes_first"),
     ("two-names", "exactly one name must fit", OUTSIDE, "        if len(fitting) > 1:\n", "        fitting = dict([min(fitting.items())])\n        if False:\n", REFUSED),
     ("any-part", "a wildcard, a slash or a control character is no name", OUTSIDE, "if not is_usable_part(rule.match, part):", "if False:", REFUSED),
     ("common-name-too", "the common name counts only if the rule says so", OUTSIDE, "names = certificate.dns_names\n", "names = certificate.names\n", REFUSED),
