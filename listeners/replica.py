@@ -480,6 +480,8 @@ class ListenerReplica:
         )
         if is_ready:
             self.access.use_rules(self.state, self.network.gate)
+        elif self.access.has_rules.is_set():
+            self.access.use_rules(self.state)
 
     def _use_eras(self) -> None:
         """From the next slot on, receive from, ask and trust the voters that the applied log
@@ -506,6 +508,8 @@ class ListenerReplica:
         if self.readiness.reached(applied):
             self._show()
             log(logging.INFO, "listener.ready", name=self._name, applied=applied, tip=tip)
+        elif not self.access.has_rules.is_set() and self.readiness.has_all_known(applied, tip):
+            self.access.use_rules(self.state)
         self._sharing.moved()
 
     def _install(self, jump: Jump) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections.abc import Callable
 
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.monitoring.certificates import Standing
@@ -37,6 +38,8 @@ class Reports:
         """
         self.is_plain = False
         """True if the listener serves other machines without TLS."""
+        self.overrides_rule: Callable[[], bool | None] = lambda: None
+        """Called for each report, so that the answer holds for the report's slot."""
         self.port_certificate = Standing()
         """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
@@ -193,6 +196,7 @@ class Reports:
                 age_ms=replica.age_ms(),
                 is_store_stopped=storage is not None and storage.writer.refusal is not None,
                 has_old_file=self._has_old_file,
+                overrides_rule=self.overrides_rule(),
                 stream_epochs=keys.epochs if keys else (),
             )
         )

@@ -85,8 +85,9 @@ def name_in(given: str) -> str:
     return plain_name(name if slash and not why_no_rule_name(rule) else given)
 
 
-def why_no_holder(name: str, rules: OutsideRules) -> str:
-    """Why shutting out ``name`` would stop nobody; "" if a certificate may have that name."""
+def why_no_holder(name: str, rules: OutsideRules, *, force: bool) -> str:
+    """Why shutting out ``name`` would stop nobody; "" if a certificate may have that name.
+    With ``force``, the name need not fit a rule."""
     if any(fits(rule.match, name) for rule in rules.rules.values()):
         return ""
     if "~" in name:
@@ -96,10 +97,16 @@ def why_no_holder(name: str, rules: OutsideRules) -> str:
             "NAME is one whole name, without *. To refuse all holders of a rule, run "
             "`trex cert trust RULE --remove`"
         )
+    if force and name and name.isprintable():
+        return ""
+    forced = "For a caller of --client-ca, add --force"
     if rules.rules:
         patterns = ", ".join(f"{rule.match} ({each})" for each, rule in rules.rules.items())
         return (
             f"the name {name!r} fits no rule. Give the whole name in the certificate, which fits "
-            f"one of: {patterns}. For a certificate of the cluster, use `trex cert revoke`"
+            f"one of: {patterns}. {forced}. For a certificate of the cluster, use "
+            "`trex cert revoke`"
         )
-    return f"{name!r} is neither a host name nor a SPIFFE URI" if why_no_pattern(name) else ""
+    if why_no_pattern(name):
+        return f"{name!r} is neither a host name nor a SPIFFE URI. {forced}"
+    return ""

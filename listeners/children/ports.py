@@ -35,12 +35,14 @@ from trex_paxos.listeners.children.etcd_launcher import (
 )
 from trex_paxos.listeners.children.last_state import StateSender
 from trex_paxos.listeners.children.launcher import LOG, HttpSetup, keep_running, service
+from trex_paxos.listeners.children.overlap import Overlap
 from trex_paxos.listeners.listener import (
     Listener,
     replica_of,
     report_etcd,
     report_expiry,
     report_http,
+    report_overlap,
     report_plain,
 )
 from trex_paxos.node.listener.ring_vitals import RingFigures
@@ -85,6 +87,7 @@ class Ports:
         if web.callers.needs_certificate:
             check_cert_auth(ports, client_ca)
         self._is_plain = check_ports(ports, client_ca, users)
+        self._unlimited_ca = None if users else client_ca
         self._service: Supervisor | None = None
         self._endpoint: EtcdChild | None = None
         self._serves_here = bool(etcd) and not has_store
@@ -127,6 +130,9 @@ class Ports:
 
         if self._is_plain:
             report_plain(listener)
+        if self._unlimited_ca:
+            overlap = Overlap(self._unlimited_ca, replica_of(listener).access.outside_rules)
+            report_overlap(listener, overlap.check)
         async with anyio.create_task_group() as tasks:
             if self._endpoint and self._serves_here:
                 start("--etcd", partial(serve_here, self._endpoint))

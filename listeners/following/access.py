@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import logging
+from typing import Final
+
+import anyio
 
 from trex_paxos.core.access import RESERVED_PREFIX, REVOKED_KEY, revoked_in
 from trex_paxos.core.access.outside import NO_RULES, OutsideRules, rule_keys_in
@@ -19,6 +22,7 @@ class Access:
     def __init__(self, cluster_id: bytes, state: MetadataState) -> None:
         self._cluster_id = cluster_id
         self._revoked: frozenset[str] = frozenset()
+        self.has_rules: Final = anyio.Event()
         self._rules = NO_RULES
         self._are_rules_old = True
         self._read_revoked(state)
@@ -42,15 +46,17 @@ class Access:
         except ConfigError as error:
             log(logging.ERROR, "listener.revocation.unreadable", why=str(error))
 
-    def outside_rules(self) -> OutsideRules:
-        """The rules for other authorities. There are none until the replica is ready, because an
-        old state may have a rule that was removed, or lack a shut-out."""
-        return self._rules
+    def outside_rules(self) -> OutsideRules | None:
+        """The rules for other authorities, and the shut-outs; None while they are not known. Until
+        the replica is ready, they may only refuse and limit: a rule may have been removed."""
+        return self._rules if self.has_rules.is_set() else None
 
-    def use_rules(self, state: MetadataState, gate: Gate | None) -> None:
-        """Put the rules of a ready replica's ``state`` in force, also at the ``gate``."""
+    def use_rules(self, state: MetadataState, gate: Gate | None = None) -> None:
+        """Take the rules of ``state``. A ``gate`` admits by them, so only a ready replica gives
+        one."""
         if self._are_rules_old and (keys := rule_keys_in(state)) != self._rules.keys:
             self._rules = OutsideRules(keys, self._cluster_id)
-            if gate is not None:
-                gate.use(self._rules)
         self._are_rules_old = False
+        self.has_rules.set()
+        if gate is not None and gate.rules is not self._rules:
+            gate.use(self._rules)

@@ -33,6 +33,10 @@ class Readiness:
         self.slot = slot if self.slot is None else min(self.slot, slot)
         self.asking.cancel()
 
+    def has_all_known(self, applied: int, tip: int) -> bool:
+        """True if there is a state at ``applied``, and nobody is known to have a newer one."""
+        return applied >= max(1, self.least_slot, tip)
+
     def reached(self, applied: int) -> bool:
         """Set :attr:`event` if the slot ``applied`` has reached the slot noted by :meth:`require`.
         Returns True if this call set the event."""

@@ -17,8 +17,9 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
+import anyio
 from msgspec.structs import replace
 from starlette.types import Receive, Scope, Send
 
@@ -41,6 +42,9 @@ from trex_paxos.runtime.http.monitor import STATUS, Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 from trex_paxos.runtime.supervisor import reporter
 
+RULES_S: Final = 2.0
+"""How long a starting port leaves callers in the socket's queue, until it knows the rules. Without
+them, TLS drops a rule's holders."""
 OpenWrites: TypeAlias = Callable[[Listener, HttpSetup], AbstractAsyncContextManager[Writes]]
 """Opens the operations that write. Supplied by ``trex_paxos.listeners.writes``, because a listener
 may not import a client.
@@ -93,7 +97,7 @@ async def guarded(
         needs_certificate=callers.needs_certificate,
         ruled=tls.admit_by(replica.access.outside_rules) if tls else None,
     )
-    async with serving(with_age(Guarded(either, guard, watch.ready), age_at), sock, tls):
+    async with serving(with_age(Guarded(either, guard, watch.knows_more), age_at), sock, tls):
         yield
 
 
@@ -154,6 +158,9 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             tokens, tls = proofs(site, sock, setup.cluster, setup.credentials)
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
+            if tls is not None:
+                with anyio.move_on_after(RULES_S):
+                    await replica_of(listener).access.has_rules.wait()
             served = guarded(listener, setup, sock, tokens, tls, monitor, writes, users)
             await stack.enter_async_context(served)
         started()

@@ -64,6 +64,18 @@ class Watch:
         except DeadlineError as error:
             raise RefusedError(503, "not_ready", str(error)) from error
 
+    async def knows_more(self) -> None:
+        """Wait for the next step of a start: the listener has its stored rules, or is ready. Raises
+        as :meth:`ready` does."""
+        has_rules = replica_of(self.listener).access.has_rules
+        if has_rules.is_set():
+            await self.ready()
+            return
+        with anyio.move_on_after(READY_S):
+            await has_rules.wait()
+        if not has_rules.is_set():
+            await self.ready(0)
+
     async def is_ready(self) -> bool:
         """True if the listener becomes ready within READY_S."""
         try:

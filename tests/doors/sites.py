@@ -36,11 +36,12 @@ from trex_paxos.core.wire.messages import (
     StatusRequest,
 )
 from trex_paxos.dashboard.admin.authority import read_authority
+from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
 from trex_paxos.etcd.guard import admitting
 from trex_paxos.etcd.wire.port import serving
 from trex_paxos.listeners.children.launcher import HttpSetup
 from trex_paxos.listeners.http.service import guarded
-from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.listeners.listener import Listener, open_listener, replica_of
 from trex_paxos.listeners.writes.routes import open_writes
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials, own_files
@@ -83,15 +84,26 @@ class Site:
         self.ca = (cluster.credentials() / AUTHORITY_FILE).read_bytes()
         self.of_option = authority("client-ca")
         self.ports: dict[str, int] = {}
-        self._tls: list[Tls] = []
         self._numbers = itertools.count(1)
 
     async def open(self, stack: AsyncExitStack) -> None:
         """Start the listener and its ports. The voters' doors need no call of this method."""
         self.admin = await self.cluster.client()
         here = await stack.enter_async_context(endpoint_of(self.cluster))
-        self.listener = listener = here.listener
-        await listener.barrier(PATIENT_S)
+        await here.listener.barrier(PATIENT_S)
+        await here.listener.wait_ready(PATIENT_S)
+        await self._serve(stack, here.listener, here.handlers)
+
+    async def reopen(self, stack: AsyncExitStack, directory: Path | None) -> None:
+        """Serve the doors from a new listener, without waiting for the voters."""
+        own = self.cluster.credentials("listener")
+        opening = open_listener(self.config, own, name="again", directory=directory)
+        listener = await stack.enter_async_context(opening)
+        endpoint = await stack.enter_async_context(open_endpoint(listener, None, EndpointOptions()))
+        await self._serve(stack, listener, endpoint.handlers)
+
+    async def _serve(self, stack: AsyncExitStack, listener: Listener, handlers) -> None:
+        self.listener = listener
         self.source = replica_of(listener).source
         own, client_ca = self.cluster.credentials("listener"), self._base / "client-ca.pem"
         client_ca.write_bytes(self.of_option.pem)
@@ -102,13 +114,12 @@ class Site:
             file = str(client_ca) if name.endswith("+ca") else ""
             tls, sock = Tls(Credentials(own, self.id), None, client_ca=file), listening()
             self.ports[name] = sock.getsockname()[1]
-            self._tls.append(tls)
             if name.startswith("http"):
                 port = guarded(listener, setup, sock, None, tls, None, writes)
             else:
                 trusted = tls.authorities
                 admit = admitting(listener, HOST, is_local=False, authorities=trusted, tls=tls)
-                port = serving(here.handlers, sock, tls, admit)
+                port = serving(handlers, sock, tls, admit)
             await stack.enter_async_context(port)
 
     # --- credentials and rules --------------------------------------------------------------
@@ -140,7 +151,6 @@ class Site:
         keys = rule_keys_in(self.listener.state)
         gates = [self.source.trust.gate, *(each._clients.gate for each in self.voters.values())]
         await until_async(lambda: all(gate.rules.keys == keys for gate in gates), PATIENT_S)
-        await until_async(lambda: all(tls._loaded == tls._sources() for tls in self._tls))
 
     @property
     def voters(self):

@@ -14,6 +14,7 @@ from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.runtime import credentials
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.certificates import Ceiling
+from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.process import missing
 
 COMPANY = authority("company")
@@ -81,3 +82,9 @@ def test_the_rule_of_the_write_credentials_limits_what_callers_read(cluster, tmp
     assert ceiling().readable == ("a/", "web/a/")
     rules.append(OutsideRules(RuleKeys(), cluster_id))
     assert ceiling().readable == ("a/", "web/a/"), "the end of the rule lifts no limit"
+
+
+def test_nobody_reads_while_the_rule_of_the_write_credentials_is_unknown(cluster, tmp_path):
+    with pytest.raises(RefusedError, match="has not caught up"):
+        Ceiling(machine(cluster, tmp_path / "machine"), cluster[0], lambda: None)()
+    assert Ceiling(cluster[1], cluster[0], lambda: None)().role == "listener"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,20 +13,26 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from tests.doors.sites import HOST, PATIENT_S, Site, Visit, context_of, open_site
-from tests.outside import CLIENTS, authority, new_key
+from tests.outside import CLIENTS, authority, new_key, rule_for
 from tests.stream_server import StreamServer
-from trex_paxos import connect
-from trex_paxos.core.access import REVOKED_KEY, Grant, uri_of
+from tests.waiting import until_async
+from trex_paxos import connect, open_listener
+from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text, uri_of
 from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import CERT_MANAGER_FILES
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.core.wire.messages import VOTER_ID_MAX, AcceptedRequest, StatusRequest
+from trex_paxos.etcd.endpoint import EndpointOptions, open_endpoint
+from trex_paxos.etcd.rpc import RpcError
+from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
 from trex_paxos.listeners.source.key_fetcher import KeyFetcher
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.upstream import Upstream
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.certificates import Ceiling
+from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.driver.connection import ask_voter
 
@@ -190,6 +196,119 @@ def test_a_folder_that_trusts_the_companys_authority_is_refused(tmp_path):
     folder = company.issue(WEB_1).write(tmp_path / "machine", own.pem + company.pem)
     with pytest.raises(ConfigError, match="must have only the cluster's own authority"):
         Credentials(folder, bytes(16))
+
+
+# --- restarted without voters ---------------------------------------------------------------
+
+STALE = "/v1/config/color?read=stale"
+DROPPED = 0
+
+
+@pytest.fixture(scope="module")
+async def restarted(tmp_path_factory):
+    """One voter of three, and a listener with a store. Both have only what they had stored."""
+    store = tmp_path_factory.mktemp("store")
+    async with open_cluster(3) as cluster, AsyncExitStack() as stack:
+        site = Site(cluster)
+        async with AsyncExitStack() as before:
+            await site.open(before)
+            site.folders = await trusted_folders(site)
+        site.folders["shut-out-of-client-ca"] = site.folder(
+            site.of_option.issue("stolen.web.example.com")
+        )
+        site.folders["own"] = cluster.credentials()
+        site.folders["revoked"] = site.issued(Grant("gone", "listener"))
+        serial = Credentials(site.folders["revoked"], site.id).holder.serial
+        await site.admin.put(REVOKED_KEY, revoked_text({serial}))
+        for color in ("red", "green", "blue"):  # a later write stores that a slot is committed
+            slot = (await site.admin.put("color", color)).slot
+            await until_async(lambda slot=slot: site.voters[1].replica.applied >= slot)
+        own = cluster.credentials("listener")
+        async with open_listener(site.config, own, name="again", directory=store) as first:
+            await until_async(lambda: first.stored >= slot)
+        for voter in cluster.voter_ids:
+            await cluster.stop(voter)
+        await cluster.start(1)
+        await site.reopen(stack, store)
+        await until_async(replica_of(site.listener).access.has_rules.is_set)
+        yield site
+        await cluster.start()  # so that the clients can close their sessions
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr("trex_paxos.listeners.http.watch.READY_S", 0.01)
+
+
+async def status_at(site: Site, door: str, folder: Path) -> int:
+    """The status of a read that needs no voters."""
+    request = (STALE,) if door.startswith("http") else ("/v3/cluster/member/list", "POST", b"{}")
+    with suppress(IndexError, ConnectionError, ssl.SSLError):
+        return (await site.web(door, folder).ask(*request)).status
+    return DROPPED
+
+
+RESTARTED = {  # the doors that admit, and the statuses at http, etcd, http+ca and etcd+ca
+    "own": (("client", "archive", "relay"), [503] * 4),
+    "revoked": ((), [503] * 4),
+    "shut-out": ((), [403] * 4),
+    "of-client-ca": ((), [DROPPED, DROPPED, 200, 503]),
+    "shut-out-of-client-ca": ((), [DROPPED, DROPPED, 403, 403]),
+}
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("kind", KINDS | RESTARTED)
+async def test_restarted_without_voters(restarted, kind):
+    site, folder = restarted, restarted.folders[kind]
+    if kind in RESTARTED:
+        expected = RESTARTED[kind]
+    elif KINDS[kind].doors:
+        expected = ("client", "archive"), [503] * 4
+    else:
+        expected = (), [503 if KINDS[kind].words else DROPPED] * 4
+    visits = {door: await site.visit(door, folder) for door in ("client", "archive", "relay")}
+    # A relay that admits the visitor has no slots in its memory.
+    doors = [door for door, each in visits.items() if each.is_in or "this listener" in each.why]
+    statuses = [await status_at(site, door, folder) for door in ("http", "etcd", *WITH_OPTION)]
+    assert (tuple(doors), statuses) == expected
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_a_port_without_a_state_passes_on_no_sql():
+    """The port's process would ask its listener's store, and know none of the shut-outs there."""
+    async with open_cluster() as cluster, AsyncExitStack() as stack:
+        site = Site(cluster)
+        await cluster.stop(1)
+        await site.reopen(stack, None)
+        web = site.web("http+ca", site.folder(site.of_option.issue(WEB_1)))
+        assert (await web.sql("SELECT 1", "?read=stale")).json["error"] == "not_ready"
+
+
+async def test_a_rule_limits_reads_at_etcds_port_before_its_writer_has_connected():
+    async with open_site() as site:
+        company = authority("company")
+        await site.trust(
+            fleet=rule_for(site.id, WEB, company, role="reader", read_prefixes=("a/",))
+        )
+        folder = site.folder(company.issue(WEB_1))
+        driver = await site.cluster.driver(credentials=folder)
+        async with open_endpoint(site.listener, driver, EndpointOptions()) as endpoint:
+            keyspace, access = endpoint.keyspace, replica_of(site.listener).access
+            keyspace.ceiling = Ceiling(folder, site.id, access.outside_rules)
+            assert keyspace.readable(None) == (b"a/",)
+            keyspace.ceiling = Ceiling(folder, site.id, lambda: None)
+            with pytest.raises(RpcError, match="has not caught up"):
+                keyspace.readable(None)
+
+
+async def test_a_port_knows_a_rule_as_soon_as_its_listener_does(monkeypatch):
+    monkeypatch.setattr("trex_paxos.runtime.http.server.REFRESH_S", 3600)
+    async with open_site() as site:
+        company = authority("company")
+        await site.trust(fleet=site.rule(WEB, company))
+        for door in site.ports:
+            assert await site.visit(door, site.folder(company.issue(WEB_1))) == Visit(True)
 
 
 # --- in place of a server -------------------------------------------------------------------

@@ -139,7 +139,7 @@ async def test_a_failed_handshake_is_logged_with_the_option_that_helps(company, 
     options = {
         "server_certificate": "--http-certificate",
         "plain_text": "--http-insecure",
-        "client_authority": "--client-ca",
+        "client_authority": "trex cert trust",
         "tls_version": "--http-certificate",
         "tls": "--http-certificate",
     }

@@ -4,10 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
+from typing import Final
 
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
 from trex_paxos.core.wire.messages import ListenerReport, Seat
+
+OVERRIDE_WORDS: Final = (
+    "has a --client-ca that may cover the holders of a rule, and no --users. At its ports they "
+    "then have all rights of its write credentials, whatever the rule allows"
+)
+OVERRIDE_ADVICE: Final = (
+    "Restart the listener without --client-ca: the rule admits its holders anyway. If other "
+    "callers need that option, add --users, so that only the listed users get in."
+)
 
 
 class Fault(StrEnum):
@@ -17,6 +27,7 @@ class Fault(StrEnum):
     OLD_RING = "old_ring"
     STORE_STOPPED = "store_stopped"
     OLD_FILE = "old_file"
+    OVERRIDES_RULE = "overrides_rule"
     VANISHED = "vanished"
 
 
@@ -44,6 +55,8 @@ def faults_of(report: ListenerReport, level: int, *, is_silent: bool) -> Iterato
         yield Fault.STORE_STOPPED
     if report.has_old_file:
         yield Fault.OLD_FILE
+    if report.overrides_rule:
+        yield Fault.OVERRIDES_RULE
 
 
 def names_too_few(in_file: Iterable[VoterEntry], seats: Iterable[Seat]) -> bool:

@@ -755,6 +755,9 @@ class ListenerReport(
     """
     sent_epoch: Number = 0
     """Filled in by a voter for a report without ``stream_epochs``: the epoch of its datagram."""
+    overrides_rule: bool | None = None
+    """Whether the listener's ``--client-ca`` may cover a rule's holders. None: the listener has no
+    such option, has ``--users``, or does not report this."""
 
 
 class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -82,7 +82,7 @@ async def _run(
     signer = Signer(credentials.keys.signing, cluster_id, voter_id, address_mark(cluster))
     server = ArchiveServer(Archive(paths, cluster_id, signer), cluster_id, credentials, pair)
     loop = asyncio.get_running_loop()
-    over = asyncio.Event()
+    over, told = asyncio.Event(), asyncio.Event()
     ports = Ports(cluster, credentials.folder, site, server.revoked, paths)
     ports.load_early()
 
@@ -90,16 +90,25 @@ async def _run(
         with suppress(RuntimeError, ConfigError):
             if not line.startswith(VITALS):
                 loop.call_soon_threadsafe(server.take, decode_settings(line))
+                loop.call_soon_threadsafe(told.set)
             else:
                 ports.take(line)
 
+    def end() -> None:
+        over.set()
+        told.set()
+
     def stop() -> None:
         with suppress(RuntimeError):  # the loop ended meanwhile
-            loop.call_soon_threadsafe(over.set)
+            loop.call_soon_threadsafe(end)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, over.set)
+        loop.add_signal_handler(number, end)
     watch_owner(stop, take)  # first: the voter may have ended already
+    if pair >= 0:  # a voter has started this process, and first sends the revocations
+        await told.wait()
+        if over.is_set():
+            return
     await server.listen(entry.bind_host, entry.archive_port)
     say_ready()
     async with asyncio.TaskGroup() as group:

@@ -152,10 +152,15 @@ def grant_held_by(driver: Driver) -> Grant:
     return driver._identity.grant  # noqa: SLF001 - not part of the public class
 
 
+def is_grant_known(driver: Driver) -> bool:
+    """False until a voter has said what a certificate of another authority allows."""
+    return driver._identity.is_grant_known  # noqa: SLF001 - as above
+
+
 async def known_grant(driver: Driver, deadline_s: float | None = None) -> Grant:
     """As :func:`grant_held_by`, but first ask the leader if only the voters know the rights, as
     with a certificate of another authority. Raises the errors of a read."""
-    if not driver._identity.is_grant_known:  # noqa: SLF001 - as above
+    if not is_grant_known(driver):
         await driver._ask(LevelQuery, deadline_s)  # noqa: SLF001 - connecting brings the rights
     return grant_held_by(driver)
 

@@ -146,6 +146,7 @@ def _change(
     call: Call, name: str, change: Callable[[Rule | None], Rule], *, force: bool = False
 ) -> None:
     """Replace the rule ``name`` by the result of ``change``, which gets the present rule."""
+    from trex_paxos.dashboard.cli.commands.overlaps import warnings_after_change
 
     async def work(client: Client) -> Rows:
         _check_versions(await _voters_for_admin(call, client))
@@ -155,6 +156,8 @@ def _change(
         _say_hidings(rules)
         if not rules.is_on(rules.rules[name]):
             say(_off_words(name))
+        for warning in await warnings_after_change(client.driver, client.driver.slot):
+            say(warning)
         return [_rule_row(call, name, rules)]
 
     call.run(work)
@@ -293,6 +296,7 @@ def _off_words(name: str) -> str:
 async def _remove(call: Call, client: Client, name: str) -> Rows:
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys
     from trex_paxos.dashboard.admin.trust import may_compete
+    from trex_paxos.dashboard.cli.commands.overlaps import warnings_after_removal
     from trex_paxos.dashboard.health.gather.trust_rules import read_rules
 
     await _voters_for_admin(call, client)
@@ -312,6 +316,8 @@ async def _remove(call: Call, client: Client, name: str) -> Rows:
                 say(f"The rule {other!r} ({rule.match}) may still admit some of these holders.")
         if _follows(removed):
             say("The holders keep the stream key. To replace it: `trex keys rotate --ring stream`.")
+    for warning in await warnings_after_removal(client.driver):
+        say(warning)
     return [{"removed": name, "slot": slot}]
 
 
@@ -408,6 +414,9 @@ async def cert_shut_out(
         ),
     ],
     undo: Annotated[bool, typer.Option("--undo", help="Admit the name again.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Accept a name that fits no rule, as for --client-ca.")
+    ] = False,
 ) -> Rows:
     """Refuse every certificate of another authority that has this name, under all rules.
 
@@ -424,7 +433,7 @@ async def cert_shut_out(
         if held is None:
             end(REFUSED, f"the name {name!r} is not shut out. `trex cert rules` lists the names")
         return [{"admitted": name, "slot": (await client.delete(held.key)).slot}]
-    slot = await _shut_out(client, name) if held is None else held.slot
+    slot = await _shut_out(client, name, force=force) if held is None else held.slot
     await _say_who_lacks(client, slot)
     say(
         "Still to do after a theft: end the machine's login at the issuer, or the thief may get "
@@ -455,14 +464,14 @@ async def _say_left_behind(client: Client, name: str) -> None:
         )
 
 
-async def _shut_out(client: Client, name: str) -> int:
+async def _shut_out(client: Client, name: str, *, force: bool) -> int:
     """Write the key that shuts out ``name``, and return the slot."""
     from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
     from trex_paxos.dashboard.admin.trust import SHUT_OUTS_MAX, why_no_holder
     from trex_paxos.dashboard.health.gather.trust_rules import read_rules, read_shut_out
 
     rules, _ = await read_rules(client)
-    if why := why_no_holder(name, rules):
+    if why := why_no_holder(name, rules, force=force):
         end(REFUSED, f"nobody was shut out: {why}")
     if len(await read_shut_out(client)) >= SHUT_OUTS_MAX:
         end(
@@ -473,7 +482,7 @@ async def _shut_out(client: Client, name: str) -> int:
     slot = (await client.put(SHUT_OUT_PREFIX + name, "")).slot
     if not rules.rules:
         say(
-            "There is no rule, so this only affects later rules. For a certificate of the cluster, "
-            "use `trex cert revoke`."
+            "There is no rule, so this only affects later rules, and ports with --client-ca. For a "
+            "certificate of the cluster, use `trex cert revoke`."
         )
     return slot

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.stream.freshness import OLD_MS
-from trex_paxos.core.stream.listener_faults import Fault, faults_of
+from trex_paxos.core.stream.listener_faults import OVERRIDE_ADVICE, OVERRIDE_WORDS, Fault, faults_of
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
@@ -59,6 +59,7 @@ TEXTS: Final = {
         "has a cluster file that names too few of today's voters, and may find none at a restart",
         "Bring the listener the new cluster file and new credentials, and restart it.",
     ),
+    Fault.OVERRIDES_RULE: Text("overriding a rule by --client-ca", OVERRIDE_WORDS, OVERRIDE_ADVICE),
     Fault.VANISHED: Text(
         "silent for over a minute",
         "has been silent for over a minute, and was not stopped cleanly",

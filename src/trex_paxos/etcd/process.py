@@ -44,6 +44,7 @@ from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
+from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, port_trouble
 from trex_paxos.runtime.http.logins import Logins
 from trex_paxos.runtime.http.monitor import exposition
@@ -155,6 +156,8 @@ async def serve(
     ):
         keyspace = endpoint.keyspace
         keyspace.reader = reader
+        rules = replica_of(listener).access.outside_rules
+        keyspace.ceiling = Ceiling(setup.writer, cluster.cluster_id_bytes, rules)
         also_try(reader, lambda: replica_of(listener).seats)
         writer = FolderWriter(keyspace, listener, cluster, setup.writer, "etcd", "etcd's clients")
         await tasks.start(writer.run)

@@ -94,6 +94,15 @@ def test_the_members_of_a_shut_out_name_are_named_until_they_are_removed(trex_cl
     assert "members leave" not in cert("shut-out", "a.web.example.com").err
 
 
+@pytest.mark.usefixtures("trex_cluster")
+def test_a_name_that_fits_no_rule_is_shut_out_by_force(ca):
+    assert cert("trust", "fleet", "--ca", ca, *WEB).code == 0
+    assert "--force" in cert("shut-out", "Ann Lee").err
+    for name, code in (("Ann Lee", 0), ("", 1), ("*.example.com", 1)):
+        assert cert("shut-out", name, "--force").code == code
+    assert [row["shut_out"] for row in cert("rules", "--json").rows[1:]] == ["ann lee"]
+
+
 def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeypatch):
     assert "There is no rule" in cert("shut-out", "early.web.example.com").err
     assert "neither a host name" in cert("shut-out", "a b").err
@@ -203,7 +212,7 @@ def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca
 def test_an_old_or_silent_voter_is_named_and_blocks_no_removal(trex_cluster, ca, monkeypatch):
     real, is_old = Driver.statuses, False
 
-    async def statuses(driver, *limits):
+    async def statuses(driver, *limits, **_):
         (status,) = (await real(driver, *limits)).values()
         other = replace(status, has_rules=False, version="0.5.0") if is_old else Unavailable("down")
         return {1: Unavailable("down"), 2: other}
@@ -233,7 +242,7 @@ def test_only_confirm_turns_on_a_rule_of_an_earlier_cluster(trex_cluster, ca):
 def test_a_cluster_without_keys_takes_no_rule(ca, monkeypatch):
     real = Driver.statuses
 
-    async def statuses(driver, *limits):
+    async def statuses(driver, *limits, **_):
         return {1: replace((await real(driver, *limits))[1], machine=OWN_MACHINE)}
 
     monkeypatch.setattr(Driver, "statuses", statuses)

@@ -22,6 +22,7 @@ FOLDER = "core/access/test_outside_folders.py::test_"
 FLOOD = "core/stream/test_key_requests.py::test_a_flood_"
 TABLE = "doors/test_table.py::test_"
 DOOR = TABLE + "at_each_door"
+RESTARTED = TABLE + "restarted_without_voters"
 APART = TABLE + "a_rule_never_gives_the_rights_of_client_ca[http+ca]"
 ENDS = "doors/test_open_connections.py::test_all_connections_end_with_the_rights"
 KEY = "doors/test_stream_key.py::test_"
@@ -74,6 +75,14 @@ _EDITS = (
     ("port-serves-refused", "a port serves no refused holder", GUARD, "if holder.refusal:", "if False:", DOOR + "[wildcard]"),
     ("client-ca-not-shut-out", "a shut-out holds for --client-ca too", GUARD, "if why := rules.why_shut_out(certificate):", 'if why := "":', APART),
     ("rule-as-client-ca", "a rule's authority is none of --client-ca", GUARD, "if self.authorities.until_s(session) or not is_of_rule:", "if True:", DOOR + "[ecdsa]"),
+    ("start-forgets-shut-outs", "a stored shut-out holds before a listener is ready", GUARD, "if why := rules.why_shut_out(certificate):", "if why := self.revoked() is not None and rules.why_shut_out(certificate):", RESTARTED + "[shut-out-of-client-ca]"),
+    ("start-grants-by-stored-rule", "a stored rule grants nothing at a port", GUARD, "if self.revoked() is None:", "if False:", RESTARTED + "[ecdsa]"),
+    ("start-relays-by-stored-rule", "nor at a relay", "listeners/replica.py", "tip):\n            self.access.use_rules(self.state)", "tip):\n            self.access.use_rules(self.state, self.network.gate)", RESTARTED + "[ecdsa]"),
+    ("start-admits-writes", "stored shut-outs are enough only for HTTP reads", GUARD, "return shown.only_reads and self.ruled", "return self.ruled", RESTARTED + "[of-client-ca]"),
+    ("start-without-state", "--client-ca admits nobody before the shut-outs are known", GUARD, " and self.ruled.are_rules_known", "", TABLE + "a_port_without_a_state_passes_on_no_sql"),
+    ("start-without-ceiling", "an unknown rule lifts no limit", "src/trex_paxos/runtime/http/certificates.py", "raise not_caught_up()", "return None", "doors/test_folders.py::test_nobody_reads_while_the_rule_of_the_write_credentials_is_unknown"),
+    ("start-of-etcd-writer", "nor at etcd's port", "src/trex_paxos/etcd/store/keyspace.py", "readable_by(grant, self.ceiling())", "readable_by(grant)", TABLE + "a_rule_limits_reads_at_etcds_port_before_its_writer_has_connected"),
+    ("start-of-archive", "an archive waits for the revocations", "voters/archive/__main__.py", "if pair >= 0:", "if False:", "voters/archive/test_archive.py::test_a_voters_archive_does_not_serve_before_it_has_the_revocations"),
     ("refused-relay", "a relay that no rule admits is not followed", "listeners/source/catchup.py", "    if holder.refusal:\n", '    if holder.is_outside:\n        return ""\n    if holder.refusal:\n', TABLE + "in_place_of_each_server[shut-out]"),
     ("key-without-a-read", "the key needs a linearizable read", "voters/server/requests.py", "                case KeysRequest(stream=False):\n", "                case KeysRequest(stream=True):\n                    client.reply(self._keys.secret(client.holder, request, 0, 0))\n                case KeysRequest(stream=False):\n", KEY + "a_leader_that_is_cut_off_or_deposed_gives_no_key"),
     ("key-for-revoked", "a revoked certificate gets no key", ADMISSION, "if holder.serial in self._revoked():", "if self._revoked() is None:", NOW + "[revoked]"),

@@ -852,7 +852,7 @@ def cluster_file(base: Path, archive_port: int) -> Path:
     return path
 
 
-def start_process(config: Path) -> subprocess.Popen[bytes]:
+def start_process(config: Path, *options: str, fds=()) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [
             *(
@@ -865,11 +865,24 @@ def start_process(config: Path) -> subprocess.Popen[bytes]:
                 str(VOTER),
             ),
             *("--credentials", folder(CONFIG, f"voter-{VOTER}")),
+            *options,
         ],
+        pass_fds=fds,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
     )
+
+
+@pytest.mark.e2e
+def test_a_voters_archive_does_not_serve_before_it_has_the_revocations(tmp_path: Path) -> None:
+    Voter(tmp_path).fix(1)
+    config = cluster_file(tmp_path, free_port())
+    ours, theirs = socket.socketpair(type=socket.SOCK_DGRAM)
+    with ours, theirs:
+        process = start_process(config, f"--pair={theirs.fileno()}", fds=[theirs.fileno()])
+        said, _ = process.communicate(timeout=60)
+    assert (said, process.returncode) == (b"", 0)
 
 
 @pytest.mark.e2e

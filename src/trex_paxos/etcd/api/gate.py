@@ -8,6 +8,7 @@ closed to such a caller.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar, cast
 
@@ -19,6 +20,7 @@ from trex_paxos.etcd.rpc import (
     Handlers,
     Proto,
     RpcCaller,
+    RpcError,
     RpcStream,
     Streaming,
     Unary,
@@ -84,8 +86,10 @@ class _Gate:
         keyspace, caller = self._keyspace, self._limited(caller)
 
         def check() -> None:
-            if keyspace.readable(caller.grant) != caller.readable:
-                scope.cancel()
+            with suppress(RpcError):  # the new limit is not known yet
+                if keyspace.readable(caller.grant) == caller.readable:
+                    return
+            scope.cancel()
 
         with anyio.CancelScope() as scope:
             keyspace.on_new_driver.add(check)

@@ -44,8 +44,9 @@ from trex_paxos.etcd.store.slices import Slicer
 from trex_paxos.etcd.wire import messages
 from trex_paxos.listeners.listener import DeadlineError, Listener, ListenerStoppedError, replica_of
 from trex_paxos.listeners.writes.rights import shared_prefixes
+from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.logs import log_event
-from trex_paxos.voters.driver.driver import Driver, grant_held_by, submit_for
+from trex_paxos.voters.driver.driver import Driver, grant_held_by, is_grant_known, submit_for
 
 REQUEST_S: Final = 7.0
 """The longest wait for the cluster, in seconds, as in etcd."""
@@ -86,6 +87,8 @@ class Keyspace:
         self._replica = replica_of(listener)
         self.cluster_id: Final = id_of(self._replica.cluster_id)
         self.member_id: Final = id_of(name.encode())
+        self.ceiling: Callable[[], Grant | None] = lambda: None
+        """Returns the driver's rights by the applied rules, until a voter has named them."""
         self._is_usable = False
         """True once the endpoint has been up to date with a cluster that has feature level 4."""
         self._told = 0
@@ -108,7 +111,12 @@ class Keyspace:
 
     def readable(self, grant: Grant | None) -> Readable:
         """The prefixes of the keys that a caller with the rights ``grant`` may read at this
-        endpoint; None: all keys."""
+        endpoint; None: all keys. Raises :class:`RpcError` while that is not known."""
+        if self._driver is not None and not is_grant_known(self._driver):
+            try:
+                return readable_by(grant, self.ceiling())
+            except RefusedError as refusal:
+                raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
         return readable_by(grant, None if self._driver is None else grant_held_by(self._driver))
 
     @property

@@ -44,7 +44,7 @@ def grant_in(scope: Scope) -> Grant | None:
 
 class Guarded:
     """ASGI middleware that passes to ``app`` the requests that ``guard`` admits, up to the limits.
-    ``caught_up`` waits until the guard knows the revocations, or raises :class:`RefusedError`."""
+    ``caught_up`` waits until the guard knows more than now, or raises :class:`RefusedError`."""
 
     def __init__(
         self, app: ASGIApp, guard: Guard, caught_up: Callable[[], Awaitable[None]] | None = None
@@ -108,14 +108,15 @@ class Guarded:
     async def _caller(self, shown: Presented) -> Admitted:
         """The admitted caller of a request, who has presented the credentials ``shown``. Raises
         :class:`RefusedError` if the caller has no access. If the listener has just started and does
-        not know the revoked certificates yet, wait for them first."""
-        try:
-            return self._guard.admit(shown)
-        except RefusedError as refusal:
-            if refusal.reason != "not_ready" or self._caught_up is None:
-                raise
-            await self._caught_up()
-            return self._guard.admit(shown)
+        not know enough to decide, wait first."""
+        for _ in range(2):  # for the stored state, and for the newest
+            try:
+                return self._guard.admit(shown)
+            except RefusedError as refusal:
+                if refusal.reason != "not_ready" or self._caught_up is None:
+                    raise
+                await self._caught_up()
+        return self._guard.admit(shown)
 
     async def _while_allowed(
         self, scope: Scope, receive: Receive, send: Send, shown: Presented, caller: Admitted

@@ -21,6 +21,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import own_files
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.http.current import stamp_of
+from trex_paxos.runtime.http.errors import not_caught_up
 
 
 class Foreigner(NamedTuple):
@@ -59,7 +60,9 @@ class Ceiling:
     """The rights of the listener's write credentials in ``folder``. ``rules`` returns the rules
     that give rights to a certificate of another authority."""
 
-    def __init__(self, folder: Path, cluster_id: bytes, rules: Callable[[], OutsideRules]) -> None:
+    def __init__(
+        self, folder: Path, cluster_id: bytes, rules: Callable[[], OutsideRules | None]
+    ) -> None:
         self._folder = folder
         self._cluster_id = cluster_id
         self._rules = rules
@@ -67,7 +70,8 @@ class Ceiling:
         self._grant: Grant | None = None
 
     def __call__(self) -> Grant | None:
-        """The newest rights that could be read; None if the certificate has never been usable."""
+        """The newest rights that could be read; None if the certificate has never been usable.
+        Raises ``RefusedError`` if the rights rest on rules that are not known yet."""
         file, rules = self._folder / own_files(self._folder).certificate, self._rules()
         if (sources := (stamp_of(file), rules)) != self._sources:
             with suppress(OSError, ConfigError):  # the writer logs the error
@@ -75,11 +79,13 @@ class Ceiling:
                 self._sources = sources
         return self._grant
 
-    def _grant_in(self, pem: bytes, rules: OutsideRules) -> Grant | None:
+    def _grant_in(self, pem: bytes, rules: OutsideRules | None) -> Grant | None:
         # No TLS has verified this chain. That is enough for a limit, which only takes rights away.
         chain = tuple(ChainLink(each, math.inf) for each in certificates_of(pem))
         certificate = outside_certificate(chain[0].der, chain)
         if certificate.claims_role:
             return holder_of(pem, self._cluster_id).grant
+        if rules is None:
+            raise not_caught_up()
         holder = rules.holder_for(certificate, time.time())
         return self._grant if holder.refusal else holder.grant

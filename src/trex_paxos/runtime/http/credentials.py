@@ -114,11 +114,16 @@ class Tls:
         """The context for new connections, and the certificate's dates. :meth:`refresh` may replace
         them."""
 
-    def admit_by(self, rules: Callable[[], OutsideRules]) -> RuledCallers:
+    def admit_by(self, rules: Callable[[], OutsideRules | None]) -> RuledCallers:
         """Let the authorities of the cluster's ``rules`` pass TLS too. The port's guard must get
         the result, because their certificates can claim anything."""
         self._ruled = RuledCallers(self._credentials, self.chains, rules)
         return self._ruled
+
+    @property
+    def rules(self) -> OutsideRules | None:
+        """The rules that :meth:`refresh` would use now, if the port admits by rules."""
+        return self._ruled.rules() if self._ruled else None
 
     @property
     def knows_others(self) -> bool:

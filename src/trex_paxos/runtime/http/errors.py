@@ -47,3 +47,9 @@ class RefusedError(Exception):
 def slot_headers(slot: int) -> dict[str, str]:
     """The headers that give the slot of a response."""
     return {"x-trex-slot": str(slot), "etag": f'"{slot}"'}
+
+
+def not_caught_up() -> RefusedError:
+    """The refusal of a port that lacks the state on which a caller's rights rest."""
+    why = "this endpoint has not caught up, so it cannot check certificates yet. Try again"
+    return RefusedError(503, "not_ready", why)

@@ -39,9 +39,9 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
 from trex_paxos.runtime.http.credentials import Tokens
-from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
 from trex_paxos.runtime.http.logins import CHALLENGE, Logins, name_of
-from trex_paxos.runtime.http.refusals import RefusalLog
+from trex_paxos.runtime.http.refusals import BY_RULE, RefusalLog
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
 
 AGAIN_S: Final = 0.5
@@ -88,7 +88,7 @@ class Guard:
 
     cluster_id: bytes
     revoked: Callable[[], AbstractSet[str] | None]
-    """Returns the serials of revoked certificates; None while they are not known."""
+    """Returns the serials of revoked certificates; None until the process has caught up."""
     host: str
     """The address that is served; "" for a unix socket."""
     is_local: bool
@@ -158,7 +158,7 @@ class Guard:
         why = str(refusal)
         lacks_certificate = not (self.is_local or self.is_plain or self.needs_certificate)
         if refusal.reason == "unauthorized" and lacks_certificate:
-            why += ". --client-ca admits certificates of another authority, and --users passwords"
+            why += f". {BY_RULE}, and --users admits passwords"
         if refusal.reason != "not_ready":
             self.refusals.add(self.option, refusal.reason, shown.address, why)
 
@@ -172,15 +172,25 @@ class Guard:
         certificate. Raises :class:`RefusedError` if the certificate is not accepted, or the port
         requires a certificate and there is none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
-            return (
+            holder = (
                 self._by_rule(shown.session)
                 or self._foreigner(certificate, shown.session)
                 or self._grant(certificate)
             )
+            if isinstance(holder, Foreigner) and not self._knows_shut_outs(shown):
+                raise not_caught_up()
+            return holder
         if self.needs_certificate:
             why = "this port has --client-cert-auth. Connect with a certificate of its --client-ca"
             raise RefusedError(403, "forbidden", why)
         return None
+
+    def _knows_shut_outs(self, shown: Presented) -> bool:
+        """The stored shut-outs are enough for an HTTP read, which is checked again at its answer.
+        Any other request would wait for the voters, and then act before the next check."""
+        if self.ruled is None or self.revoked() is not None:
+            return True
+        return shown.only_reads and self.ruled.are_rules_known
 
     def _caller(self, shown: Presented) -> Admitted:
         holder = self._certified(shown)
@@ -249,6 +259,8 @@ class Guard:
             is_of_rule = vouched_until_s(certificate.chain, rules.authorities) > 0
             if self.authorities.until_s(session) or not is_of_rule:
                 return None
+        if self.revoked() is None:  # a stored rule may have been removed since
+            raise not_caught_up()
         holder = self.ruled.holder_for(certificate)
         if holder.refusal:
             raise RefusedError(403, "forbidden", holder.refusal, {"connection": "close"})
@@ -348,8 +360,7 @@ class Guard:
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
         revoked = self.revoked()
         if revoked is None:
-            why = "this endpoint has not caught up, so it cannot check certificates yet. Try again"
-            raise RefusedError(503, "not_ready", why)
+            raise not_caught_up()
         if holder.serial in revoked:
             raise RefusedError(403, "forbidden", "your certificate was revoked")
         return holder.grant

@@ -14,6 +14,7 @@ from trex_paxos.runtime.logs import log_event
 
 QUIET_S: Final = 10.0
 """Seconds after a line in which refusals with the same cause are only counted."""
+BY_RULE: Final = "At a listener that is ready, a rule of `trex cert trust` admits another authority"
 LOG: Final = logging.getLogger("trex.http")
 
 
@@ -27,7 +28,7 @@ class RefusalLog:
 
     def add(self, option: str, cause: str, address: str, why: str) -> None:
         """Log that the port of ``option`` refused the caller at ``address``. ``cause`` is one of a
-        few fixed words. ``why`` names the option that would admit the caller, and holds no secret.
+        few fixed words. ``why`` names what would admit the caller, and holds no secret.
         Each cause is logged at most once in QUIET_S, with the number of refusals since its last
         line."""
         now_s = time.monotonic()
@@ -47,7 +48,7 @@ def why_no_handshake(error: ssl.SSLError, option: str, *, has_tls12: bool) -> tu
     if isinstance(error, ssl.SSLCertVerificationError):
         why = f"its certificate is refused ({error.verify_message})"
         if fault is TlsFault.UNTRUSTED:
-            return "client_authority", f"{why}. --client-ca admits those of another authority"
+            return "client_authority", f"{why}. {BY_RULE}"
         return "client_dates", f"{why}. Check the clocks, or renew it"
     if fault is TlsFault.NO_TLS or "http request" in name:
         why = f"it speaks plain text, and this port TLS. Use https://, or {option}-insecure"

@@ -14,7 +14,7 @@ from typing import Final
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.access.chains import is_signed_by
-from trex_paxos.core.access.outside import OutsideRules
+from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.access.outside_certificates import OutsideCertificate, outside_certificate
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.tls_chains import KeptChains
@@ -30,11 +30,20 @@ class RuledCallers:
     cluster's authority."""
 
     def __init__(
-        self, credentials: Credentials, chains: KeptChains, rules: Callable[[], OutsideRules]
+        self, credentials: Credentials, chains: KeptChains, rules: Callable[[], OutsideRules | None]
     ) -> None:
-        self.rules: Final = rules
+        self._rules = rules
         self._credentials = credentials
         self._chains = chains
+
+    @property
+    def are_rules_known(self) -> bool:
+        """False while the process has no state that could hold rules or shut-outs."""
+        return self._rules() is not None
+
+    def rules(self) -> OutsideRules:
+        """The rules and shut-outs, as far as they are known."""
+        return self._rules() or NO_RULES
 
     def certificate_of(self, session: ssl.SSLObject) -> OutsideCertificate | None:
         """The caller's certificate; None if the cluster's key has signed that certificate. Raises

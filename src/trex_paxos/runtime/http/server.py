@@ -9,6 +9,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from email.utils import formatdate
+from functools import partial
 from typing import Final, NamedTuple, cast
 
 import anyio
@@ -16,6 +17,7 @@ from starlette.types import ASGIApp
 from uvicorn.config import Config
 from uvicorn.server import ServerState
 
+from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.http.connection import IDLE_S, Connection
@@ -54,25 +56,30 @@ class _RenewedAcceptor(Acceptor):
         tls: Tls | None,
         alpn: tuple[str, ...],
     ) -> None:
-        super().__init__(sock, factory)
+        super().__init__(sock, factory, partial(self._context_now, tls) if tls else None)
         self._tls = tls
         self._alpn = alpn
         self._refusals = RefusalLog()
-        self._use_context()
+        self._rules: OutsideRules | None = None
 
     def refresh(self) -> None:
-        """Load renewed certificates for new connections. Raises :class:`ConfigError` if they are
-        unusable; the old ones then stay in use."""
-        if self._tls is not None:
+        """Load renewed certificates for new connections. If they are unusable, log that; the old
+        ones then stay in use."""
+        if self._tls is None:
+            return
+        try:
             self._tls.refresh()
-            self._use_context()
             self._tls.validity.log()
+        except (ConfigError, OSError) as error:
+            log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
 
-    def _use_context(self) -> None:
-        if self._tls is not None:
-            self._context = self._tls.context
-            if self._alpn:
-                self._context.set_alpn_protocols(self._alpn)
+    def _context_now(self, tls: Tls) -> ssl.SSLContext:
+        if tls.rules is not self._rules:  # their holders must not be dropped until the next refresh
+            self._rules = tls.rules
+            self.refresh()
+        if self._alpn:
+            tls.context.set_alpn_protocols(self._alpn)
+        return tls.context
 
     def connected(self, transport: asyncio.BaseTransport) -> None:
         """Note the client's certificates, even without a request: the client may resume the session
@@ -93,10 +100,7 @@ async def _refresh(state: ServerState, acceptor: _RenewedAcceptor) -> None:
     """Once a second, update the ``Date`` header and load renewed certificates."""
     while True:
         state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
-        try:
-            acceptor.refresh()
-        except (ConfigError, OSError) as error:
-            log_event(LOG, logging.ERROR, "http.credentials.refused", {"why": str(error)})
+        acceptor.refresh()
         await sleep_about(REFRESH_S)
 
 
