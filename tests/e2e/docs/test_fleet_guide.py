@@ -1,153 +1,45 @@
-"""The guide to machines that come and go, against a real Vault on this machine.
-
-The test replaces only the guide's paths, its addresses, the user and the life of a certificate.
-It runs the commands of the units itself.
-"""
+"""The guide to machines that come and go: a machine's life, and one that takes too much."""
 
 from __future__ import annotations
 
-import base64
-import getpass
+import asyncio
 import json
-import os
 import re
-import shlex
 import shutil
-import tempfile
 import time
 from contextlib import ExitStack
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from tests.command import Ran
-from tests.dashboard.agent.machine import Server, request
-from tests.e2e.docs.manual import BIN
+from tests.dashboard.agent.machine import request
+from tests.e2e.docs.fleet_site import (
+    AGENT_UNIT,
+    AUTHORITY,
+    BIND,
+    DEPLOY,
+    DRAIN,
+    FIND_LEASES,
+    IMAGE,
+    LIFE_S,
+    MEMBER,
+    REVOKE_LEASES,
+    ROTATE,
+    SERVER_UNIT,
+    SHARED,
+    STOLEN,
+    TRUST,
+    Site,
+    command_of,
+)
 from tests.e2e.fleet.clusters import as_admin, cluster_in
+from tests.e2e.fleet.issuer import Agent, Issuer
 from tests.e2e.harness import DEADLINE_S
-from tests.readme import README, blocks, run_block
-from tests.voters.archive.scenes import free_port
+from tests.readme import README, blocks
 from tests.waiting import until
-from trex_paxos import connect_blocking
-from trex_paxos.dashboard.local import Child
-from trex_paxos.voters.client import Unauthorized
-
-GUIDE = README.parent / "docs" / "guides" / "fleet.md"
-BIND, TRUST, IMAGE, BOOT, DEPLOY, SHARED, STOLEN, ROTATE = blocks("sh", GUIDE)
-VAULT_UNIT, SERVER_UNIT = blocks("ini", GUIDE)
-AGENT_UNIT = (README.parent / "deploy" / "trex-agent.service").read_text()
-MEMBER = "web/web-7/app"
-LIFE_S = 60
-"""Vault backdates by 30 s, and the agent counts those too. So it renews after about 15 s."""
-
-
-def command_of(unit, key):
-    return re.search(rf"^{key}=[-+]*(.*)", unit, re.MULTILINE)[1]
-
-
-def token_of(platform, name):
-    """The platform's proof that a machine is ``name``."""
-
-    def encoded(data):
-        return base64.urlsafe_b64encode(data).rstrip(b"=")
-
-    now_s = int(time.time())
-    claims = {"sub": name, "aud": "vault", "nbf": now_s, "exp": now_s + 3600}
-    text = b".".join(encoded(json.dumps(each).encode()) for each in ({"alg": "RS256"}, claims))
-    return text + b"." + encoded(platform.sign(text, padding.PKCS1v15(), hashes.SHA256()))
-
-
-class Site:
-    """A Vault, a cluster, and the files of the machine web-7."""
-
-    def __init__(self, cluster, stack):
-        self.cluster, self._stack, self.home = cluster, stack, cluster.directory
-        self.folder = self.home / "etc" / "credentials" / "listener"
-        self._address = f"127.0.0.1:{free_port()}"
-        self._server = Server(free_port())
-        stack.callback(self._server.stop)
-        self.port = free_port()
-        self._environment = {
-            "TREX_AGENT_RUN_DIR": stack.enter_context(tempfile.TemporaryDirectory()),
-            "PATH": f"{BIN}:{os.environ['PATH']}",
-            "HOME": str(self.home),
-            "VAULT_ADDR": f"http://{self._address}",
-        }
-
-    def _here(self, text):
-        for there, here in {
-            "/etc/trex": f"{self.home}/etc",
-            "/run/platform/token": f"{self.home}/token",
-            "/opt/trex/bin": str(BIN),
-            ":8000": f":{self._server.port}",
-            ":8270": f":{self.port}",
-            "/usr/bin/vault": "vault",
-            "https://vault.example.com:8200": f"http://{self._address}",
-            "-o trex": f"-o {getpass.getuser()}",
-            "max_ttl=72h": f"max_ttl={LIFE_S}s",
-            "systemctl": "echo systemctl",
-        }.items():
-            text = text.replace(there, here)
-        return text
-
-    def type(self, block):
-        admin = {"VAULT_TOKEN": "root", "TREX_DEADLINE": str(DEADLINE_S)}
-        environment = self._environment | self.cluster.environment | admin
-        return run_block(self._here(block), self.home, **environment)
-
-    def _start(self, name, command, **more):
-        words = ["/usr/bin/env", *shlex.split(self._here(command))]
-        child = Child(name, words, self.home / f"{name}.log", self._environment | more)
-        self._stack.callback(child.kill)
-        return child
-
-    def start_vault(self):
-        options = f"-dev-root-token-id=root -dev-no-store-token -dev-listen-address={self._address}"
-        vault = self._start("vault", f"vault server -dev {options}")
-        vault.wait_for_line("Root Token", DEADLINE_S)
-        platform = rsa.generate_private_key(65537, 2048)
-        form = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
-        (self.home / "platform.pem").write_bytes(platform.public_key().public_bytes(*form))
-        (self.home / "token").write_bytes(token_of(platform, "web-7"))
-
-    def start_vault_agent(self):
-        (settings,) = blocks("hcl", GUIDE)
-        (self.home / "etc" / "vault.hcl").write_text(self._here(settings) + "\n")
-        return self._start("vault-agent", command_of(VAULT_UNIT, "ExecStart"), MACHINE="web-7")
-
-    def boot(self):
-        """Start TRex's agent with the guide's file, and with the variables of its unit."""
-        (file,) = blocks("toml", GUIDE)
-        (self.home / "etc" / "agent.d").mkdir()
-        (self.home / "etc" / "agent.d" / "web.toml").write_text(self._here(file))
-        shutil.copy(self.cluster.credentials("listener") / "ca.pem", self.home)
-        self.type(f"PRIVATE_IP=127.0.0.1\n{BOOT}")
-        variables = re.findall(r"^Environment=(.*)", AGENT_UNIT, re.MULTILINE)
-        variables += self.type(f"cat {command_of(AGENT_UNIT, 'EnvironmentFile')}").split()
-        command = " ".join([*variables, command_of(AGENT_UNIT, "ExecStart")])
-        agent = self._start("agent", command, HOSTNAME="web-7")
-        agent.wait_for_line(r"agent\.run\.started", DEADLINE_S)
-        return agent
-
-    def wait_for_pick(self, member):
-        def is_picked():
-            status, body = request(self.port, "/v1/ring/pick?ring=web&key=KEY")
-            return status == 200 and json.loads(body)["id"] == member
-
-        until(is_picked, explain=lambda: self.type("trex agent status"))
-
-    def until_s(self):
-        certificate = x509.load_pem_x509_certificate((self.folder / "node.pem").read_bytes())
-        return certificate.not_valid_after_utc.timestamp()
-
-    def ask_as_machine(self, name):
-        """What Vault answers if the login of web-7 asks for a certificate with ``name``."""
-        return self.type(
-            "VAULT_TOKEN=$(vault write -field=token auth/jwt/login role=web jwt=@token) && "
-            f"vault write -field=serial_number pki/issue/web common_name={name} || :"
-        )
+from trex_paxos import connect, connect_blocking, open_listener_blocking
+from trex_paxos.core.metadata.commands import LEASES_MAX, LeaseGrant
+from trex_paxos.voters.client import Rejected, Unauthorized
 
 
 @pytest.mark.full
@@ -157,7 +49,7 @@ def test_a_machine_boots_is_renewed_by_vault_and_is_stolen(tmp_path):
         cluster.start_voters()
         site = Site(cluster, stack)
         site.start_vault()
-        for block in (BIND, TRUST, IMAGE):
+        for block in (AUTHORITY, BIND, TRUST, IMAGE):
             site.type(block)
         for name in ("web-8.web.example.com", "a.web-7.web.example.com", "localhost"):
             assert "not allowed by this role" in site.ask_as_machine(name)
@@ -219,3 +111,64 @@ def test_the_file_for_a_service_of_consul_has_no_fault(tmp_path, monkeypatch):
     monkeypatch.setenv("PRIVATE_IP", "127.0.0.1")
     ran = Ran("agent", "check", str(tmp_path / "web.toml"))
     assert ran.code == 0 and "127.0.0.1:8000" in ran.out, ran.err
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    """A site without Vault and with SQL, and the credentials of web-7 and web-8."""
+    with cluster_in(tmp_path, "multicast") as cluster, ExitStack() as stack:
+        cluster.start_voters()
+        site, issuer = Site(cluster, stack), Issuer()
+        (tmp_path / "vault-ca.pem").write_bytes(issuer.root_pem)
+        site.type(TRUST)
+        cluster.start_listener("sql").wait_for_line(r"listener\.ready", DEADLINE_S)
+        yield site, *(Agent(cluster, issuer, name).issue() for name in ("web-7", "web-8"))
+
+
+@pytest.mark.full
+def test_a_member_that_takes_most_keys_is_found_and_gets_none(fleet):
+    site, greedy, modest = fleet
+    config = site.cluster.config_path
+    with (
+        connect_blocking(config, greedy, deadline_s=DEADLINE_S) as one,
+        connect_blocking(config, modest, deadline_s=DEADLINE_S) as other,
+        one.registered(MEMBER, weight=100),
+        other.registered("web/web-8/app"),
+        open_listener_blocking(config, modest, name="router") as router,
+    ):
+
+        def keys_of_greedy():
+            return sum(router.pick(str(key), ring="web").id == MEMBER for key in range(100))
+
+        until(lambda: router.ready)
+        until(lambda: keys_of_greedy() > 90)
+        as_admin(site.cluster, "sql", "--read", "linearizable", "SELECT 1")
+        assert re.search(r"web/web-7/app\W+0\.9", site.type(DRAIN))
+        until(lambda: keys_of_greedy() == 0)
+
+
+async def take_leases(config, folder, count):
+    async with connect(config, folder, deadline_s=DEADLINE_S) as client:
+        for first in range(0, count, 200):
+            some = range(first, min(first + 200, count))
+            await asyncio.gather(*(client.execute(LeaseGrant(86_400_000)) for _ in some))
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not shutil.which("jq"), reason="needs jq")
+def test_a_machine_that_takes_all_leases_is_found_and_only_its_leases_end(fleet):
+    site, greedy, modest = fleet
+    config = site.cluster.config_path
+    with connect_blocking(config, modest, deadline_s=DEADLINE_S) as other:
+        kept = other.execute(LeaseGrant(86_400_000)).slot
+        asyncio.run(take_leases(config, greedy, LEASES_MAX - 1))
+        with pytest.raises(Rejected, match="leases"):
+            other.execute(LeaseGrant(10_000))
+        as_admin(site.cluster, "sql", "--read", "linearizable", "SELECT 1")
+
+        said = site.type(f"{FIND_LEASES}\n{REVOKE_LEASES}")
+        assert re.search(rf"fleet/web-7\.web\.example\.com\W+86400000\W+{LEASES_MAX - 1}", said)
+        assert "FILE asks for nothing" in said
+        assert [each["lease"] for each in json.loads(site.type("trex lease list --json"))] == [kept]
+        with other.registered("web/web-8/app"):
+            assert other.member("web/web-8/app")
