@@ -25,6 +25,8 @@ AGENT_FILES = {
     "proxy": 'http = "unix:${TREX_AGENT_RUN_DIR}/http.sock"\n',
 }
 HOUR_S = 3600
+LEASE_S = 10
+"""A lease that is no longer renewed ends within this time."""
 
 
 def aged_authority(root_s, site_s, machines_s):
@@ -154,7 +156,7 @@ def test_by_the_steps_no_machine_loses_its_lease(fleet):
     outlive(max(time.time() + guide.LIFE_S, first["root-1"]))
     fleet.check_none_was_refused()
     fleet.type(guide.REMOVE_ROOT)
-    outlive(time.time() + 10)  # a lease that is no longer renewed ends within this time
+    outlive(time.time() + LEASE_S)
     fleet.wait_for_no_warning()
     fleet.check_none_was_refused()
 
@@ -187,9 +189,11 @@ def test_the_doctor_warns_if_vault_uses_a_root_that_the_rule_lacks(fleet):
     make_root, _, trust_root = guide.ADD_ROOT.replace("fleet proxy", "fleet").rpartition("\n")
     fleet.type(make_root)
     fleet.type(guide.USE_ROOT)
-    fleet.wait_for_warning("client fleet/web-7.*trex cert trust")
+    old_ends_s = time.time() + guide.LIFE_S
+    fleet.wait_for_warning("client fleet/web-7.* ends in .*trex cert trust")
     fleet.check_leases()
 
     fleet.type(trust_root)
+    outlive(old_ends_s + LEASE_S)
     fleet.wait_for_no_warning()
     fleet.check_all_are_admitted()
