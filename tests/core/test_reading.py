@@ -309,6 +309,8 @@ def test_status_and_levels_hold_no_counts_and_no_other_names():
     assert status_within(BILLING, m.Status(*[0] * 24, down_ports=ports)).down_ports == ports[1:]
     ending = m.Status(*[0] * 24, ending_certificates=(m.EndingCertificate("client", "hr", 1),))
     assert status_within(BILLING, ending).ending_certificates is None
+    in_use = m.Status(*[0] * 24, issuers_in_use=(("hr", "00"),))
+    assert status_within(BILLING, in_use).issuers_in_use == ()
     failed = m.Status(*[0] * 24, snapshot_error="Shop.users['ann'] is a Guest")
     assert "may not read" in status_within(BILLING, failed).snapshot_error
     old = Grant("w", "writer", ("billing/",))

@@ -8,14 +8,14 @@ intermediate, and nothing shows that the chain leads to the root.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
 from cryptography import x509
 
 from trex_paxos.core.access.chains import UNREADABLE, ChainLink, has_same_key, vouched_until_s
-from trex_paxos.core.access.issuers import authority_of, issuers_of, valid_at
+from trex_paxos.core.access.issuers import authority_id, authority_of, issuers_of, valid_at
 from trex_paxos.core.access.outside import OutsideRules
 
 
@@ -39,6 +39,22 @@ def hidings(rules: OutsideRules, now_s: float) -> list[Hiding]:
     return sorted(found)
 
 
+def is_proven(
+    hiding: Hiding, rules: OutsideRules, in_use: Container[tuple[str, str]], now_s: float
+) -> bool:
+    """True if the bundles, or a holder's chain, show that the authority is below the hidden rule's.
+    ``in_use`` has the voters' ``Status.issuers_in_use``."""
+    known = valid_at(rules.authorities, now_s)
+    trusted = rules.rules[hiding.hidden].authorities & known
+    return any(
+        (hiding.hidden, authority_id(authority)) in in_use
+        or any(_is_below(authority, each, known) for each in trusted)
+        for authority in rules.rules[hiding.by].authorities & known
+        if authority_of(authority).subject == hiding.subject
+        and hiding.hidden in _hidden_by(authority, rules, known)
+    )
+
+
 def _hidden_by(authority: bytes, rules: OutsideRules, known: frozenset[bytes]) -> Iterator[str]:
     any_holder = ChainLink(b"", math.inf)
     chain = (any_holder, ChainLink(authority, math.inf))
@@ -49,8 +65,12 @@ def _hidden_by(authority: bytes, rules: OutsideRules, known: frozenset[bytes]) -
             yield name
 
 
+def _is_below(lower: bytes, upper: bytes, known: frozenset[bytes]) -> bool:
+    return any(has_same_key(each.der, upper) for each in issuers_of(lower, known))
+
+
 def _may_be_below(lower: bytes, upper: bytes, known: frozenset[bytes]) -> bool:
-    if any(has_same_key(each.der, upper) for each in issuers_of(lower, known)):
+    if _is_below(lower, upper, known):
         return True
     # Two authorities that lead to the same missing issuer are side by side below that one.
     return _missing_issuer(lower, known) not in (None, _missing_issuer(upper, known))

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
 from typing import NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from trex_paxos.core.access.chains import UNREADABLE, signers_of
 
@@ -31,6 +34,25 @@ def authority_of(der: bytes) -> Authority:
         read.subject.rfc4514_string(),
         der,
     )
+
+
+@lru_cache(4096)
+def authority_id(der: bytes) -> str:
+    """A short hash of the subject and key, which a renewal keeps. It must admit nobody."""
+    hashed = der
+    with suppress(*UNREADABLE, UnsupportedAlgorithm):
+        read = x509.load_der_x509_certificate(der)
+        key = read.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        hashed = read.subject.public_bytes() + key
+    return hashlib.sha256(hashed).hexdigest()[:16]
+
+
+def is_root(der: bytes) -> bool:
+    """True if the authority names itself as its issuer."""
+    with suppress(*UNREADABLE):
+        read = x509.load_der_x509_certificate(der)
+        return read.issuer == read.subject
+    return False
 
 
 def valid_at(authorities: Iterable[bytes], now_s: float) -> frozenset[bytes]:

@@ -370,6 +370,7 @@ def status_within(grant: Grant, status: Status) -> Status:
         snapshot_error=why,
         service_warnings=(),
         ending_certificates=None,
+        issuers_in_use=(),
     )
 
 

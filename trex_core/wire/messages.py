@@ -1676,6 +1676,10 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     voter_epochs: tuple[int, ...] = ()
     stream_epochs: tuple[int, ...] = ()
     """The epochs of the voter's two key rings, the one that encrypts first. Empty: not reported."""
+    issuers_in_use: tuple[tuple[str, str], ...] = ()
+    """Some authorities in the chains of the last day's clients, each as (rule, hash of subject and
+    key). Empty from older versions, and for a client that may not see all names.
+    """
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.access.chains import Chain, has_same_key
-from trex_paxos.core.access.issuers import authority_of, issuers_of
+from trex_paxos.core.access.issuers import authority_id, authority_of, issuers_of
 from trex_paxos.core.monitoring.alarms import one_line
 from trex_paxos.core.monitoring.certificates import (
     SHORT_NAME_BYTES,
@@ -29,6 +29,9 @@ from trex_paxos.core.monitoring.certificates import (
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport, StatusRequest
 from trex_paxos.voters.net.clients import ClientConnection
+
+ISSUERS_MAX: Final = 64
+ISSUER_KEPT_MS: Final = 24 * 3_600_000
 
 
 def _ending_at(holder: Holder, until_s: int) -> Holder:
@@ -63,6 +66,8 @@ class CertificateWatch:
         self.uses: Final = CertificateUses()
         self.ending: tuple[EndingCertificate, ...] = ()
         """The certificates in use that expire first, as of the last :meth:`sum_up`."""
+        self.issuers_seen_ms: dict[tuple[str, str], int] = {}
+        """When each entry of ``Status.issuers_in_use`` was last seen, the oldest first."""
         self._connected: dict[ClientConnection, Standing] = {}
         """The clients that have reported a certificate which is due for renewal."""
         self._by_issuers: dict[tuple[str, Chain], set[ClientConnection]] = {}
@@ -75,6 +80,8 @@ class CertificateWatch:
         certificate by now than the connection shows.
         """
         holder, until_s = client.holder, request.certificate_until_s
+        if holder.certificate is not None:
+            self._note_issuers(holder.grant.rule, holder.certificate.chain[1:], now_ms)
         # A client that reports its certificate also moves to a new connection at each renewal.
         if until_s and holder.certificate is not None:
             shared = holder.grant.rule, holder.certificate.chain[1:]
@@ -92,6 +99,15 @@ class CertificateWatch:
         if until_s and standing.is_due:
             self._connected[client] = standing
 
+    def _note_issuers(self, rule: str, issuers: Chain, now_ms: int) -> None:
+        seen = self.issuers_seen_ms
+        for issuer in issuers:
+            entry = rule, authority_id(issuer.der)
+            seen.pop(entry, None)
+            seen[entry] = now_ms
+            if len(seen) > ISSUERS_MAX:
+                del seen[next(iter(seen))]
+
     def listener_reported(self, report: ListenerReport, now_ms: int) -> None:
         """Note whether a listener's report names a certificate that is due for renewal."""
         self._listener_is_due = self._listener_is_due or any(of_listener(report, now_ms))
@@ -105,6 +121,11 @@ class CertificateWatch:
         for name, standing in in_use:
             self.uses.used(name, standing, now_ms)
         self.uses.forget(now_ms)
+        self.issuers_seen_ms = {
+            entry: seen_ms
+            for entry, seen_ms in self.issuers_seen_ms.items()
+            if now_ms - seen_ms < ISSUER_KEPT_MS
+        }
         of_listeners: list[EndingCertificate] = []
         if self._listener_is_due:
             for report in roster.running(roster_ms):

@@ -356,6 +356,7 @@ class StatusReporter:
             are_credentials_refused=self._credentials.are_files_refused,
             down_ports=self.down_ports,
             ending_certificates=self.certificates.ending,
+            issuers_in_use=tuple(self.certificates.issuers_seen_ms),
             keeps_members=True,
             lists_listeners=True,
             has_rules=True,

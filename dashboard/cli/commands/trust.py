@@ -83,7 +83,7 @@ def cert_trust(
     remove: Annotated[bool, typer.Option("--remove", help="Remove the rule.")] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Go on although one rule's authority may hide another's."),
+        typer.Option("--force", help="Go on although one rule's authority hides another's."),
     ] = False,
 ) -> None:
     """Give rights to the certificates of another authority, such as Vault or cert-manager.
@@ -149,11 +149,13 @@ def _change(
     from trex_paxos.dashboard.cli.commands.overlaps import warnings_after_change
 
     async def work(client: Client) -> Rows:
-        _check_versions(await _voters_for_admin(call, client))
-        rules = await _write_rule(client, name, change, force=force)
+        found = await _voters_for_admin(call, client)
+        _check_versions(found)
+        rules = await _write_rule(client, name, change, found, force=force)
         await _say_who_lacks(client, client.driver.slot)
         _say_competitors(name, rules)
         _say_hidings(rules)
+        _say_missing_roots(rules)
         if not rules.is_on(rules.rules[name]):
             say(_off_words(name))
         for warning in await warnings_after_change(client.driver, client.driver.slot):
@@ -164,7 +166,12 @@ def _change(
 
 
 async def _write_rule(
-    client: Client, name: str, change: Callable[[Rule | None], Rule], *, force: bool
+    client: Client,
+    name: str,
+    change: Callable[[Rule | None], Rule],
+    found: dict[int, Status | Unavailable],
+    *,
+    force: bool,
 ) -> OutsideRules:
     """Write the rule, and return all rules after that."""
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
@@ -186,7 +193,7 @@ async def _write_rule(
         keys = RuleKeys(rules.keys.rules | {name: text})
         after = OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
         if not force:
-            _refuse_hiding(rules, after)
+            _refuse_hiding(rules, after, found)
         try:
             await client.cas(RULE_PREFIX + name, slots.get(name, 0), text)
         except Rejected as error:
@@ -236,14 +243,20 @@ def _check_versions(found: dict[int, Status | Unavailable]) -> None:
         )
 
 
-def _refuse_hiding(before: OutsideRules, after: OutsideRules) -> None:
-    """Exit if the change may lock out holders who are admitted now. A new rule has none."""
-    from trex_paxos.core.access.hiding import hidings
+def _refuse_hiding(
+    before: OutsideRules, after: OutsideRules, found: dict[int, Status | Unavailable]
+) -> None:
+    """Exit if the change is known to lock out holders who are admitted now. A new rule has none."""
+    from trex_paxos.core.access.hiding import hidings, is_proven
+    from trex_paxos.core.wire.messages import Status
     from trex_paxos.dashboard.health.judge.certificates import hiding_in_words
 
+    answered = [each for each in found.values() if isinstance(each, Status)]
+    in_use = {issuer for each in answered for issuer in each.issuers_in_use}
     known = hidings(before, time.time())
     for hiding in hidings(after, time.time()):
-        if hiding not in known and hiding.hidden in before.rules:
+        is_new = hiding not in known and hiding.hidden in before.rules
+        if is_new and is_proven(hiding, after, in_use, time.time()):
             danger, cure = hiding_in_words(hiding)
             end(REFUSED, f"nothing was changed: {danger}. {cure} To go on anyway, give --force")
 
@@ -253,6 +266,13 @@ def _say_hidings(rules: OutsideRules) -> None:
     from trex_paxos.dashboard.health.judge.certificates import hiding_in_words
 
     for danger, cure in map(hiding_in_words, hidings(rules, time.time())):
+        say(f"Warning: {danger}. {cure}")
+
+
+def _say_missing_roots(rules: OutsideRules) -> None:
+    from trex_paxos.dashboard.health.judge.certificates import missing_roots
+
+    for _, danger, cure in missing_roots(rules, time.time()):
         say(f"Warning: {danger}. {cure}")
 
 

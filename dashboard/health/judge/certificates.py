@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.access.hiding import Hiding, hidings
-from trex_paxos.core.access.issuers import Authority, authority_of
-from trex_paxos.core.access.outside import Rule
+from trex_paxos.core.access.issuers import Authority, authority_id, authority_of, is_root, valid_at
+from trex_paxos.core.access.outside import OutsideRules, Rule
 from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX, SERIALS_IN_KEY_MAX, is_filling
 from trex_paxos.core.errors import quoted
 from trex_paxos.core.monitoring.alarms import one_line
@@ -30,6 +30,8 @@ from trex_paxos.voters.machines import has_own_machine
 
 CHECK: Final = "certificates"
 NAME_BYTES_MAX: Final = 512
+NEW_ROOT_S: Final = 30 * 86_400
+"""After this time, a root that only some rules have is taken as intended."""
 UNUSED_S_MIN: Final = 60
 """If a certificate has been unused for this long, the text says when it was last used."""
 _COPY: Final = "A running process reads the new files by itself."
@@ -185,6 +187,36 @@ def hiding_in_words(hiding: Hiding) -> tuple[str, str]:
     return danger, cure
 
 
+def missing_roots(rules: OutsideRules, now_s: float) -> Iterator[tuple[str, str, str]]:
+    """Each rule that seems left out of a change of root, with the danger and the cure. No voter
+    would notice that for holders who only listen."""
+    roots = {name: _roots_of(rule, now_s) for name, rule in rules.rules.items()}
+    for name, own in roots.items():
+        for other, theirs in roots.items():
+            if not own or not own.keys() < theirs.keys():
+                continue
+            issued_s, subject = max(theirs[each] for each in theirs.keys() - own.keys())
+            is_later = all(own_s < issued_s for own_s, _ in own.values())
+            if is_later and now_s - issued_s < NEW_ROOT_S:
+                danger = (
+                    f"the rule {name!r} lacks the new root {subject!r}, which the rule {other!r} "
+                    "has beside the same old root"
+                )
+                cure = (
+                    f"If holders of {name!r} get certificates below the new root, they are "
+                    "refused. Before that, put the rule's authorities and the new root in one "
+                    f"file, and run `trex cert trust {name} --ca FILE`."
+                )
+                yield name, danger, cure
+                break
+
+
+def _roots_of(rule: Rule, now_s: float) -> dict[str, tuple[int, str]]:
+    """The time of issue and the subject of each valid root, by an id that a renewal keeps."""
+    roots = sorted(map(authority_of, filter(is_root, valid_at(rule.authorities, now_s))))
+    return {authority_id(each.der): (each.not_before_s, each.subject) for each in roots}
+
+
 def how_to_confirm(name: str) -> str:
     """What to do about the rule ``name``, which is off since a restore."""
     return (
@@ -230,6 +262,10 @@ def authorities(evidence: Evidence) -> Iterator[Finding]:
             CHECK, "warn", f"rule {hiding.hidden}", *hiding_in_words(hiding),
             "authority_hidden", "may be hidden by another rule",
         )  # fmt: skip
+    for name, danger, cure in missing_roots(rules, now_s):
+        yield Finding(
+            CHECK, "warn", f"rule {name}", danger, cure, "root_missing", "lacks a new root"
+        )
     for voter, status in evidence.statuses.items():
         if rules.rules and not status.has_rules:
             yield Finding(

@@ -10,8 +10,8 @@ from cryptography import x509
 
 from tests.outside import DAY_S, Made, authority, rule_for
 from trex_paxos.core.access import Grant, Holder
-from trex_paxos.core.access.hiding import Hiding, hidings
-from trex_paxos.core.access.issuers import issuers_of, valid_at
+from trex_paxos.core.access.hiding import Hiding, hidings, is_proven
+from trex_paxos.core.access.issuers import authority_id, is_root, issuers_of, valid_at
 from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import outside_certificate
 from trex_paxos.core.monitoring.certificates import is_issuer_due
@@ -72,3 +72,20 @@ def test_an_intermediate_hides_a_root_that_limits_names():
     root = authority("root", more=[x509.NameConstraints([x509.DNSName("example.com")], None)])
     rules = rules_of(fleet=(root,), proxy=(authority("below", root),))
     assert hidings(rules, time.time()) == [Hiding("fleet", "proxy", "CN=below")]
+    assert is_proven(Hiding("fleet", "proxy", "CN=below"), rules, (), time.time())
+
+
+def test_only_a_holder_of_the_hidden_rule_below_the_same_key_is_a_proof():
+    rules = rules_of(fleet=(ROOT,), proxy=(ISSUING,))
+    (hiding,) = hidings(rules, time.time())
+    for rule, issuer, proves in (
+        ("fleet", EXPIRED.der, True),
+        ("proxy", ISSUING.der, False),
+        ("fleet", authority("issuing", ROOT).der, False),
+        ("fleet", b"only OpenSSL reads it", False),
+    ):
+        assert is_proven(hiding, rules, {(rule, authority_id(issuer))}, time.time()) == proves
+
+
+def test_a_root_is_its_own_issuer():
+    assert list(filter(is_root, (ROOT.der, POLICY.der, b"unreadable"))) == [ROOT.der]

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tests.command import Ran, trex
 from tests.company import Issued, certificate
 from tests.dashboard.admin.restoring import PATIENT
-from tests.outside import authority
+from tests.outside import DAY_S, authority
 from tests.waiting import SOON_S
 from trex_paxos import connect_blocking
 from trex_paxos.core.access.outside import parse_rule, rule_text
@@ -137,7 +137,7 @@ def test_many_names_are_shut_out_at_once(ca):
 
 
 @pytest.mark.usefixtures("patient_for_voters")
-def test_a_rule_that_may_hide_another_is_refused_with_the_cures(trex_cluster, tmp_path):
+def test_a_rule_that_may_hide_another_is_refused_only_with_proof(trex_cluster, tmp_path):
     def rule(name, bundle, *more) -> Ran:
         file = tmp_path / "bundle.pem"
         file.write_bytes(b"".join(each.pem for each in bundle))
@@ -146,18 +146,21 @@ def test_a_rule_that_may_hide_another_is_refused_with_the_cures(trex_cluster, tm
     root, other = authority("root"), authority("other")
     issuing, unrelated = authority("issuing", authority("policy", root)), authority("below", other)
     assert rule("fleet", [root, authority("expired", left_s=-60)]).code == 0
-    refused = rule("proxy", [issuing])
-    assert refused.code == 1 and "`trex cert trust fleet --ca FILE`" in refused.err
-    assert len(cert("rules", "--json").rows) == 1
-    for cured in (rule("fleet", [root, issuing]), rule("proxy", [issuing])):
-        assert cured.code == 0 and "Warning" not in cured.err
     own = (trex_cluster.credentials() / "ca.pem").read_bytes()
     folder = issuing.issue("fleet").write(tmp_path / "machine", own)
     with connect_blocking(credentials=folder, deadline_s=SOON_S) as machine:
         machine.put("key", "admitted")
-    assert rule("proxy", [issuing, unrelated]).code == 1
-    forced = rule("proxy", [issuing, unrelated], "--force")
+    refused = rule("proxy", [issuing])
+    assert refused.code == 1 and "`trex cert trust fleet --ca FILE`" in refused.err
+    assert len(cert("rules", "--json").rows) == 1
+    forced = rule("proxy", [issuing], "--force")
     assert forced.code == 0 and "may lock out" in forced.err
+    for cured in (rule("fleet", [root, issuing]), rule("proxy", [issuing])):
+        assert cured.code == 0 and "Warning" not in cured.err
+    with connect_blocking(credentials=folder, deadline_s=SOON_S) as machine:
+        machine.put("key", "admitted")
+    in_doubt = rule("proxy", [issuing, unrelated])
+    assert in_doubt.code == 0 and "may lock out" in in_doubt.err
     cured = rule("proxy", [issuing, unrelated, other])
     assert cured.code == 0 and "Warning" not in cured.err
 
@@ -248,3 +251,17 @@ def test_a_cluster_without_keys_takes_no_rule(ca, monkeypatch):
     monkeypatch.setattr(Driver, "statuses", statuses)
     refused = cert("trust", "fleet", "--ca", ca, *WEB)
     assert refused.code == 1 and "a `Machine` of your own" in refused.err
+
+
+@pytest.mark.usefixtures("trex_cluster", "patient_for_voters")
+def test_a_rule_that_lacks_a_new_root_is_named_with_the_cure(tmp_path):
+    old, new, file = authority("old", from_s=-9 * DAY_S), authority("new"), tmp_path / "roots.pem"
+    file.write_bytes(old.pem)
+    for name in ("fleet", "proxy"):
+        assert cert("trust", name, "--ca", file, "--match", name, "--role", "listener").code == 0
+    file.write_bytes(old.pem + new.pem)
+    first = cert("trust", "fleet", "--ca", file)
+    assert first.code == 0 and "`trex cert trust proxy --ca FILE`" in first.err
+    assert "lacks the new root 'CN=new'" in Ran("doctor", "--json").out
+    cured = cert("trust", "proxy", "--ca", file)
+    assert cured.code == 0 and "Warning" not in cured.err

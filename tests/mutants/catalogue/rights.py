@@ -65,6 +65,7 @@ _EDITS = (
     ("status-troubles", "nor the troubles of other rings", READING, "member_troubles=troubles,", "", RULE + "a_status_has_only_the_troubles_of_readable_rings_and_listeners"),
     ("status-quotes-the-state", "nor the reason for a failed snapshot", READING, "snapshot_error=why,", "", STATUS),
     ("status-certificates", "nor the names of certificates", READING, "ending_certificates=None,", "", STATUS),
+    ("status-issuers", "nor the issuers in use", READING, "issuers_in_use=(),", "", STATUS),
     ("status-warns", "nor the warnings about a service", READING, "service_warnings=(),", "", STATUS),
     ("levels-names", "nor have the levels", READING, " if may_read(grant, each.name))", ")", STATUS),
     ("voter-does-not-ask", "a voter judges each request of a limited client", "voters/net/clients.py", "        if grant.read_prefixes:\n", "        if False:\n", CUT),
