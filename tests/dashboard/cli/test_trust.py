@@ -262,6 +262,5 @@ def test_a_rule_that_lacks_a_new_root_is_named_with_the_cure(tmp_path):
     file.write_bytes(old.pem + new.pem)
     first = cert("trust", "fleet", "--ca", file)
     assert first.code == 0 and "`trex cert trust proxy --ca FILE`" in first.err
-    assert "lacks the new root 'CN=new'" in Ran("doctor", "--json").out
     cured = cert("trust", "proxy", "--ca", file)
     assert cured.code == 0 and "Warning" not in cured.err

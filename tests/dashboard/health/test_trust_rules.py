@@ -55,3 +55,9 @@ def test_a_missing_stream_key_is_named_instead_of_the_network():
     deaf = evidence(view=view({}), key_trouble="it has no stream key")
     (line,), code = said(deaf, "multicast stream")
     assert code == 1 and "it has no stream key" in line.words and "switches" not in line.advice
+
+
+def test_a_rule_is_named_until_it_has_the_new_root_too():
+    old, new = Issued("old", left_s=300 * DAY, from_s=-99 * DAY), Issued("new")
+    assert found({"a": rule(old, new), "b": rule(old)}) == [("rule b", "warn")]
+    assert found({"a": rule(old, new), "b": rule(old, new)}) == []

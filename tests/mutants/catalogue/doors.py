@@ -58,7 +58,7 @@ _EDITS = (
     ("chain-link-uncounted", "a link counts for the length of a path", CHAINS, "depth + 1", "depth", CHAIN + "no_limit_of_a_link_is_passed_over"),
     ("chain-expired-in-store", "no expired authority is in a store", "trex_core/access/issuers.py", " < read.not_after_s", "", "runtime/test_authorities.py::test_an_expired_copy_of_an_intermediate_does_no_harm", "SSLCertVerificationError"),
     ("chain-hidden", "a rule that hides another is refused", "dashboard/cli/commands/trust.py", "_refuse_hiding(rules, after, found)", "pass", "dashboard/cli/test_trust.py::test_a_rule_that_may_hide_another_is_refused_only_with_proof"),
-    ("chain-doubt", "doubt refuses no rule", "dashboard/cli/commands/trust.py", " and is_proven(hiding, after, in_use, time.time())", "", "dashboard/cli/test_trust.py::a_rule_that_may_hide_another_is_refused_only_with_proof"),
+    ("chain-doubt", "doubt refuses no rule", "dashboard/cli/commands/trust.py", " and is_proven(hiding, after, in_use, time.time())", "", "dashboard/cli/test_trust.py::test_a_rule_that_may_hide_another_is_refused_only_with_proof"),
     ("chain-early-renewal", "a renewal waits until it is valid", "src/trex_paxos/runtime/credentials.py", "if now_s < begins_s:", "if False:", "doors/test_chains.py::test_a_renewal_is_used_only_once_it_is_valid"),
     ("chain-expired-renewal", "an expired renewal is refused", "src/trex_paxos/runtime/credentials.py", "why_not_good(new, now_s, date)", "None", "doors/test_chains.py::test_a_renewal_is_used_only_once_it_is_valid"),
     ("chain-early-at-port", "a port's renewal waits too", "src/trex_paxos/runtime/http/credentials.py", "time.time() < validity.from_s", "False", "runtime/test_authorities.py::test_a_port_shows_a_renewed_certificate_only_once_it_is_valid"),
