@@ -79,7 +79,7 @@ def _leaves(path: str, command: Any) -> Iterator[tuple[str, Any]]:
 
 def _options(command: Any) -> Iterator[Option]:
     for each in command.params:
-        if each.param_type_name == "option":
+        if each.param_type_name == "option" and not each.hidden:
             variables = [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
             flags = (*each.opts, *each.secondary_opts)
             yield Option(flags, tuple(variables), _line(each.help or ""))

@@ -92,9 +92,14 @@ class Following:
 
     def files(self) -> list[Answer]:
         """A row for each file."""
-        errors = {name: file.error for name, file in self._files.items()}
+        files = self._files  # the other thread may replace them
         return [
-            {"name": name, "to": str(file.to), "error": errors.get(name, self._why_not_ready())}
+            {
+                "name": name,
+                "to": str(file.to),
+                "error": files[name].error if files else self._why_not_ready(),
+                "pending": files[name].is_pending if files else not self._part.error,
+            }
             for name, file in self._settings.files.items()
         ]
 

@@ -174,7 +174,7 @@ class Agent:
         if self._http and self._following.is_cut_off():
             raise ConfigError(
                 "it does not hear the voters, so after a reload its port would have no ring to "
-                "answer from. Reload when the voters are back, or restart the agent"
+                "answer from. Reload when the voters are back. A restart loses the ring too"
             )
 
     async def _hand_over(self) -> None:

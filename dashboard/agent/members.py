@@ -11,7 +11,7 @@ import anyio
 from msgspec.structs import replace
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.request_errors import TrexError
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.dashboard.agent.control import Answer, is_unlisted
 from trex_paxos.dashboard.agent.handover import PassedMember
 from trex_paxos.dashboard.agent.parts import FindCluster, Part
@@ -77,8 +77,24 @@ class Members:
         holder.set_listed(not is_unlisted(self._folder, name))
         self._parts[name].error = ""
         self._has_holder[name].set()
-        async with holder.holding():
+        async with holder.holding(), anyio.create_task_group() as tasks:
+            if past:
+                tasks.start_soon(
+                    self._parts[name].keep_trying, partial(self._check_ring, name), over
+                )
             await over.wait()
+            tasks.cancel_scope.cancel()
+
+    async def _check_ring(self, name: str) -> None:
+        """A member that was passed on needs no join, which would show a wrong ring."""
+        try:
+            await self._holders[name].check_ring()
+        except Rejected as error:
+            raise ConfigError(
+                f"its id is not in the ring {self._wanted[name].ring!r}, so it cannot join again "
+                "after a restart. Correct `ring` or `id`, and reload. See `trex ring list`"
+            ) from error
+        self._parts[name].error = ""
 
     def read_marks(self, name: str | None) -> None:
         """Unlist and relist as the marks say. Raises :class:`ConfigError` for a wrong ``name``."""
@@ -103,7 +119,12 @@ class Members:
                 for each in names:
                     tasks.start_soon(confirm, each)
         linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
-        return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed)}
+        refusals = {
+            each: holder.registration.error.detail
+            for each, holder in self._holders.items()
+            if isinstance(holder.registration.error, Rejected)
+        }
+        return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed), "refusals": refusals}
 
     async def reloaded(self) -> Answer:
         """Wait until the members are out that the file no longer has."""

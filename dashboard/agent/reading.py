@@ -81,7 +81,8 @@ def _parsed(file: Path) -> dict[str, Any]:
         if number := re.search(r"line (\d+)", why):  # escapes show curly quotes and odd spaces
             line = text.split("\n")[int(number[1]) - 1]
             why += f": {line!a:.120}"
-        raise ValueError(f'{why}. Write each key once, as in: grace = "2m"') from error
+        advice = 'Write each key once, and put text and times in quotes, as in: grace = "2m"'
+        raise ValueError(f"{why}. {advice}") from error
 
 
 def _add(settings: Settings, file: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 from msgspec import Meta, Struct
 
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
-from trex_paxos.dashboard.render.options import FileOptions
+from trex_paxos.dashboard.render.options import FileOptions, as_keys
 from trex_paxos.voters.client.holding.checks import Check, Checker
 from trex_paxos.voters.client.holding.health import Rules
 from trex_paxos.voters.client.holding.options import Options
@@ -154,6 +154,7 @@ class FileTable(Struct, frozen=True):
             pause_s=self.pause,
             deadline_s=self.deadline,
             folder=folder,
+            spell=as_keys,
         )
 
 

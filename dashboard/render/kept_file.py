@@ -13,7 +13,7 @@ from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, Render
 from trex_paxos.dashboard.render.renderer import LOG, NOT_YET, Renderer, why_unwritten
 from trex_paxos.dashboard.render.sources import ListenerSource, follow
 from trex_paxos.dashboard.render.target import TargetFile, on_disk
-from trex_paxos.dashboard.render.template import load_template
+from trex_paxos.dashboard.render.template import check_names, load_template
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.process import only
@@ -26,7 +26,7 @@ RESTART_S: Final = 5.0
 
 def check_file(options: FileOptions) -> None:
     """Raise :class:`RenderError` for a fault that shows without a cluster. Writes nothing."""
-    load_template(options)
+    check_names(options.template)
     _check_options(options)
 
 
@@ -37,7 +37,7 @@ def _check_options(options: FileOptions) -> None:
     except OSError as error:
         raise RenderError(why_unwritten(options.to, error)) from error
     if options.has_blind_check:
-        raise RenderError(BLIND_CHECK)
+        raise RenderError(options.spell(BLIND_CHECK))
 
 
 class KeptFile:
@@ -52,6 +52,11 @@ class KeptFile:
     def error(self) -> str:
         """Why the file or its program is not up to date; empty if the last try has succeeded."""
         return self._renderer.error if self._renderer else self._why_stopped
+
+    @property
+    def is_pending(self) -> bool:
+        """True if the first try, or that for a change, has not ended yet."""
+        return self._renderer.is_pending if self._renderer else self._why_stopped == NOT_YET
 
     async def run(self, listener: Listener) -> NoReturn:
         """Follow ``listener``. A cancellation kills a running command, and ``then`` stays owed."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,12 @@ BLIND_CHECK: Final = (
 
 class RenderError(Exception):
     """The file or its program is not up to date. The text says why."""
+
+
+def as_keys(message: str) -> str:
+    """``message`` with the keys of the agent's file in place of flags."""
+    message = message.replace("--allow-empty", "`allow_empty = true`")
+    return re.sub(r"--(\w+)", r"`\1`", message)
 
 
 @dataclass(frozen=True)
@@ -32,14 +39,16 @@ class FileOptions:
     deadline_s: float = 30.0
     folder: Path | None = None
     """Where the commands run."""
+    spell: Callable[[str], str] = str
+    """Writes the flags in a message as the operator knows them."""
 
     def why_unusable(self) -> str:
         """What is wrong with these options; empty if nothing is. Raises ``OSError``."""
         for flag, command in (("--check", self.check), ("--then", self.then)):
             if command is not None and not command.strip():
-                return f"{flag} is empty. Give a command, or omit {flag}"
+                return self.spell(f"{flag} is empty. Give a command, or omit {flag}")
         if self.to.exists() and self.template.exists() and self.to.samefile(self.template):
-            return "--to names the template itself. Give another file"
+            return self.spell("--to names the template itself. Give another file")
         return ""
 
     @property

@@ -70,6 +70,7 @@ class Renderer:
         self._woken = asyncio.Event()
         self._troubles: dict[str, str] = {}
         self._has_tried = False
+        self._is_trying = False
         self._is_taken = False
         """True if ``then`` has moved the file away, which so is not missed."""
         self._meanwhile: dict[tuple[str, str], Change] | None = None
@@ -80,6 +81,11 @@ class Renderer:
         """Why the file or its program is not up to date; empty if the last try has succeeded."""
         troubles = ". ".join(filter(None, self._troubles.values()))
         return troubles or ("" if self._has_tried else NOT_YET)
+
+    @property
+    def is_pending(self) -> bool:
+        """True if the first try, or that for a change, has not ended yet."""
+        return not self._has_tried or self._is_trying or self._burst.due_s < math.inf
 
     def begin(self, facts: Callable[[], Facts]) -> None:
         """The whole state is known and confirmed. From now on, ``facts`` gives the newest state."""
@@ -171,6 +177,7 @@ class Renderer:
 
     async def _turn(self) -> bool:
         """True if nothing has failed."""
+        self._is_trying = True
         why_kept = why_owed = ""
         facts, has_acted = self._facts, False
         try:
@@ -188,6 +195,7 @@ class Renderer:
             why_owed = str(error)
         self._report("render.then.failed", why_owed)
         self._has_tried = facts is not None
+        self._is_trying = False
         if has_acted or why_owed:
             await anyio.sleep(self._pause_s)
         return not (why_kept or why_owed)

@@ -155,11 +155,11 @@ class TargetFile:
                 with anyio.move_on_after(1, shield=True):
                     await _end_of(process)
         if code is None:
-            raise RenderError(
-                f"{flag} was killed after {deadline_s:g} s. For more time, raise --deadline"
-            )
+            why = f"{flag} was killed after {deadline_s:g} s. For more time, raise --deadline"
+            raise RenderError(self._options.spell(why))
         if code != 0:
-            raise RenderError(f"{flag} ended with {code}")
+            why = f"{flag} ended with {code}. Its output is in the log (standard error)"
+            raise RenderError(self._options.spell(why))
 
 
 async def _end_of(process: subprocess.Popen[bytes]) -> None:

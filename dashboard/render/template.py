@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined
+from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
 from jinja2.sandbox import SandboxedEnvironment
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
@@ -23,6 +24,8 @@ from trex_paxos.dashboard.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file
 
 TEMPLATE_BYTES_MAX: Final = 4 << 20
+NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
+"""What a template is given."""
 
 
 class Facts(NamedTuple):
@@ -86,8 +89,12 @@ class _Keys(Mapping[str, object]):
 class _Variables(dict[str, object]):
     """The ``var`` of a template."""
 
+    def __init__(self, values: Mapping[str, str], flag: str) -> None:
+        super().__init__(values)
+        self._flag = flag
+
     def __missing__(self, name: str) -> Undefined:
-        return StrictUndefined(f"there is no variable {name!r}. Give it with --var")
+        return StrictUndefined(f"there is no variable {name!r}. Give it with {self._flag}")
 
     def get(self, name: str, default: object = Undefined) -> object:
         return self[name] if name in self or default is Undefined else default
@@ -96,7 +103,29 @@ class _Variables(dict[str, object]):
 def load_template(options: FileOptions) -> FileTemplate:
     """The template of ``options``. Raises :class:`RenderError`."""
     path = options.template
-    return FileTemplate(_read(path), str(path), allow_empty=options.allow_empty, var=options.var)
+    return FileTemplate(
+        _read(path),
+        str(path),
+        allow_empty=options.allow_empty,
+        var=options.var,
+        spell=options.spell,
+    )
+
+
+def check_names(path: Path) -> None:
+    """Raise :class:`RenderError` unless the template compiles, and reads only names that exist."""
+    source = _read(path)
+    tree = _compiled(source, str(path)).environment.parse(source)
+    uses = list(tree.find_all(nodes.Name))
+    # Jinja2 also reports a name that the template defines inside an `if`.
+    known = {*NAMES, *(use.name for use in uses if use.ctx == "store")}
+    known.update(macro.name for macro in tree.find_all(nodes.Macro))
+    unknown = meta.find_undeclared_variables(tree) - known
+    for use in uses:
+        if use.name in unknown:
+            nearest = get_close_matches(use.name, known, n=1)
+            advice = f"Did you mean {nearest[0]}?" if nearest else f"Use one of: {', '.join(NAMES)}"
+            raise RenderError(f"{path}, line {use.lineno}: {use.name!r} is unknown. {advice}")
 
 
 def _read(path: Path) -> str:
@@ -116,7 +145,8 @@ def _compiled(source: str, name: str) -> Template:
     try:
         return sandbox.from_string(source)
     except TemplateSyntaxError as error:
-        raise RenderError(f"{name}, line {error.lineno}: {error.message}") from error
+        why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
+        raise RenderError(f"{why}. A template is written in Jinja2") from error
     except (SyntaxError, RecursionError) as error:  # Python's own limits
         raise RenderError(f"{name} cannot be compiled: {error}") from error
 
@@ -131,10 +161,12 @@ class FileTemplate:
         *,
         allow_empty: bool = False,
         var: Mapping[str, str] | None = None,
+        spell: Callable[[str], str] = str,
     ) -> None:
         self._template = self._newest = _compiled(source, name)
         self._var = var or {}
         self._name = name
+        self._spell = spell
         self._allow_empty = allow_empty
         self._reads = _Reads()
         self._silent_rings = SilentRings()
@@ -207,7 +239,7 @@ class FileTemplate:
             rings=lambda: list(facts.rings),
             config=keys(""),
             keys=keys,
-            var=_Variables(self._var),
+            var=_Variables(self._var, self._spell("--var")),
         )
         if not text.strip():
             self._refuse_empty("the text")
@@ -241,7 +273,12 @@ class FileTemplate:
 
     def _refuse_empty(self, what: str) -> None:
         if not self._allow_empty:
-            raise RenderError(f"{what} is empty. To write the file anyway, give --allow-empty")
+            why = f"{what} is empty"
+            if self.left_out:
+                member, cause = min(self.left_out.items())
+                why += f". Members were left out, such as {member!r}: {cause}"
+                why += ". Correct the members or the template"
+            raise RenderError(why + self._spell(". To write the file anyway, give --allow-empty"))
 
     def _place_of(self, error: Exception) -> str:
         frames = traceback.extract_tb(error.__traceback__)

@@ -33,6 +33,9 @@ agent_app = typer.Typer(
 RUN_DIR: Final = Path("/run/trex-agent")
 ANSWER_S: Final = 20.0
 RELOAD_S: Final = 80.0
+FILES_S: Final = 5.0
+POLL_S: Final = 0.1
+OUTPUT_CHARS: Final = 60
 
 File = Annotated[Path, typer.Argument(metavar="FILE", readable=False)]
 Name = Annotated[str | None, typer.Argument(metavar="[NAME]")]
@@ -70,6 +73,24 @@ def _ask(directory: Path, verb: str, deadline_s: float) -> Answer:
     if "error" in answer:
         end(REFUSED, answer["error"])
     return answer
+
+
+def _warn_of_old_files(directory: Path) -> None:
+    """Wait a while for files that are being written, and name those that are not up to date."""
+    from trex_paxos.dashboard.agent import control
+
+    ends_s = time.monotonic() + FILES_S
+    while True:
+        with _using(directory):
+            answer = control.ask(directory, "status", None, ANSWER_S)
+        files = answer["files"] if answer else []
+        if not any(each["pending"] for each in files) or time.monotonic() > ends_s:
+            break
+        time.sleep(POLL_S)
+    for each in files:
+        if each["error"] or each["pending"]:
+            why = each["error"] or "a change waits for `pause`, `check` or `then`"
+            say(f"Warning: {each['to']} is not up to date, so a proxy may list old servers: {why}")
 
 
 @agent_app.command()
@@ -118,6 +139,7 @@ def reload(directory: RunDir = RUN_DIR) -> None:
     """
     _ask(directory, "reload", RELOAD_S)
     time.sleep(_ask(directory, "reloaded", RELOAD_S)["linger_s"])
+    _warn_of_old_files(directory)
 
 
 @agent_app.command()
@@ -138,9 +160,11 @@ def unlist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
     if "error" in answer:
         control.relist(directory, name)
         end(REFUSED, answer["error"])
-    if names := ", ".join(answer["unconfirmed"]):
-        say(f"Warning: {names} may still get requests: the voters have not confirmed the unlisting")
+    for each in answer["unconfirmed"]:
+        why = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
+        say(f"Warning: {each} may still get requests: {why}")
     time.sleep(answer["linger_s"])
+    _warn_of_old_files(directory)
 
 
 @agent_app.command()
@@ -178,7 +202,10 @@ def status(directory: RunDir = RUN_DIR, as_json: Json = False) -> None:
     for each in answer["members"]:
         state = f"{each['state']} (unlisted)" if each["unlisted"] else each["state"]
         line = f"member {each['name']}: {each['id']} is {state}"
-        _print(line, error=each["error"], output=each["output"])
+        output = each["output"]
+        if not each["error"] and len(output) > OUTPUT_CHARS:
+            output = f"{output[:OUTPUT_CHARS]}..."
+        _print(line, error=each["error"], output=output)
     for each in answer["files"]:
         _print(f"file {each['name']}: {each['to']}", error=each["error"])
 

@@ -61,6 +61,8 @@ def test_another_encoding_is_named(file, encoding):
         ("grace", "store", "above the first table"),
         ("id =", "zone =", "id is missing"),
         ('"2m"', "2m", "line 8"),
+        ('"5s"', "5s", "in quotes"),
+        ("then =", "check =", "`check` does not name $TREX_FILE"),
         ('"2m"', "\u201c2m\u201d", r"\u201c"),
         ('"2m"', '"2 min"', "grace: '2 min' is no usable time"),
         ('"2m"', "0", "> 0"),
@@ -112,3 +114,27 @@ def test_the_keys_are_the_flags():
     assert keys(commands["render"]) - {"once", "via"} == set(FileTable.__struct_fields__)
     different = keys(commands["members"].commands["join"]) ^ set(MemberTable.__struct_fields__)
     assert different == {"id", "member", "keep", "lease", "state", "deadline"}
+
+
+@pytest.mark.parametrize(
+    ("source", "why"),
+    [
+        ('\n{{ servng("web") }}', "line 2: 'servng' is unknown. Did you mean serving?"),
+        ('{{ range service "web" }}', "Jinja2"),
+    ],
+)
+def test_a_faulty_template_is_explained(file, source, why):
+    file.with_name("settings.json.j2").write_text(source)
+    assert why in fault(file)
+
+
+def test_a_template_may_define_names(file):
+    file.with_name("settings.json.j2").write_text(
+        "{% if var %}{% set a = 1 %}{% macro f(x) %}{{ x }}{% endmacro %}{% endif %}"
+        "{% for i in range(a) %}{{ f(loop.index), members, serving, rings, keys }}{% endfor %}"
+    )
+    assert Ran("agent", "check", str(file)).code == 0
+
+
+def test_the_manual_lacks_the_hidden_flag():
+    assert "--held-port" not in (ROOT / "docs/cli.md").read_text()

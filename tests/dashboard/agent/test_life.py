@@ -184,7 +184,8 @@ def test_without_voters_it_keeps_its_ring_and_notes_an_unlisting(machine, trex_c
     machine.start()
     with machine.steady_requests():
         trex_cluster.stop(1)
-        assert "does not hear the voters" in Ran("agent", "reload").err
+        refusal = Ran("agent", "reload").err
+        assert "does not hear the voters" in refusal and "A restart loses the ring" in refusal
         assert "have not confirmed" in machine.do("unlist").err
     assert machine.status()["ring"]["age_s"] > 10
     trex_cluster.start(1)
@@ -207,3 +208,36 @@ def test_a_store_and_a_unix_socket_outlast_a_reload(machine, run_dir):
     machine.process.terminate()
     assert machine.process.wait(120) == 0
     assert all(line.startswith("{") for line in machine.log().splitlines()), machine.log()
+
+
+def test_a_wrong_ring_and_an_old_file_are_reported(machine):
+    machine.member("a", id="web/a", check_command="printf %0100d 0", check_timeout=60)
+    machine.start()
+    machine.wait(a="up")
+    assert f"output: {'0' * 60}...\n" in machine.do("status").out
+    machine.member("a", id="web/a", ring="web")
+    machine.write("list", '[files.list]\ntemplate = "t"\nto = "out"\nthen = "false"')
+    (machine.files / "t").write_text("{{ serving()[0].id }}")
+    assert "out is not up to date" in machine.do("reload").err
+    machine.until(lambda: "`then` ended with 1. Its output is in" in machine.row("list")["error"])
+    machine.until(lambda: "cannot join again" in machine.row("a")["error"])
+    machine.until(lambda: "cannot join again" in machine.log())
+    machine.wait(a="up")
+    machine.member("a", id="web/a", ring="default")
+    machine.do("reload")
+    machine.until(lambda: not machine.row("a")["error"])
+    assert "out is not up to date" in machine.do("unlist").err
+    machine.until(lambda: "`allow_empty = true`" in machine.row("list")["error"])
+
+
+def test_after_a_crash_it_names_its_old_lease(machine, trex_client):
+    machine.member("a", ttl=600)
+    machine.start()
+    machine.wait(a="up")
+    machine.process.kill()
+    machine.process.wait()
+    machine.start()
+    machine.until(lambda: "old lease" in machine.row("a")["error"])
+    assert "old lease" in machine.do("unlist").err
+    trex_client.revoke(trex_client.member("a").lease)
+    machine.wait(a="stopped")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 from jinja2.filters import FILTERS
 
+from tests.command import ROOT
 from trex_paxos.core.metadata.commands import Change, Member, entry_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
@@ -247,3 +249,15 @@ def test_a_number_stays_with_its_member_and_is_unique(monkeypatch):
     assert template.text(facts(*members)).split()[1:] == template.text(facts(*members[1:])).split()
     monkeypatch.setattr(members_module, "NUMBER_MAX", 9)
     assert sorted(map(int, template.text(facts(*members)).split())) == list(range(1, 10))
+
+
+def test_an_empty_list_says_why_its_members_were_left_out():
+    with pytest.raises(RenderError, match="'web/1': its attribute 'tags' is not one word"):
+        for_each("{{ m.attributes.tags }}").text(facts(member(attributes={"tags": "a,b"})))
+
+
+def test_the_translations_from_consul_template():
+    sources = re.findall(r"}` \| `({.*})` \|", (ROOT / "docs/coming-from.md").read_text())
+    state = facts(member(), **{"app/a": "1", "app/deep/c": "3"})
+    texts = [FileTemplate(source, "t").text(state) for source in sources]
+    assert texts == [b"10.0.0.1:80 ", b"1 2", b"a=1 "]

@@ -11,7 +11,7 @@ from trex_paxos.core.metadata.commands import Member, Reason
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import Marks, Why
 from trex_paxos.core.metadata.rings.specs import ring_name_of
-from trex_paxos.core.request_errors import Rejected
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.holding.checks import Checker
@@ -107,6 +107,17 @@ class SteeredHolder(Holder):
             alike=streak.alike,
         )
 
+    async def check_ring(self) -> None:
+        """Raise :class:`Rejected` unless the id belongs to the ring that was asked for."""
+        if self._ring is not None:
+            its = ring_name_of(specs_of(await Rings(self._client).list()), self._id)
+            if (its or "default") != (self._ring or "default"):
+                raise Rejected(
+                    Reason.INVALID,
+                    f"member {self._id!r} would not be in the ring {self._ring!r}. Create that "
+                    "ring, or begin the id with its prefix, which `trex ring list` shows",
+                )
+
     async def give_up(self) -> None:
         """Free the id that was passed on, in place of holding it."""
         self._is_unlisted.set()  # so slow voters get the whole deadline
@@ -136,18 +147,22 @@ class SteeredHolder(Holder):
         else:
             super()._count_loss(why)
 
+    def _note_obstacle(self, error: TrexError) -> None:
+        is_taken = isinstance(error, Rejected) and error.reason == Reason.EXISTS
+        if is_taken and self._awaited and (lease := self._awaited.seen.lease):
+            error = Rejected(
+                Reason.EXISTS,
+                f"member {self._id!r} is still on lease {lease}. After a crash, that is the "
+                "agent's old lease, which ends within its ttl. If this lasts longer, another "
+                "process uses the id: stop it, or change the id",
+            )
+        super()._note_obstacle(error)
+
     async def _next_lease(self) -> tuple[int, float]:
         if lease := self._passed_lease:
             self._passed_lease = 0
             return lease, clock_s() - self._options.ttl_ms / 1000  # only a renewal makes it sure
-        if self._ring is not None:
-            its = ring_name_of(specs_of(await Rings(self._client).list()), self._id)
-            if (its or "default") != (self._ring or "default"):
-                raise Rejected(
-                    Reason.INVALID,
-                    f"member {self._id!r} would not be in the ring {self._ring!r}. Create that "
-                    "ring, or begin the id with its prefix, which `trex ring list` shows",
-                )
+        await self.check_ring()
         return await super()._next_lease()
 
     async def _step(self, held: HeldLease) -> None:
