@@ -222,7 +222,7 @@ class MemoryReads(ABC):
             f"the members of the ring {name or 'default'!r} are nodes of a "
             "store. A program that is no node must not write to them by itself, because it can "
             "miss a node that joins or returns. Use open_gateway instead of writers(): see "
-            "docs/guides/ring.md#gateways"
+            "docs/add-ons/store.md#gateways"
         )
 
     def route(self, group: str, key: str | bytes) -> Route:

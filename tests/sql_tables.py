@@ -113,7 +113,8 @@ STATE = {
     ),
     "elections": Table("The candidates of elections. The holder leads.", {}, like="locks"),
     "partitions": Table(
-        "Each partition of each [group of workers](guides/partitions.md), also if it has no owner.",
+        "Each partition of each [group of workers](add-ons/partitions.md), "
+        "also if it has no owner.",
         {
             "group_name": "the name of the group",
             "partition": "the number or name of the partition",
@@ -237,7 +238,7 @@ RINGS = {
 
 NODES = {
     "ring_nodes": Table(
-        "The [nodes of a data store](guides/ring.md). The other three tables also cover rings of "
+        "The [nodes of a data store](add-ons/store.md). The other three tables also cover rings of "
         "members that are not nodes. These count as current while they are `up`.",
         {
             "ring": _RING,

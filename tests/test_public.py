@@ -22,7 +22,8 @@ from tests.reference import (
 
 ROOT = README.parent
 PACKAGES = {"trex_paxos", "trex_core", "voters", "listeners", "dashboard"}
-PAGES = [README, *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("examples/**/*.md"))]
+MANUAL = [page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals"]
+PAGES = [README, *sorted(MANUAL), *sorted(ROOT.glob("examples/**/*.md"))]
 PROGRAMS = sorted(ROOT.glob("examples/**/*.py"))
 
 

@@ -317,7 +317,7 @@ tests:
           - exp_labels: {severity: warning, instance: b, reason: quota}
             exp_annotations:
               summary: The etcd endpoint of b refuses calls at its limit of quota
-              description: The errors that its clients get name the limit. See docs/etcd.md.
+              description: The errors that its clients get name the limit. See docs/add-ons/etcd.md.
   - name: a ring loses its nodes, and a listener that is behind raises no alert
     interval: 1m
     input_series:

@@ -31,7 +31,7 @@ class RedisNode:
         self._start_redis()
         self.redis = stack.enter_context(Redis("127.0.0.1", port, decode_responses=True))
         recipe = {"redis": self.redis}
-        exec(blocks("python", ROOT / "docs/guides/ring.md")[-1], recipe)
+        exec(blocks("python", ROOT / "docs/add-ons/store.md")[-1], recipe)
         opening = open_node_blocking(
             name,
             cluster=cluster.config_path,

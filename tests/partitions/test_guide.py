@@ -1,4 +1,4 @@
-"""The programs and commands in docs/guides/partitions.md work as described."""
+"""The programs and commands in docs/add-ons/partitions.md work as described."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.readme import README, blocks
 from tests.waiting import SOON_S, until
 from trex_paxos.voters import partition_of
 
-GUIDE = README.parent / "docs" / "guides" / "partitions.md"
+GUIDE = README.parent / "docs" / "add-ons" / "partitions.md"
 MAIL, THREADS, STREAMS, ROUTER = blocks("python", GUIDE)
 NAMES, CAMERAS, HASH = blocks("sh", GUIDE)
 

@@ -106,7 +106,7 @@ def test_the_fixtures_and_the_marker(tmp_path):
     assert "6 passed" in run_pytest(tmp_path)
 
 
-@pytest.mark.parametrize("page", ["testing.md", "testing-services.md"])
+@pytest.mark.parametrize("page", ["testing.md", "add-ons/testing-services.md"])
 def test_the_examples_of_the_page_pass(tmp_path, page):
     text = "\n\n".join(blocks("python", README.parent / "docs" / page))
     (tmp_path / "test_page.py").write_text(text)

@@ -1,4 +1,4 @@
-"""A small store with stamps that uses only the routes, as docs/guides/ring-over-http.md says.
+"""A small store with stamps that uses only the routes, as docs/add-ons/ring-over-http.md says.
 
 Its nodes call each other in memory. So they can share a ring with nodes of ``open_node``, and with
 those of ``http_nodes``, which have no stamps.

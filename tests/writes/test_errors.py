@@ -95,7 +95,7 @@ async def test_the_errors_of_etcds_port(cluster, client, monkeypatch):
             await put("done: response dropped")
         keys = await logged(client, here.listener, since)
 
-    table, used = table_of("etcd.md"), set()
+    table, used = table_of("add-ons/etcd.md"), set()
     for key, (status, answer) in answers.items():
         name = f"`{Code(answer['code']).name.title().replace('_', '')}`"
         row = next(

@@ -21,7 +21,8 @@ LISTENER_ADVICE: Final = (
 UNCOMPARED_WORDS: Final = "cannot compare its state with that of the voters"
 UNCOMPARED_ADVICE: Final = (
     "A difference may stay unseen. Run it with the voters' versions of the class, of TRex, of "
-    "Python and of the libraries in its state. See docs/operating-services.md, What is compared."
+    "Python and of the libraries in its state. "
+    "See docs/add-ons/operating-services.md, What is compared."
 )
 SNAPSHOT_ADVICE: Final = (
     "Nothing is lost: its journal stays, and grows until a snapshot succeeds. Never delete it, for "

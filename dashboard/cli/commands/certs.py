@@ -100,7 +100,8 @@ def cert_issue(
         typer.Option(
             "--for-etcd",
             envvar="TREX_CERT_FOR_ETCD",
-            help="Make a certificate that etcd's clients can use and accept: see docs/etcd.md.",
+            help="Make a certificate that etcd's clients can use and accept: "
+            "see docs/add-ons/etcd.md.",
         ),
     ] = False,
     host: Annotated[

@@ -249,7 +249,8 @@ def test_the_advice_of_the_manual_brings_nodes_back_after_a_restore(
     portal.call(stores.stop, "c")  # the backup has it as current
     portal.call(stores.put_all, "a", "new")
     portal.call(stores.stop, "a", "b")
-    page = (DOCS / "changing-ring.md").read_text().partition("restored from a backup")[2]
+    text = (DOCS / "add-ons" / "changing-ring.md").read_text()
+    page = text.partition("restored from a backup")[2]
     with (
         running(tmp_path / "new", 1, MetadataMachine, "--seed", backup) as new,
         stores_of(portal, new.config) as restored,

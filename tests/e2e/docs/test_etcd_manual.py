@@ -1,4 +1,4 @@
-"""The commands in docs/etcd.md work as described, on free ports instead of those shown."""
+"""The commands in docs/add-ons/etcd.md work as described, on free ports instead of those shown."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
-MANUAL = README.parent / "docs" / "etcd.md"
+MANUAL = README.parent / "docs" / "add-ons" / "etcd.md"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 PATIENT = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s", "TREX_DEADLINE": "60"}
 START, USE, START_TLS, USE_TLS, ACCESS, CHECK, COPY, ENDPOINT, LAST, SEED, PASSWORDS = blocks(

@@ -17,7 +17,8 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import Child
 
 ROOT = README.parent
-COORDINATION, RING = (ROOT / "docs" / "guides" / f"{name}.md" for name in ("coordination", "ring"))
+COORDINATION = ROOT / "docs" / "guides" / "coordination.md"
+RING = ROOT / "docs" / "add-ons" / "store.md"
 SERVICE = RING.with_name("service.md")
 SHARDS = RING.with_name("shards.md")
 PROGRAMS = {

@@ -1,4 +1,4 @@
-"""The commands in docs/guides/ring-over-http.md work as described."""
+"""The commands in docs/add-ons/ring-over-http.md work as described."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.e2e
-GUIDE = README.parent / "docs" / "guides" / "ring-over-http.md"
+GUIDE = README.parent / "docs" / "add-ons" / "ring-over-http.md"
 
 
 def test_two_nodes_join_take_a_write_and_one_returns_with_an_empty_disk(tmp_path):

@@ -20,7 +20,7 @@ from tests.readme import README, blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 
-PAGE = README.parent / "docs" / "guides" / "workers.md"
+PAGE = README.parent / "docs" / "add-ons" / "web-workers.md"
 FILES = [README.parent / "examples" / "workers" / name for name in ("settings.py", "app.py")]
 CLUSTER, SERVERS, CURLS = blocks("sh", PAGE)
 PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"

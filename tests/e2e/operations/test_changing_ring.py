@@ -1,4 +1,4 @@
-"""Plans that are run by hand, with the commands and the program of docs/hand-run-plans.md."""
+"""Hand-run plans, with the commands and the program of docs/add-ons/hand-run-plans.md."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.readme import README, blocks, run_block
 
-PAGE = README.parent / "docs" / "hand-run-plans.md"
+PAGE = README.parent / "docs" / "add-ons" / "hand-run-plans.md"
 
 BEGIN = """
 trex init rex --voters 1 --format

@@ -1,4 +1,4 @@
-"""What docs/changing-ring.md tells the operator of a store, with processes of the guide's store."""
+"""What docs/add-ons/changing-ring.md tells an operator, with processes of the guide's store."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.health.gather import probes
 
-PAGE = ROOT / "docs" / "changing-ring.md"
+PAGE = ROOT / "docs" / "add-ons" / "changing-ring.md"
 KEYS = [f"key-{number}" for number in range(30)]
 
 

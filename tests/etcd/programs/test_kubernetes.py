@@ -1,4 +1,4 @@
-"""Kubernetes, unchanged, started by the commands of docs/guides/kubernetes-on-trex.md.
+"""Kubernetes, unchanged, started by the commands of docs/add-ons/kubernetes-on-trex.md.
 
 Each test has a network of its own, so the ports are those of the guide, and no program can reach
 another machine.
@@ -34,7 +34,7 @@ ADDRESS = "192.0.2.1"
 DEFAULT = "/api/v1/namespaces/default"
 MAPS = f"{DEFAULT}/configmaps"
 ENDPOINT, KEYS, API_SERVER, CONTROLLERS, DEPLOY, SEED, IMPORT = blocks(
-    "sh", README.parent / "docs" / "guides" / "kubernetes-on-trex.md"
+    "sh", README.parent / "docs" / "add-ons" / "kubernetes-on-trex.md"
 )
 
 

@@ -1,4 +1,4 @@
-"""Patroni with PostgreSQL, by the configuration and the commands of docs/guides/patroni.md.
+"""Patroni with PostgreSQL, by the configuration and the commands of docs/add-ons/patroni.md.
 
 Patroni is installed from PyPI into pytest's cache. test_etcdctl.py is the short sibling.
 """
@@ -27,7 +27,7 @@ from trex_paxos import connect_blocking
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
-PAGE = README.parent / "docs/guides/patroni.md"
+PAGE = README.parent / "docs/add-ons/patroni.md"
 PACKAGES = "patroni[etcd3]==4.1.5", "psycopg[binary]"
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
 SOON_S = 240.0

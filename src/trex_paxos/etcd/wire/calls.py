@@ -416,7 +416,7 @@ class OpenCall(abc.ABC):
             raise etcd_error(Code.UNAVAILABLE, "server stopped")
         handler = self._board.handlers.get(self.method.path)
         if handler is None:
-            text = "TRex does not serve this method; docs/etcd.md lists what it serves"
+            text = "TRex does not serve this method; docs/add-ons/etcd.md lists what it serves"
             raise RpcError(Code.UNIMPLEMENTED, text)
         if error := self.overdue(self._began_s):
             raise error

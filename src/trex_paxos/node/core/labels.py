@@ -22,7 +22,8 @@ _LABEL: Final = re.compile(
 _UNTOUCHED: Final = "Nothing was served or deleted"
 _OR_EMPTY: Final = "To join as a new node, start it with an empty disk"
 _LOST_VOTERS: Final = (
-    'If the store\'s voters are lost, see "When the voters are lost" in docs/changing-ring.md'
+    'If the store\'s voters are lost, see "When the voters are lost" in '
+    "docs/add-ons/changing-ring.md"
 )
 
 
