@@ -166,11 +166,12 @@ async def open_node(
 
     ``copy(peer, ranges)`` must get all keys in ``ranges`` from the :class:`Peer` and store them
     durably, without overwriting newer versions. A ``copy`` that raises is called again, with
-    another source if there is one. A ``copy`` that is no longer needed keeps running beside the
-    next call. ``delete(ranges)`` is called when the keys in ``ranges`` belong to other nodes, and
-    never beside a ``copy``. Only the end of the block cancels a ``copy``, and the end of the block
-    waits for a ``delete``. An idle node that is cut off from the voters also calls ``copy`` for a
-    single token, to learn a peer's stamp.
+    another source if there is one. A ``copy`` that is no longer needed is cancelled, unless you
+    give a ``delete``: then it runs beside the next call until its next ``peer.answered`` raises.
+    ``delete(ranges)`` is called when the keys in ``ranges`` belong to other nodes, and never
+    beside a ``copy``. The end of the block cancels a ``copy``, and waits for a ``delete``.
+    An idle node that is cut off from the voters also calls ``copy`` for a single token, to learn
+    a peer's stamp.
 
     ``save_label(text)`` must store a text durably with the data, and ``load_label()`` must read the
     text from there each time, or return None. ``load_label`` is called after each answer, so the
