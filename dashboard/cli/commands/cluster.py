@@ -113,7 +113,8 @@ def init(
         Literal["auto", "multicast", "unicast"] | None,
         typer.Option(
             "--stream", envvar="TREX_STREAM",
-            help="How listeners get the stream (default: auto).",
+            help="How listeners get the stream: multicast (UDP), unicast (TCP), or auto (default), "
+            "which uses unicast while multicast does not arrive.",
         ),
     ] = None,
     format_: Annotated[
