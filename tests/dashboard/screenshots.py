@@ -66,8 +66,19 @@ async def replayed(
             save(app, name)
 
 
+async def change_leader(stage: Stage) -> None:
+    """Fill the timeline. In its middle the leader is killed, and later it returns as a follower."""
+    await anyio.sleep(LIVE_S / 2)
+    killed = await stage.leader()
+    stage.cluster.voter(killed).kill()
+    await anyio.sleep(LIVE_S / 6)
+    stage.cluster.start_voter(killed)
+    await stage.caught_up(killed)
+    await anyio.sleep(LIVE_S / 3)
+
+
 async def live() -> None:
-    """Five healthy voters under light load, and a ring of six members in three zones."""
+    """Five voters under light load that change their leader, and six members in three zones."""
     with (
         tempfile.TemporaryDirectory(prefix="trex-record-") as folder,
         LocalCluster(Path(folder), name="harbour") as cluster,
@@ -83,13 +94,14 @@ async def live() -> None:
             anyio.create_task_group() as tasks,
         ):
             await client.put("ring/tokens_per_weight", "4")
-            tasks.start_soon(Stage(cluster, client).writing)
+            stage = Stage(cluster, client)
+            tasks.start_soon(stage.writing)
             async with app.run_test(size=(110, 30)) as pilot:
                 for number, zone in enumerate("abcabc", 1):
-                    await anyio.sleep(LIVE_S / 6)
                     await client.join(
                         f"server-{number}", zone=zone, address=f"10.0.0.{number}:9000"
                     )
+                await change_leader(stage)
                 await settle(app, pilot)
                 found = verdict(app.view)
                 assert found.state == "healthy", f"use an idle machine: {found.words}"
