@@ -51,8 +51,8 @@ def run_block(block: str, cwd: Path, **environment: str) -> str:
 def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) -> str:
     """Type the README's example in its two terminals, and return what the program has printed. The
     example's servers get the ports from ``first_port`` on."""
-    (cwd / "engine.py").write_text(blocks("python", readme)[0])
     start, program, change, stop = blocks("sh", readme)[2:]
+    (cwd / program.split()[-1]).write_text(blocks("python", readme)[0])
     start = start.replace("800$id", f"$(({first_port - 1} + id))")
     # A user takes some seconds to save the program.
     count_up = '.venv/bin/trex members list --json | grep -oE \'"state": ?"up"\' | wc -l'
