@@ -95,8 +95,8 @@ def test_a_group_that_fails_hides_no_other_and_decides_the_exit_code(pair, tmp_p
 def test_each_group_has_its_own_credentials(pair, tmp_path, monkeypatch):
     for at, group in enumerate(pair):
         shutil.move(group.credentials(), tmp_path / str(at))
-    assert trex("status").code == 0, "with those of the voters"
-    assert trex("upgrade").code == 1
+    assert trex("status").code == trex("upgrade").code == 0, "with those of the voters"
+    assert trex("snapshot", "save", "refused").code == 1
     monkeypatch.setenv("TREX_CREDENTIALS", "0:1")
     assert trex("upgrade").code == trex("snapshot", "save", "set").code == 0
     monkeypatch.setenv("TREX_CREDENTIALS", "0")
