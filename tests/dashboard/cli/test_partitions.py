@@ -204,7 +204,7 @@ def test_a_worker_that_is_cut_off_kills_its_commands_and_joins_again(cluster, gr
 
 def test_a_worker_that_loses_its_lease_while_it_leaves_kills_an_overdue_command(group):
     impatient = (
-        "from trex_paxos.dashboard.cli.wrapper import partition_keeper as keeper; "
+        "from trex_paxos.partitions.cli import partition_keeper as keeper; "
         "keeper.STOP_S = 0; from trex_paxos.commands import trex; trex()"
     )
     options = ("--count", "1", "--ttl", "12", "--kill-after", "inf")
