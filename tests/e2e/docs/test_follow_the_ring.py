@@ -271,7 +271,7 @@ ROWS = {
     "you run `trex members drain app-3`": drained_machine_restarts,
     "a worker dies": worker_dies,
     "all workers hang": workers_hang,
-    "a machine returns from a pause or a cut": machine_returns,
+    "a machine returns from a pause or a network partition": machine_returns,
     "two thirds of the machines are silent or failing": most_machines_are_silent,
     "a machine dies": machine_dies,
     "the voters go away": voters_go_away_and_a_machine_starts,
