@@ -11,7 +11,6 @@ from multiprocessing.connection import Connection
 
 import msgspec
 import uvloop
-from trex_paxos.engine import EngineVoter, SqliteStorage, format_storage, open_engine
 
 from benchmarks.engine.network import TcpNetwork
 from benchmarks.engine.work import (
@@ -24,6 +23,7 @@ from benchmarks.engine.work import (
     Layout,
     command_of,
 )
+from trex_paxos.engine import EngineVoter, SqliteStorage, format_storage, open_engine
 
 LARGE_VALUE = b"x" * (64 << 10)
 
