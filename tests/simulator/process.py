@@ -79,6 +79,7 @@ def machines_of(world: World) -> Iterator[None]:
 class NoTls:
     """As ``Credentials``."""
 
+    still_shown = due_issuer = None
     client = None
     folder = Path("simulated")
     until_s = authority_until_s = 1 << 40
