@@ -169,7 +169,7 @@ def pause_after(took_s: float) -> float:
 def shown_state(member: Member) -> str:
     """The state to show for ``member``: the status of a data store's node (such as "current" or
     "returning"), or the state of any other member (such as "up"). A standby is no fault."""
-    if condition_of(member).why == "standby":
+    if member.state == "down" and condition_of(member).why == "standby":
         return "standby"
     return status_of(member) if member.node else member.state
 
