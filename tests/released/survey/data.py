@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from tests.released.survey import agent
 from tests.released.survey.session import PATIENT_S, Session
 from tests.waiting import until
 
@@ -37,6 +38,7 @@ def lines(checkout: Path) -> set[str]:
         _rules(session)
         _lacking_keys(session, cluster)
         _credentials(session)
+        agent.tour(session, cluster)
     return session.lines
 
 

@@ -103,12 +103,8 @@ def _render(session: Session, cluster: Any, web: Port) -> None:
     template.write_text(TEMPLATE)
     source = "--via", f"http://{web.address}", "--deadline", str(PATIENT_S)
     target = "--to", template.with_suffix(".conf"), "--check", f"env > '{printed}'"
-    child = cluster.start("render", "dashboard.cli", "render", template, "--once", *source, *target)
-    if code := child.wait(2 * PATIENT_S):
-        session.problem(f"trex render: exit code {code}", child.output)
-        return
-    session.lines.add("exit-code trex render 0")
-    session.add_child_variables("render", printed.read_text())
+    if session.run(cluster, "render", template, "--once", *source, *target):
+        session.add_child_variables("render", printed.read_text())
 
 
 def _listeners(session: Session) -> None:

@@ -116,16 +116,25 @@ class Session:
     def ports(self, command: str, *flags: str) -> dict[str, Port]:
         """A free port for each of these ``flags`` that ``command`` has."""
         program = command.partition(" ")[0]
-        found = {}
-        for flag in flags:
-            if self.has(command, flag):
-                # While this socket is bound, the kernel picks its port for no other.
-                reserved = socket.socket()
-                reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                reserved.bind(("127.0.0.1", 0))
-                self._reserved.append(reserved)
-                found[flag] = Port(f"{program} {flag}", reserved.getsockname()[1])
-        return found
+        return {flag: self.port(f"{program} {flag}") for flag in flags if self.has(command, flag)}
+
+    def port(self, name: str) -> Port:
+        """A free port."""
+        # While this socket is bound, the kernel picks its port for no other.
+        reserved = socket.socket()
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        self._reserved.append(reserved)
+        return Port(name, reserved.getsockname()[1])
+
+    def run(self, cluster: Any, command: str, *arguments: str | Path) -> bool:
+        """Run ``trex COMMAND``, which has no JSON, to its end. True if it has succeeded."""
+        child = cluster.start(command, "dashboard.cli", *command.split(), *arguments)
+        if code := child.wait(2 * PATIENT_S):
+            self.problem(f"trex {command}: exit code {code}", child.output)
+            return False
+        self.lines.add(f"exit-code trex {command} 0")
+        return True
 
     def trex(
         self, command: str, arguments: str = "", *, code: int | None = 0, keep: bool = True

@@ -1,0 +1,91 @@
+"""A tour of the agent: each key of its file, its commands and its port."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from tests.released.survey import ports
+from tests.released.survey.session import PATIENT_S, Session
+from tests.waiting import until
+
+FILE = """
+http = "{http}"
+store = "agent-store"
+name = "agent-${{HOSTNAME}}"
+
+[members.web]
+id = "agent/web"
+ring = "agent"
+address = "{http}"
+zone = "a"
+weight = 2
+attribute = {{ rack = "r1" }}
+ttl = "600s"
+check = "http://{http}/livez"
+check_interval = "200ms"
+check_timeout = "60s"
+check_failures = 5
+grace = "2m"
+linger = 0
+
+[members.primary]
+id = "agent/primary"
+token = [7]
+ttl = 600
+check_command = "true"
+strict = true
+linger = 0
+
+[files.all]
+template = "agent.j2"
+to = "agent.conf"
+check = 'test -s "$TREX_FILE"'
+then = "touch agent.reloaded"
+allow_empty = true
+var = {{ site = "paris" }}
+pause = "10ms"
+deadline = "60s"
+"""
+"""Has each key of the agent's file. The agent refuses a key that it does not know."""
+TEMPLATE = """{{ var.site }} {{ keys("col").our }}
+{% for ring in rings() %}{% for each in serving(ring) %}{{ each.number }} {% endfor %}{% endfor %}
+"""
+"""Uses the names that templates have had since the agent exists, and fails if one is gone."""
+LATE_METRICS = (
+    "trex_history_oldest_slot",
+    "trex_store_size_bytes",
+    "trex_listener_age_seconds",
+    "trex_voter_heard_age_seconds",
+)
+
+
+def tour(session: Session, cluster: Any) -> None:
+    if not session.has("trex agent run"):
+        return
+    port = session.port("trex agent http")
+    file = Path("agent.toml").absolute()
+    file.write_text(FILE.format(http=port.address))
+    Path("agent.j2").write_text(TEMPLATE)
+    session.trex("ring create", "agent --prefix agent/", keep=False)
+    if not session.run(cluster, "agent check", file):
+        return
+    with tempfile.TemporaryDirectory() as folder:  # a socket's path has at most 107 bytes
+        run_dir = "--run-dir", folder
+        agent = cluster.start("agent", "dashboard.cli", "agent", "run", file, *run_dir)
+        until(Path("agent.reloaded").exists, PATIENT_S, explain=lambda: agent.output)
+        until(lambda: _states(session, folder) == {"up"}, PATIENT_S, explain=lambda: agent.output)
+        session.trex("agent status", f"--run-dir {folder}")
+        session.lines.update(line for line in ports.api(port) if f"route {port.name} GET" in line)
+        session.request(port, "GET /v1/ring/pick", "/v1/ring/pick?ring=agent&key=apple")
+        ports.monitor(session, port, LATE_METRICS)
+        session.run(cluster, "agent reload", *run_dir)
+        session.run(cluster, "agent unlist", "web", *run_dir)
+        session.run(cluster, "agent relist", "web", *run_dir)
+        session.lines.add(f"exit-code trex agent run {agent.terminate(PATIENT_S)}")
+
+
+def _states(session: Session, folder: str) -> set[str]:
+    status = session.trex("agent status", f"--run-dir {folder}", code=None, keep=False)
+    return {each["state"] for each in status["members"]} if status else set()
