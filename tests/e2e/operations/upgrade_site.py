@@ -1,7 +1,6 @@
-"""A cluster of 0.5.0 is upgraded, goes back and is upgraded again, by docs/upgrading.md.
+"""A cluster that is upgraded and taken back by the steps of docs/upgrading.md.
 
 Clients write all the time. Two listeners stay on 0.5.0: one in an application, one with a store.
-The test tells the versions apart by what they can do, because their version texts may be equal.
 """
 
 from __future__ import annotations
@@ -12,24 +11,28 @@ import re
 import shutil
 import subprocess
 import sys
-
-import pytest
+from contextlib import contextmanager
+from typing import NamedTuple
 
 from tests.command import Ran, patient
 from tests.e2e.fleet.clusters import status_of
 from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, run
-from tests.releases import SIXTH, check_out, environment_of
+from tests.releases import SEVENTH, SIXTH, check_out, environment_of
 from tests.waiting import until
-from trex_paxos import connect_blocking
-from trex_paxos.dashboard.health.evidence.evidence import holding_lease
+from trex_paxos import __version__, connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.sql.unix_socket import query_socket
 
-pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
 
-NEW: dict[str, str] = {}
-"""A version is the environment in which its programs run. This one needs none."""
+class Version(NamedTuple):
+    number: str
+    environment: dict[str, str]
+    """The variables with which a program runs the code of this version."""
+
+
+NEW = Version(__version__, {})
+COMMITS = {"0.5.0": SIXTH, "0.6.0": SEVENTH}
 TREX = "trex_paxos.dashboard.cli"
 WRITERS = ("old-writer", "new-writer")
 STORES = ("old-store", "moving-store")
@@ -97,6 +100,10 @@ anyio.run(main, *sys.argv[1:])
 """
 
 
+def released(number, folder):
+    return Version(number, environment_of(check_out(COMMITS[number], folder / number)))
+
+
 def up_to(slot, keys):
     """The rows of keys that were last written in ``slot`` or before."""
     return {(key, value, written) for key, value, written in keys if written <= slot}
@@ -107,14 +114,34 @@ def init_with(cluster, version):
     for name in ("authority", "credentials", *(f"voter-{each}" for each in cluster.voter_ids)):
         shutil.rmtree(cluster.directory / name)
     command = [sys.executable, "-P", "-c", INIT]
-    subprocess.run(command, cwd=cluster.directory, env=version, check=True, timeout=DEADLINE_S)
+    subprocess.run(
+        command, cwd=cluster.directory, env=version.environment, check=True, timeout=DEADLINE_S
+    )
+
+
+@contextmanager
+def site_of(number, folder):
+    """A site that the version ``number`` has made, with all its processes running."""
+    oldest = released("0.5.0", folder)
+    old = oldest if number == oldest.number else released(number, folder)
+    with LocalCluster(folder / "cluster", voters=3) as cluster:
+        init_with(cluster, old)
+        credentials = cluster.credentials()
+        with connect_blocking(cluster.config_path, credentials, deadline_s=DEADLINE_S) as admin:
+            site = Site(cluster, admin, old, oldest)
+            site.start()
+            yield site
 
 
 class Site:
     """The processes of a cluster, and what its operator does with them."""
 
-    def __init__(self, cluster, admin, old):
-        self.cluster, self.admin, self.old = cluster, admin, old
+    def __init__(self, cluster, admin, old, oldest):
+        self.cluster, self.admin = cluster, admin
+        self.old = old
+        """The version from which the cluster is upgraded."""
+        self.oldest = oldest
+        """The version of the listeners that are never upgraded."""
         self.tools = old
         """The version of the operator's `trex`."""
 
@@ -130,7 +157,7 @@ class Site:
             ran = self.run_new(*words)
             assert ran.code == 0, ran.err
             return ran.out
-        code, said = run(self.cluster, TREX, *words, extra=self.tools)
+        code, said = run(self.cluster, TREX, *words, extra=self.tools.environment)
         assert code == 0, said
         return said
 
@@ -142,6 +169,20 @@ class Site:
 
     # --- processes --------------------------------------------------------------------------
 
+    def start(self):
+        for voter in self.cluster.voter_ids:
+            self.start_voter(voter, self.old)
+        self.admin.put("colour", "red")
+        until(lambda: self.admin.status(1).level == 9, DEADLINE_S)
+        for name, version in zip(WRITERS, (self.old, NEW), strict=True):
+            self.start_program(name, WRITER, version, name)
+        self.start_application()
+        for name, version in zip(STORES, (self.oldest, self.old), strict=True):
+            self.start_store(name, version)
+        self.start_worker(self.old)
+        self.until_more_writes()
+        self.check_all()
+
     def stop(self, name):
         child = self.cluster.children[name]
         assert child.running, child.output
@@ -152,30 +193,37 @@ class Site:
         folder.mkdir(exist_ok=True)
         module = name.replace("-", "_")
         (folder / f"{module}.py").write_text(text)
-        path = os.pathsep.join([str(folder), *version.values()])
+        path = os.pathsep.join([str(folder), *version.environment.values()])
         return self.cluster.start(name, module, *arguments, extra={"PYTHONPATH": path})
 
     def start_application(self):
         arguments = self.cluster.directory / "application", self.cluster.credentials("listener")
-        child = self.start_program("application", APPLICATION, self.old, *arguments)
+        child = self.start_program("application", APPLICATION, self.oldest, *arguments)
         child.wait_for_line("^application runs", DEADLINE_S)
 
     def start_voter(self, voter, version):
         words = "trex_paxos.voters", "run", "--id", str(voter)
-        return self.cluster.start(f"voter-{voter}", *words, extra=version)
+        return self.cluster.start(f"voter-{voter}", *words, extra=version.environment)
 
     def start_store(self, name, version):
         folder = self.cluster.directory / name
         (folder / "status.json").unlink(missing_ok=True)
         words = "trex_paxos.listeners", "run", "--name", name, "--dir", folder
-        child = self.cluster.start(name, *words, extra=version)
+        child = self.cluster.start(name, *words, extra=version.environment)
         child.wait_for_line(r"listener\.ready", DEADLINE_S)
-        status = until(lambda: status_of(self.cluster, name))
-        assert ("age_s" in status) == (version is NEW), f"{name} runs the wrong version"
+        until(lambda: status_of(self.cluster, name))
+        until(lambda: self.versions_of_listener(name) == {version.number}, DEADLINE_S)
+
+    def versions_of_listener(self, name):
+        ran = self.run_new("listeners", "--json")
+        return {row["version"] for row in (ran.rows if ran.out else ()) if row["name"] == name}
+
+    def start_trex(self, name, version, *words):
+        return self.cluster.start(name, TREX, *words, extra=version.environment)
 
     def start_worker(self, version):
         words = "partitions", "run", "jobs", "--count", "2", "--name", "worker"
-        self.cluster.start("worker", TREX, *words, "--", "sleep", "900", extra=version)
+        self.start_trex("worker", version, *words, "--", "sleep", "900")
         until(self.worker_has_all, DEADLINE_S)
 
     def worker_has_all(self):
@@ -188,8 +236,7 @@ class Site:
 
     def hold(self, member, *options):
         """Start the process that holds ``member``, and wait until the member is up."""
-        words = "members", "join", member, "--keep", *options
-        self.cluster.start(member, TREX, *words, extra=self.tools)
+        self.start_trex(member, self.tools, "members", "join", member, "--keep", *options)
         self.until_state(member, "up")
 
     # --- what must hold ---------------------------------------------------------------------
@@ -273,7 +320,7 @@ class Site:
             self.until_more_writes()
             self.start_voter(voter, version).wait_for_line(r"voter\.ready", DEADLINE_S)
             self.until_no_problem()
-            assert self.admin.status(voter).keeps_members == (version is NEW)
+            assert self.admin.status(voter).version == version.number
 
     def upgrade(self):
         self.until_no_problem()
@@ -309,45 +356,6 @@ class Site:
         return [row["epoch"] for row in self.rows("keys", "show") if row["ring"] == "stream"]
 
 
-def start_on_0_5_0(site):
-    for voter in site.cluster.voter_ids:
-        site.start_voter(voter, site.old)
-    site.admin.put("colour", "red")
-    until(lambda: site.admin.status(1).level == 9, DEADLINE_S)
-    for name, version in zip(WRITERS, (site.old, NEW), strict=True):
-        site.start_program(name, WRITER, version, name)
-    site.start_application()
-    for name in STORES:
-        site.start_store(name, site.old)
-    site.start_worker(site.old)
-    site.until_more_writes()
-    site.check_all()
-
-
-def fail_a_check_and_recover(site):
-    sign = site.cluster.directory / "serves"
-    sign.touch()
-    site.hold("checked", "--check-command", f"test -e '{sign}'", *GRACE)
-    sign.unlink()
-    site.until_state("checked", "down")
-    site.check_all()
-    sign.touch()
-    site.until_state("checked", "up")
-
-
-def drain_and_stop_a_member(site):
-    site.hold("drained", *GRACE)
-    site.trex("members", "drain", "drained")
-    site.stop("drained")
-    assert site.state_of("drained") == "draining"
-
-
-def let_a_grace_time_end(site):
-    site.hold("brief", "--grace", "1s", "--linger", "0")
-    site.stop("brief")
-    site.until_state("brief", None)
-
-
 def admit_a_machine_of_another_authority(site):
     """Returns the machine's credentials."""
     issuer, bundle = Issuer(), site.cluster.directory / "company.pem"
@@ -376,73 +384,3 @@ def assert_refused(site, credentials, why):
     ran = patient("config", "put", "colour", "red", *options, until=lambda ran: why in ran.err)
     assert ran.code != 0
     assert why in ran.err
-
-
-def take_a_member_back(site, member):
-    """The rollback of docs/ring.md, to a program without a check and a grace time."""
-    site.stop(member)
-    site.trex("members", "leave", member)
-    site.hold(member)
-
-
-def test_a_cluster_of_0_5_0_is_upgraded_goes_back_and_is_upgraded_again(tmp_path, monkeypatch):
-    monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
-    old = environment_of(check_out(SIXTH, tmp_path / "release"))
-    with LocalCluster(tmp_path / "cluster", voters=3) as cluster:
-        init_with(cluster, old)
-        credentials = cluster.credentials()
-        with connect_blocking(cluster.config_path, credentials, deadline_s=DEADLINE_S) as admin:
-            tell_the_story(Site(cluster, admin, old))
-
-
-def tell_the_story(site):
-    start_on_0_5_0(site)
-    joined = site.admin.member("application")
-    (first_key,) = site.stream_keys()
-
-    site.upgrade()
-    fail_a_check_and_recover(site)
-    drain_and_stop_a_member(site)
-    site.hold("crashing", "--ttl", "3", *GRACE)
-    machine = admit_a_machine_of_another_authority(site)
-    revoked = issue_and_revoke(site, "stolen")
-    site.rotate_one_step()
-    site.rotate_one_step()
-    site.check_all()
-
-    site.go_back()
-    assert site.state_of("checked") == "up"
-    take_a_member_back(site, "checked")
-    assert_refused(site, revoked, "was revoked")
-    # Voters of 0.5.0 know neither rules nor grace times.
-    assert_refused(site, machine, "it runs TRex 0.5.0 or older")
-    lease = holding_lease(site.admin.member("crashing"))
-    site.cluster.children["crashing"].kill()
-    until(lambda: site.admin.lease_info(lease) is None, DEADLINE_S)
-    assert site.state_of("crashing") == "up"
-
-    site.upgrade()
-    site.until_state("crashing", "down")
-    assert site.put_as(machine).code == 0
-    assert_refused(site, revoked, "was revoked")
-    let_a_grace_time_end(site)
-    site.rotate_one_step()
-    assert site.stream_keys() == [first_key + 1]
-    site.check_all()
-    assert site.admin.member("application") == joined, "the application has lost its lease"
-
-    site.stop("application")
-    site.start_application()
-    site.stop("old-store")
-    site.start_store("old-store", site.old)
-    site.until_more_writes()
-    for name in WRITERS:
-        site.stop(name)
-    site.stop_worker()
-    site.check_all()
-    assert {each.id: each.state for each in site.admin.members()} == {
-        "application": "up",
-        "checked": "up",
-        "crashing": "down",
-        "drained": "draining",
-    }
