@@ -7,7 +7,7 @@ request, a new listener stores the whole state, and a voter is replaced. The exi
 was an election that nobody asked for, or if a node ended.
 
 A timer in each voter's event loop measures how long it cannot run. ``turn_ms`` is the longest such
-time on the wall clock, and ``turn_cpu_ms`` in processor time of the loop's thread. On a busy
+time on the wall clock, and ``turn_cpu_ms`` in CPU time of the loop's thread. On a busy
 machine only the second is meaningful, but it leaves out waits for the disk and for the voter's
 other threads. The ratios are those times by the heartbeat interval. ``--steps`` prints each step.
 """
@@ -344,7 +344,7 @@ def peak_mib(child: Child) -> int:
 
 
 def longest(output: str, since_s: float, until_s: float) -> tuple[float, float]:
-    """The longest wall and processor time, in seconds, of the turns that ended in that period."""
+    """The longest wall and CPU time, in seconds, of the turns that ended in that period."""
     turns = [tuple(map(float, found)) for found in _TURN.findall(output)]
     within = [(0.0, 0.0), *(turn[1:] for turn in turns if since_s <= turn[0] < until_s)]
     return max(wall for wall, _ in within), max(cpu for _, cpu in within)

@@ -1,4 +1,4 @@
-"""Other processes on Linux: their processor time and memory, and on which processor they run."""
+"""Other processes on Linux: their CPU time and memory, and on which processor they run."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def tree(pid: int) -> list[int]:
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Processor time that these processes have used, in seconds."""
+    """CPU time that these processes have used, in seconds."""
     used, clock = 0.0, ctypes.c_int()
     for pid in pids:
         if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):

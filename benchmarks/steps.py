@@ -1,4 +1,4 @@
-"""Where the processor time of one write goes: at the leader, a follower, the client, a listener.
+"""Where the CPU time of one write goes: at the leader, a follower, the client, a listener.
 
 Five voters and a listener with a store run under the load of ``benchmarks.peers``. Each process
 samples its own stack, and charges the time to the innermost function that STEPS names. Prints a

@@ -7,7 +7,7 @@ watchers of five etcd servers. Printed are
 
 - the time from a write's acknowledgment to its being applied, over all listeners (p50, p99; below
   zero: the listener had it first), and at the last of them (median over the writes);
-- processor time for each write: of the voting processes, and of their archives, which carry the
+- CPU time for each write: of the voting processes, and of their archives, which carry the
   stream where there is no multicast. On this one machine the kernel bills the voters for delivering
   multicast to each listener; a network does not;
 - what the voting processes use without writes (ticks, heartbeats, the listeners' reports),

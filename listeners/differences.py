@@ -25,7 +25,7 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.logs import log_event
 
 REST_RATIO: Final = 50
-"""Pause after hashing the state, as a multiple of the processor time that hashing took."""
+"""Pause after hashing the state, as a multiple of the CPU time that hashing took."""
 
 _log = logging.getLogger("trex.listener")
 
@@ -104,7 +104,7 @@ class Differences:
 
 def _hash_of(capture: Capture) -> tuple[tuple[int, StateBasis], float]:
     """Hash the captured state. Returns the hash with its basis (the terms on which two hashes can
-    be compared), and the processor time that hashing took. Whether a state can be encoded may
+    be compared), and the CPU time that hashing took. Whether a state can be encoded may
     depend on this host's memory."""
     began_s, state = time.thread_time(), StateHash(capture.sessions, capture.machine)
     try:

@@ -1,7 +1,7 @@
 """What seals and signatures cost: µs for each datagram, tip and slot, and times the bare cipher.
 
 Run: ``python -m benchmarks.core.crypto``. Prints one JSON line for each figure: the median of
-processor time, and its ratio to the floor measured in the same run, on the same bytes and with
+CPU time, and its ratio to the floor measured in the same run, on the same bytes and with
 nothing around it: the bare cipher, or a signature of OpenSSL (TRex signs with libsodium, which
 takes about half).
 """
@@ -32,7 +32,7 @@ ROUNDS = 7
 
 
 def us_each(prepare: Callable[[], Callable[[], object]], times: int = TIMES) -> float:
-    """Median over rounds of the processor time of one call of what ``prepare`` gives, in µs."""
+    """Median over rounds of the CPU time of one call of what ``prepare`` gives, in µs."""
     rounds = []
     for _ in range(ROUNDS):
         run = prepare()

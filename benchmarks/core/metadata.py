@@ -6,7 +6,7 @@ Prints JSON lines. Each time is the shortest of several rounds, as whatever else
 only adds to it, and has its ratio to what it is compared with in the same run: a command to the
 cheapest one, a change of the ring to building the ring whole, what moves to the least that has to
 move, and a snapshot to a plain file of as many bytes. Commands and the ring are measured in
-processor time.
+CPU time.
 """
 
 from __future__ import annotations

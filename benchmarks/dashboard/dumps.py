@@ -2,7 +2,7 @@
 
     python -m benchmarks.dashboard.dumps [COUNT ...]
 
-The time is processor time, so other programs disturb it little.
+The time is CPU time, so other programs disturb it little.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """What the dashboard's tab Keys costs at 200,000 keys, as a ratio to 2,000 keys.
 
 The tab runs at 120 x 40 without a terminal or a store. For each shape of the keys and each action,
-it prints the median processor time until the screen is drawn again, in milliseconds. For a letter
+it prints the median CPU time until the screen is drawn again, in milliseconds. For a letter
 of the filter that includes the whole search, which is done in steps between which keys are read.
 
     python -m benchmarks.dashboard.keys [--rounds 15]

@@ -1,4 +1,4 @@
-"""Processor time of the everyday ``trex`` commands, as a multiple of a bare Python start.
+"""CPU time of the everyday ``trex`` commands, as a multiple of a bare Python start.
 
     python -m benchmarks.dashboard.start [--runs 15] [--trex PATH] [--terminal] [NAME ...]
 

@@ -2,7 +2,7 @@
 
 One voter writes its log, longer each time. Then a listener with an empty store begins in each of
 the two ways, in turn. Prints one JSON line for each: seconds until it is ready, until SQL on the
-state answers, and until SQL on ``commits`` does; and the processor time of its process. Before that
+state answers, and until SQL on ``commits`` does; and the CPU time of its process. Before that
 the voter is killed, and a line shows how soon after its start it serves.
 
     .venv/bin/python -m benchmarks.listeners.cold [--slots 20000 100000] [--rounds 2]

@@ -1,4 +1,4 @@
-"""The processor time of `BlockingListener.pick` in a program's thread, beside uhashring's
+"""The CPU time of `BlockingListener.pick` in a program's thread, beside uhashring's
 `get_node` in the same run.
 
     python -m benchmarks.listeners.pick [--members 300] [--turns 15]
@@ -28,7 +28,7 @@ KEYS = [f"user:{number}" for number in range(10_000)]
 
 
 def pick_us(listener: BlockingListener, keys: Sequence[str]) -> float:
-    """The mean processor time of a pick."""
+    """The mean CPU time of a pick."""
     began_ns = time.thread_time_ns()
     for key in keys:
         listener.pick(key, ring="app")
@@ -36,7 +36,7 @@ def pick_us(listener: BlockingListener, keys: Sequence[str]) -> float:
 
 
 def get_node_us(peer: HashRing) -> float:
-    """The mean processor time of uhashring's lookup."""
+    """The mean CPU time of uhashring's lookup."""
     began_ns = time.thread_time_ns()
     for key in KEYS:
         peer.get_node(key)

@@ -55,7 +55,7 @@ class InSqlite:
 
 
 def best_ns(plain: object, local: object, method: str, calls: int) -> tuple[float, float]:
-    """The shortest processor time of a call at each, measured in turns."""
+    """The shortest CPU time of a call at each, measured in turns."""
     timer_of = partial(timeit.Timer, f"it.{method}('ann')", timer=time.process_time)
     timers = [timer_of(globals={"it": it}) for it in (plain, local)]
     rounds = [[timer.timeit(calls) / calls * 1e9 for timer in timers] for _ in range(ROUNDS)]

@@ -5,7 +5,7 @@ reads once in ``--every`` seconds on average (0: without pause). A barrier asks 
 one voter shows the load on each. Meanwhile a new listener starts, and must catch up and subscribe.
 
 Each case prints one JSON line: barriers a second and their times, the readers that passed none,
-the processor time of the archive and the voting process beyond their idle time, the archive's open
+the CPU time of the archive and the voting process beyond their idle time, the archive's open
 files and memory, and the seconds until the new listener was ready and had subscribed (null: never).
 
     python -m benchmarks.listeners.readers [--readers 100 1000] [--every 1] [--seconds 10]

@@ -3,7 +3,7 @@
     python -m benchmarks.listeners.routing [--tries 3]
 
 Prints JSON lines: for 300 members of 384 tokens in each ring, for 3,000 of 64, and the ratio of the
-two. The two take turns. Times are processor times, and each figure is a median. Needs Linux.
+two. The two take turns. Times are CPU times, and each figure is a median. Needs Linux.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ part of a start until Python has imported the program.
 PATH. `apt-get download serf && dpkg -x serf_*.deb serf` puts Debian's into ``serf/usr/bin``, and
 starts no service. The traffic is that of the whole machine's loopback, so keep the machine quiet.
 
-``costs``, only if asked for: the processor time of a death, a return, a join and a removal in rings
+``costs``, only if asked for: the CPU time of a death, a return, a join and a removal in rings
 of ``--sizes``, and its ratio to that in the first ring.
 
 ``storms``, only if asked for: 1,000 nodes start at once, lose their leader, lose all voters, and

@@ -1,4 +1,4 @@
-"""The processor time of a death, a return, a join and a removal, in rings of several sizes.
+"""The CPU time of a death, a return, a join and a removal, in rings of several sizes.
 
 Three nodes really run: the runner of plans and a bystander, each in its own process, and the node
 that joins, returns and is removed, in this one. That one is in another zone, so the bystander has
@@ -43,7 +43,7 @@ QUIET_SHARE = 0.02
 
 
 class Meter:
-    """The processor time of groups of processes, without what they use while they are idle."""
+    """The CPU time of groups of processes, without what they use while they are idle."""
 
     def __init__(self, groups: dict[str, list[int]]) -> None:
         self._groups = groups

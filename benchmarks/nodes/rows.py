@@ -1,4 +1,4 @@
-"""Nodes that are only rows at the voters, on long leases. So a ring of any size costs no processor
+"""Nodes that are only rows at the voters, on long leases. So a ring of any size costs no CPU
 time while nothing changes. One client sends what the voters would get from these nodes."""
 
 from __future__ import annotations

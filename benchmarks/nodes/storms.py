@@ -79,7 +79,7 @@ def join_singly(fleet: Fleet, count: int) -> float:
 
 
 def used_s(pids: list[int]) -> dict[int, float]:
-    """The processor time of each of ``pids``."""
+    """The CPU time of each of ``pids``."""
     return {pid: cpu_s([pid]) for pid in pids}
 
 

@@ -1,4 +1,4 @@
-"""TRex beside etcd and ZooKeeper: commits a second, latency, processor time, failover.
+"""TRex beside etcd and ZooKeeper: commits a second, latency, CPU time, failover.
 
     just bench-peers [--clients 1 16 64 256] [--shared 64 256] [--rounds 3] [--tls] [--out FOLDER]
     just bench-peers --only endpoint [--short] [--rows calls bulk kubernetes spread] [--crowd 200]

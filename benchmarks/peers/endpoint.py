@@ -155,14 +155,14 @@ def _parts(system: System) -> dict[str, list[int]]:
 
 
 def _timed(work: Callable[[], Row], parts: Mapping[str, list[int]]) -> Row:
-    """The result of ``work``, with the processor time of each part."""
+    """The result of ``work``, with the CPU time of each part."""
     before = {part: cpu_s(pids) for part, pids in parts.items()}
     found = work()
     return found | {f"{part}_s": cpu_s(pids) - before[part] for part, pids in parts.items()}
 
 
 def job(system: System, what: str, amount: int) -> Row:
-    """Do one of ``JOBS``: the processor time until the stores have all, and the memory then."""
+    """Do one of ``JOBS``: the CPU time until the stores have all, and the memory then."""
     places = system.endpoints(all_of_them=True)
     with ExitStack() as opened:
         load = Load(system, (what, places, amount), opened)

@@ -33,7 +33,7 @@ def _time_ms(turn: Row, _: Row) -> float:
 
 
 def _cost_us(unit: str, *, is_net: bool = False) -> Figure:
-    """The servers' processor time for each ``unit``; ``is_net``: beyond that of the other load."""
+    """The servers' CPU time for each ``unit``; ``is_net``: beyond that of the other load."""
 
     def cost(turn: Row, other: Row) -> float:
         anyway_s = other["servers_s"] if is_net else 0.0
@@ -188,7 +188,7 @@ def _crowd(turns: Turns) -> list[str]:
 
 
 def endpoint_tables(rows: list[Row]) -> str:
-    """The ratios with their aims, and where the processor time goes. TRex's servers are its voters
+    """The ratios with their aims, and where the CPU time goes. TRex's servers are its voters
     with their archives."""
     turns: Turns = defaultdict(list)
     notes = []

@@ -72,7 +72,7 @@ class Load:
         return json.loads(self._line())
 
     def measure(self) -> Row:
-        """A turn; with the memory of a server, and the processor time of a write in all turns."""
+        """A turn; with the memory of a server, and the CPU time of a write in all turns."""
         servers, own = self._system.pids(), [self.pid]
         server_s, client_s = cpu_s(servers), cpu_s(own)
         found: Row = self.turn()

@@ -17,8 +17,8 @@ SHOWN_S = 0.005
 
 
 def main() -> None:
-    """Run ``trex-voter``, and print the end, duration and processor time of each long turn. The
-    line ``threads`` has the processor time of all threads, which may have held the interpreter."""
+    """Run ``trex-voter``, and print the end, duration and CPU time of each long turn. The
+    line ``threads`` has the CPU time of all threads, which may have held the interpreter."""
     start = Voter.start
 
     def probe(before_s: float, cpu_before_s: float, all_before_s: float) -> None:

@@ -10,7 +10,7 @@ pause     while all voters write snapshots: the longest wait of a call, the whol
           peak of memory against what its live objects take, that of its other processes
           together, the longest turn of a loop, elections
 query     a query at a read replica against the plain method
-replicas  the voters' processor time for a call with 200 read replicas against one
+replicas  the voters' CPU time for a call with 200 read replicas against one
 
 Each cluster has three voters. The cases take short turns, and a ratio is the median over the
 rounds. `load` is the machine's load average, which includes this benchmark.
@@ -106,7 +106,7 @@ class Running(NamedTuple):
 
     async def snapshots(self) -> dict[str, float]:
         """Have all voters write a snapshot, beside one caller. Returns the longest time that a call
-        took, the whole time, and the processor time of a voter."""
+        took, the whole time, and the CPU time of a voter."""
         voters, waits = [self.cluster.voter(it).pid for it in self.cluster.voter_ids], []
 
         async def caller() -> None:
@@ -129,7 +129,7 @@ class Running(NamedTuple):
     async def turn(
         self, call: Callable[[int], Awaitable[None]], callers: int, seconds: float
     ) -> dict[str, float]:
-        """Have each caller make one call after another. Returns the rate, and the processor time
+        """Have each caller make one call after another. Returns the rate, and the CPU time
         for a call."""
         voters = [self.cluster.voter(voter).pid for voter in self.cluster.voter_ids]
         began_s, voters_s, own_s, count = time.monotonic(), cpu_s(voters), time.process_time(), 0

@@ -4,11 +4,11 @@
 
 move    a bucket of 50 MB moves while callers write to other buckets of both groups: once as large
         values, once as a million small objects. The exit code is 1 if there was an election
-groups  the processor time of the busiest leader for a call, with 1, 2 and 4 groups
+groups  the CPU time of the busiest leader for a call, with 1, 2 and 4 groups
 keys    one sharded group against the same class without keys
 
 Each group has three voters. Of a voter's longest turn, `turn_ms` is the time on the wall clock,
-`turn_cpu_ms` the processor time of the loop, and `turn_threads_ms` that of all its threads. On a
+`turn_cpu_ms` the CPU time of the loop, and `turn_threads_ms` that of all its threads. On a
 busy machine only the last two are meaningful. Ratios are medians, as in benchmarks.voters.service.
 """
 
@@ -128,7 +128,7 @@ class RunningGroups(NamedTuple):
                 group.start_soon(caller)
 
     async def turn(self, callers: int, count: int, *, in_turn: bool) -> dict[str, float]:
-        """Make ``count`` calls, evenly over the buckets. Returns the processor time for a call.
+        """Make ``count`` calls, evenly over the buckets. Returns the CPU time for a call.
 
         With ``in_turn`` all callers call one group after the other, and a leader's time counts only
         meanwhile. Each group then has the load of a single one, as on a machine of its own."""

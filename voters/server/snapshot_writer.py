@@ -34,7 +34,7 @@ from trex_paxos.voters.storage.snapshots import Snapshots
 CAPTURES_MAX: Final = 4
 """Maximum number of captured states waiting to be written. The oldest are skipped."""
 SMALL_S: Final = 0.005
-"""A snapshot that needs less processor time than this, in seconds, causes no pause and no rest."""
+"""A snapshot that needs less CPU time than this, in seconds, causes no pause and no rest."""
 SMALL_TRIAL_S: Final = 0.25
 """Up to this many seconds of a snapshot's verification in other processes cause no rest: a busy
 machine may need that long for any state.

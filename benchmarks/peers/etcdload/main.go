@@ -233,5 +233,5 @@ func main() {
 	default:
 		failover(endpoints, fraction(a[3]), fraction(a[4]))
 	}
-	io.Copy(io.Discard, os.Stdin) // its processor time is read first
+	io.Copy(io.Discard, os.Stdin) // its CPU time is read first
 }

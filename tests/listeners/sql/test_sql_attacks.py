@@ -51,7 +51,7 @@ from trex_paxos.listeners.sql.unix_socket import (
 NAP_S = 90
 LET_GO_S = 120
 """How long a query that was given up may keep what it took: a call of the engine that cannot be
-interrupted has seconds of processor time, of a machine that the whole suite shares."""
+interrupted has seconds of CPU time, of a machine that the whole suite shares."""
 ATTACK_MS = 400
 NOBODY = 65_534
 ENDLESS = "SELECT sum(range) FROM range(100_000_000_000_000_000)"

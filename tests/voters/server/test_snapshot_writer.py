@@ -30,7 +30,7 @@ EVERY = 10
 
 @pytest.fixture
 def clock(monkeypatch):
-    """Each piece of a snapshot takes a millisecond of processor time; no other time passes."""
+    """Each piece of a snapshot takes a millisecond of CPU time; no other time passes."""
     made = Mock(thread_time=itertools.count(0, 0.001).__next__, monotonic=Mock(return_value=0.0))
     monkeypatch.setattr(snapshot_writer, "time", made)
     return made

@@ -24,7 +24,7 @@ from trex_paxos.runtime.collector import collector_paused
 from trex_paxos.voters.server.replica import Replica
 
 SLICE_S: Final = 0.015
-"""After this many seconds of processor time, the next slot waits for another turn."""
+"""After this many seconds of CPU time, the next slot waits for another turn."""
 BACKLOG_SLOTS_MAX: Final = 8 * WINDOW_SLOTS_MAX
 """A voter with more slots than this to apply accepts no further values until the backlog
 shrinks.

@@ -32,10 +32,10 @@ AGAIN_S: Final = 60.0
 change the state.
 """
 HASH_REST_RATIO: Final = 1000.0
-"""After a hash, the voter rests from hashing for this multiple of the hash's processor time."""
+"""After a hash, the voter rests from hashing for this multiple of the hash's CPU time."""
 REST_S_MIN: Final = 1.0
 LONG_QUIET_RATIO: Final = 20.0
-"""The rest ends once the cluster has been quiet for this multiple of the last hash's processor
+"""The rest ends once the cluster has been quiet for this multiple of the last hash's CPU
 time. Otherwise the last writes to a large state would stay uncompared for many minutes.
 """
 

@@ -67,7 +67,7 @@ _WAIT: Final = struct.pack("ll", 0, 5000)
 _WATCH_S: Final = 0.05
 """How often a waiting parent checks the child and the free memory."""
 _IDLE_TICKS: Final = 2
-"""A wait that wakes up now and then uses this much processor time within HANG_S."""
+"""A wait that wakes up now and then uses this much CPU time within HANG_S."""
 _START_MS: Final = 1000
 _FORKS_MAX: Final = 4
 """The most forks that are tried for one child, if the forks do not start in time."""

@@ -54,7 +54,7 @@ def _left_in(group: Path, controller: str) -> float:
 
 
 def ticks_while_waiting(pid: int) -> float:
-    """The processor time of process ``pid`` in ticks, if the process waits for a lock or a thread.
+    """The CPU time of process ``pid`` in ticks, if the process waits for a lock or a thread.
 
     Infinite if the process does anything else, such as sleeping or reading.
     """

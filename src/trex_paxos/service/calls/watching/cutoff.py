@@ -20,7 +20,7 @@ from typing import Any, Final
 ProfileFunction = Callable[[FrameType, str, Any], None]
 
 WATCHED_S_MAX: Final = 0.04
-"""The processor time after which the profiling of a call is ended, in seconds."""
+"""The CPU time after which the profiling of a call is ended, in seconds."""
 
 
 class WatchCutoff:
@@ -39,7 +39,7 @@ class WatchCutoff:
         another such change, and raises that error in the watched command.
         """
         self._ends_s: dict[int, float] = {}
-        """The processor time at which each watch ends, by the address of the watched thread's
+        """The CPU time at which each watch ends, by the address of the watched thread's
         state.
         """
         self._is_running = False
@@ -48,7 +48,7 @@ class WatchCutoff:
 
     def begin(self, function: ProfileFunction) -> None:
         """Set this thread's profile function. In Python 3.11, remove the function after
-        WATCHED_S_MAX of processor time.
+        WATCHED_S_MAX of CPU time.
 
         The caller must keep a reference to ``function`` until :meth:`end` has returned. Python 3.11
         may run the garbage collector between reading the profile function and calling it. If the
