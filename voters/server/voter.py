@@ -156,8 +156,8 @@ class Voter(OwnClients):
         self.cluster: Final = cluster
         self.config = config
         self.identity: Final = journal.identity
+        # The state of `_gate`. It is no property, because a turn reads it very often.
         self.state: State = state
-        """The state of ``_gate``. It is no property, because a turn reads it very often."""
         self.replica: Final = replica
         signer = Signer(
             credentials.keys.signing, cluster.cluster_id_bytes, config.voter, address_mark(cluster)
