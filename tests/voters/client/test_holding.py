@@ -13,6 +13,7 @@ from tests.voters.client.test_locks import LONG_MS, client_of, here  # noqa: F40
 from tests.voters.client.test_registration import ID, limited
 from tests.voters.held_clock import HeldClock
 from tests.voters.here import SOON_S
+from tests.waiting import until_async
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import marks_of
 from trex_paxos.core.metadata.members.serving import is_suspect
@@ -182,12 +183,14 @@ async def test_member_with_a_closed_port_is_not_suspect(here):
 async def test_strict_member_stands_by_and_an_unclear_result_is_reported_once(here):
     answers, events = ["primary"], []
     options = KEPT | FAST | {"grace_s": None, "strict": True, "check": lambda: answers[-1]}
-    options["_on_event"] = lambda event, _: events.append(event)
-    async with client_of(here) as client, client.registered(ID, **options):
+    options["_on_event"] = lambda *event: events.append(event)
+    async with client_of(here) as client, client.registered(ID, **options) as kept:
         await shown_as(client, "up")
         answers.append("")
         assert not is_suspect(await shown_as(client, "standby"))
-    assert events.count("client.member.check_unclear") == 1
+        await until_async(lambda: kept.losses)
+    assert [name for name, _ in events].count("client.member.check_unclear") == 1
+    assert ("client.member.lost", f"member {ID!r} is standby") in events
 
 
 async def test_up_by_a_tool_that_knows_no_marks_ends_any_set_state(here):

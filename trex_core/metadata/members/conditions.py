@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.members.marks import Cause, marks_of
+from trex_paxos.core.metadata.members.marks import Cause, Marks, marks_of
 
 LATEST_MS: Final = 10**14
 """A later time is damage. Calendars cannot show every number that a writer may store."""
@@ -44,6 +44,11 @@ def cause_of(member: Member) -> Cause | None:
     return marks.cause if marks and not marks.set_state else None
 
 
+def why_down(marks: Marks) -> str | None:
+    """The word for why a member's process does not serve; None if it serves."""
+    return BY_CAUSE[marks.cause] if marks.cause else marks.down
+
+
 def condition_of(member: Member) -> Condition:
     """The condition of ``member``. A node of a data store has a status instead."""
     why = BY_STATE.get(member.state)
@@ -53,6 +58,6 @@ def condition_of(member: Member) -> Condition:
     if marks is None:
         return Condition(why)
     if member.state == "down" and marks.down and not marks.set_state:
-        why = BY_CAUSE[marks.cause] if marks.cause else marks.down
+        why = why_down(marks)
     since_ms = marks.set_at_ms or marks.since_ms
     return Condition(why, since_ms if 0 < since_ms < LATEST_MS else None, marks.error or None)

@@ -17,6 +17,7 @@ import anyio
 from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import Member, Reason
+from trex_paxos.core.metadata.members.conditions import why_down
 from trex_paxos.core.metadata.members.marks import Marks
 from trex_paxos.core.metadata.nodes.status import why_taken
 from trex_paxos.core.request_errors import Fenced, Rejected, TrexError, Unauthorized
@@ -387,7 +388,7 @@ class Holder:
     def _note_marks(self, marks: Marks) -> None:
         was_up, self._marks = self._marks.state == "up", marks
         if was_up and marks.state != "up" and not self._is_stopping:
-            self._count_loss(f"member {self._id!r} is {marks.set_state or marks.down}")
+            self._count_loss(f"member {self._id!r} is {marks.set_state or why_down(marks)}")
 
     # --- stopping ---------------------------------------------------------------------------
 
