@@ -60,7 +60,7 @@ def test_another_encoding_is_named(file, encoding):
         ("[members.web]", "[members]", "[members.NAME]"),
         ("grace", "store", "above the first table"),
         ("id =", "zone =", "id is missing"),
-        ('"2m"', "2m", "line 8"),
+        ('"2m"', "2m", "line 9"),
         ('"5s"', "5s", "in quotes"),
         ("then =", "check =", "`check` does not name $TREX_FILE"),
         ('"2m"', "\u201c2m\u201d", r"\u201c"),
