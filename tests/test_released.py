@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.released import lists, log_events, signatures
 from tests.released.__main__ import main
+from tests.released.survey.python_names import PACKAGES
 from tests.releases import LAST, RELEASES, ROOT, WITH_SERVICES
 
 WITHOUT_KEYS = {
@@ -48,6 +51,12 @@ def test_the_last_list_has_the_keys_of_each_command():
         if line.startswith("json ")
     }
     assert commands - with_keys == WITHOUT_KEYS
+
+
+def test_the_survey_has_each_public_package():
+    page = (ROOT / "docs" / "api.md").read_text()
+    public = re.findall(r"^\| `([\w.]+)` \| all in `__all__` \|$", page, re.MULTILINE)
+    assert set(public) == {each for each in PACKAGES if each.startswith("trex_paxos")}
 
 
 def test_a_failure_names_the_line_and_its_releases():

@@ -24,6 +24,7 @@ PACKAGES = (
     "trex_paxos.voters.do",
     "trex_paxos.voters.when",
     "trex_paxos.listeners",
+    "trex_paxos.engine",
     "trex_paxos.node",
     "trex_paxos.service",
     "trex_paxos.testing",
