@@ -20,6 +20,9 @@ from trex_paxos.voters.driver.driver import contact_of
 
 WAIT_S = 60.0
 """A deadline that no test reaches."""
+MOVES_S = 200.0
+"""The same for all moves of one mover. Each move forks the process of the test, which can take
+seconds on a busy machine."""
 
 
 class StoppedError(Exception):
@@ -52,7 +55,9 @@ class GroupSet:
         opened = connect_service(Accounts, self.files(*numbers), deadline_s=deadline_s, **options)
         return await self.stack.enter_async_context(opened)
 
-    def mover(self, *numbers: int, deadline_s: float = WAIT_S, on_progress=lambda _: None) -> Mover:
+    def mover(
+        self, *numbers: int, deadline_s: float = MOVES_S, on_progress=lambda _: None
+    ) -> Mover:
         """A mover that knows nothing yet."""
         named = [self.groups[at] for at in numbers] or self.groups
         return Mover([ShardGroup(g.name, g.driver) for g in named], deadline_s, on_progress)
