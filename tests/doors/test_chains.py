@@ -63,8 +63,9 @@ async def test_a_second_rule_locks_nobody_out_if_it_has_expired_or_is_linked(sit
         await site.trust(a=site.rule("*.a.test", root), b=site.rule("*.b.test", *bundle))
         assert await admitting(site, folder) == {is_in}
     pass_time(monkeypatch, HOUR_S, gate, port_credentials)
-    await site.settled()
-    assert await admitting(site, folder) == {True}
+    ends_s = time.monotonic() + PATIENT_S
+    while (found := await admitting(site, folder)) != {True}:  # a port looks once a second
+        assert time.monotonic() < ends_s, found
 
 
 async def test_the_authorities_in_use_are_named_until_they_are_renewed(site, caplog, monkeypatch):
