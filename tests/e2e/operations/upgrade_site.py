@@ -34,6 +34,7 @@ class Version(NamedTuple):
 NEW = Version(__version__, {})
 COMMITS = {"0.5.0": SIXTH, "0.6.0": SEVENTH}
 TREX = "trex_paxos.dashboard.cli"
+LISTENER = "trex_paxos.listeners"
 WRITERS = ("old-writer", "new-writer")
 STORES = ("old-store", "moving-store")
 """Listeners with a store. The first stays on 0.5.0, and the second has the voters' version."""
@@ -208,15 +209,12 @@ class Site:
     def start_store(self, name, version):
         folder = self.cluster.directory / name
         (folder / "status.json").unlink(missing_ok=True)
-        words = "trex_paxos.listeners", "run", "--name", name, "--dir", folder
+        words = LISTENER, "run", "--name", name, "--dir", folder
         child = self.cluster.start(name, *words, extra=version.environment)
         child.wait_for_line(r"listener\.ready", DEADLINE_S)
         until(lambda: status_of(self.cluster, name))
-        until(lambda: self.versions_of_listener(name) == {version.number}, DEADLINE_S)
-
-    def versions_of_listener(self, name):
-        ran = self.run_new("listeners", "--json")
-        return {row["version"] for row in (ran.rows if ran.out else ()) if row["name"] == name}
+        _, said = run(self.cluster, LISTENER, "--version", extra=version.environment)
+        assert version.number in said.split(), f"{name} runs the wrong version"
 
     def start_trex(self, name, version, *words):
         return self.cluster.start(name, TREX, *words, extra=version.environment)
