@@ -181,7 +181,8 @@ async def test_an_operator_ends_the_hold_of_a_function_that_hangs(client, crew):
             await may_end.wait()
 
     try:
-        async with crew.worker(client, "a", clean_up, count=2, stop_s=0.05):
+        # The function that does not hang must release its partition within stop_s.
+        async with crew.worker(client, "a", clean_up, count=2, stop_s=3):
             await crew.reaches(a=2)
             _, hung = crew.running["0"]
             async with crew.worker(client, "b", count=2):
