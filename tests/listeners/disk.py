@@ -1,6 +1,8 @@
 """A simulated full disk for this process, using the limit on file sizes. It needs no privileges.
 
-Writes fail with "File too large" instead of "No space left on device". All else is the same.
+Writes fail with "File too large" instead of "No space left on device". Unlike most full disks, the
+limit also refuses to overwrite what a file has beyond it. So a limit in the middle of a store tears
+the block that a checkpoint overwrites there: use 0, or at least the size of the file.
 """
 
 from __future__ import annotations

@@ -13,7 +13,9 @@ import anyio
 import duckdb
 import pytest
 
+from tests.listeners.disk import full_disk
 from tests.listeners.feed import CLUSTER_ID, GENESIS, Feed
+from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners.store import file as store_file
 from trex_paxos.listeners.store import writer as store_writer
@@ -201,6 +203,15 @@ def test_trouble_with_the_machine_is_no_damage(path, monkeypatch, reason):
     assert contents(path.parent) == before
 
 
+async def store_whole_state(writer, feed):
+    """Wait until the writer asks for the whole state, and answer as a listener does."""
+    with anyio.fail_after(60):
+        while await writer.wait_for_capacity():
+            await writer._change()
+        writer.reset(Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata))
+        await writer.wait_stored(feed.slot)
+
+
 async def test_damage_that_only_a_later_transaction_meets_is_set_aside_too(
     tmp_path, monkeypatch, caplog
 ):
@@ -222,13 +233,32 @@ async def test_damage_that_only_a_later_transaction_meets_is_set_aside_too(
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(writer.run)
                 writer.add(feed.batch([feed.command(ConfigPut("k", "new"))]))
-                with anyio.fail_after(60):
-                    while await writer.wait_for_capacity():
-                        await writer._change()
-                    whole = Stored(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
-                    writer.reset(whole)
-                    await writer.wait_stored(feed.slot)
+                await store_whole_state(writer, feed)
                 tasks.cancel_scope.cancel()
+        with store.connect() as connection:
+            assert connection.execute("SELECT value FROM config").fetchall() == [("new",)]
+    assert [report["moved_to"] for report in reports(caplog)] == [f"{path}.damaged"]
+
+
+async def test_a_store_that_a_full_disk_has_torn_is_replaced_when_there_is_room(
+    tmp_path, monkeypatch, caplog
+):
+    """A checkpoint overwrites blocks that are in use. A full copy-on-write file system, such as
+    btrfs, may take only the first part of such a write."""
+    monkeypatch.setattr(store_writer, "RETRY_S", 0.01)
+    path, feed = tmp_path / FILE, Feed()
+    with closing(open_store(path)) as store:
+        store.write(feed.batch(feed.start()))
+    with closing(open_store(path)) as store:
+        writer = store_writer.StoreWriter(store)
+        async with anyio.create_task_group() as tasks:
+            # The checkpoint's mark in the log fits, but only the beginning of the first block.
+            with full_disk(path.with_name(LOG).stat().st_size + 4096):
+                tasks.start_soon(writer.run)
+                await until_async(lambda: writer.refusal)
+            writer.add(feed.batch([feed.command(ConfigPut("k", "new"))]))
+            await store_whole_state(writer, feed)
+            tasks.cancel_scope.cancel()
         with store.connect() as connection:
             assert connection.execute("SELECT value FROM config").fetchall() == [("new",)]
     assert [report["moved_to"] for report in reports(caplog)] == [f"{path}.damaged"]

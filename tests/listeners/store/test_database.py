@@ -406,18 +406,25 @@ def test_history_far_larger_than_the_memory_limit_is_no_trouble(path):
 # --- a disk that refuses ------------------------------------------------------------------------
 
 
+def puts_beyond(feed: Feed, size_bytes: int) -> list:
+    """Slots whose values together have more than ``size_bytes``."""
+    value = "v" * 200_000
+    return [feed.command(ConfigPut("k", value)) for _ in range(size_bytes // len(value) + 1)]
+
+
 def test_a_full_disk_refuses_a_batch_and_takes_it_later(path):
     feed, store = Feed(), open_store(path)
     store.write(feed.batch(feed.start()))
-    batch = feed.batch([feed.command(ConfigPut("k", "v" * 200_000))])
-    with full_disk(100_000):
+    size_bytes = path.stat().st_size
+    batch = feed.batch(puts_beyond(feed, size_bytes))
+    with full_disk(size_bytes):
         for _ in range(2):
             with pytest.raises(StoreDiskError, match=r"store.duckdb cannot be written: File too"):
                 store.write(batch)
             assert rows(store, "SELECT stored FROM listener") == [(2,)]
         with pytest.raises(StoreDiskError):
-            store.try_disk(200_000)
-    store.try_disk(200_000)
+            store.try_disk(size_bytes + 1)
+    store.try_disk(size_bytes + 1)
     store.write(batch)
     assert_holds(store, feed)
 
@@ -532,8 +539,9 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
     writer = StoreWriter(store)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(writer.run)
-        with full_disk(100_000):
-            writer.add(feed.batch([*feed.start(), feed.command(ConfigPut("k", "v" * 200_000))]))
+        size_bytes = path.stat().st_size
+        with full_disk(size_bytes):
+            writer.add(feed.batch([*feed.start(), *puts_beyond(feed, size_bytes)]))
             while writer.refusal is None:
                 await writer._moved.wait()
             for _ in range(100):
