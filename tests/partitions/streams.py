@@ -168,8 +168,18 @@ class Streams:
             is_all = found.keys() == {(name,) for name in names}
             return is_all and max(found.values()) - min(found.values()) <= 1
 
-        until(is_even, explain=shares)
+        until(is_even, explain=lambda: f"{shares()}\n{self._logs_of(names)}")
         self.wait_counted_further()
+
+    def _logs_of(self, names):
+        """The exit code of each of these workers, and the end of its output without the notes."""
+        lines = []
+        for name in names:
+            worker = self.workers[name]
+            output = worker.log.read_text().splitlines()
+            lines.append(f"--- {name}, exit code {worker.process.poll()}")
+            lines += [line for line in output if not line.startswith("note ")][-20:]
+        return "\n".join(lines)
 
     def wait_counted_further(self):
         before = self.checkpoints()

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from tests.conftest import ROOT
-from tests.e2e.harness import Child, LocalCluster
+from tests.e2e.harness import Child, LocalCluster, wait_for_leader
 from tests.postgres import INITDB, needs_postgres, postgres
 from tests.waiting import SOON_S, until
 
@@ -85,6 +85,7 @@ def test_the_next_owner_gets_past_one_that_is_frozen_in_its_transaction(url, dat
 
     with LocalCluster(tmp_path, 1) as cluster:
         cluster.start_voters()
+        wait_for_leader(cluster)
         first = start("first")
         until(lambda: len(dict(ticks(database))) == 4)
         with database.transaction():

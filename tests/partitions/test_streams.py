@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.e2e.harness import LocalCluster
+from tests.e2e.harness import LocalCluster, wait_for_leader
 from tests.e2e.ring_store.store import Network
 from tests.partitions.stream_worker import EXAMPLE
 from tests.partitions.streams import Streams, redis_server
@@ -31,6 +31,7 @@ def servers(tmp_path_factory):
     timing = {"lease_drift_ms": DRIFT_MS}
     with LocalCluster(folder, 3, timing=timing) as cluster, redis_server(folder) as redis_url:
         cluster.start_voters()
+        wait_for_leader(cluster)
         with connect_blocking(cluster.config_path, deadline_s=SOON_S) as client:
             yield cluster, client, redis_url
 

@@ -12,6 +12,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
 from tests.e2e.docs.manual import BIN
+from tests.e2e.harness import wait_for_leader
 from tests.readme import README, blocks
 from tests.waiting import SOON_S, until
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -190,5 +191,6 @@ def open_site(folder, voters=1):
         ExitStack() as stack,
     ):
         cluster.start_voters()
+        wait_for_leader(cluster)
         (folder / "site").mkdir()
         yield Site(folder / "site", cluster, block.ports, stack)

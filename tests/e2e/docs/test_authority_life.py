@@ -15,7 +15,7 @@ from cryptography import x509
 from tests import command
 from tests.e2e.docs import fleet_site as guide
 from tests.e2e.fleet.clusters import cluster_in
-from tests.e2e.harness import DEADLINE_S
+from tests.e2e.harness import DEADLINE_S, wait_for_leader
 from tests.waiting import until
 from trex_paxos import connect_blocking
 
@@ -130,6 +130,7 @@ class Fleet:
 def fleet(tmp_path):
     with cluster_in(tmp_path, "multicast") as cluster, ExitStack() as stack:
         cluster.start_voters()
+        wait_for_leader(cluster)
         yield Fleet(cluster, stack)
 
 
