@@ -188,6 +188,11 @@ def test_each_certificate_is_named_in_time_and_renewed_without_an_interruption(t
         assert "certificate.ends" not in worker.output + node.output + listener.output
 
         site.go_to_day(336)
+        # A process sees the new day up to a second later. A voter that is still at the old day
+        # would soon forget the backup, as one that ran 36 days ago.
+        for voter in cluster.voter_ids:
+            warning = f"voter.certificate.ends.*trex cert renew voter-{voter}"
+            cluster.voter(voter).wait_for_line(warning, 60)
         assert "trex cert renew backup" in site.back_up()
         expected = NAMED | {"client admin"}  # the operator, who runs these commands
         until(lambda: site.named_by_each_voter() == [expected] * 3)
@@ -199,7 +204,6 @@ def test_each_certificate_is_named_in_time_and_renewed_without_an_interruption(t
         worker.wait_for_line("client.certificate.ends.*trex cert renew mailer", 60)
         node.wait_for_line("certificate.ends.*trex cert renew store", 60)
         listener.wait_for_line("listener.certificate.ends.*trex cert renew listener", 60)
-        cluster.voter(1).wait_for_line("voter.certificate.ends.*trex cert renew voter-1", 60)
 
         # The backup has run only once, and a voter that is restarted still knows of it.
         cluster.voter(1).terminate()
@@ -243,6 +247,8 @@ def test_after_the_end_a_program_names_its_own_certificate_and_a_renewal_mends_i
         cluster.voter(1).terminate()
         site.start_voter(1)
         site.trex("config put voter runs")
+        # This write may have been sent before the voter stopped, so its outcome may be unknown.
+        program.wait_for_line("failed: ", 60, program.line_count)
         since = program.line_count
         error = program.wait_for_line("failed: (.*)", 60, since)[1]
         assert "the certificate of 'app' in this process's own credentials expired on" in error
