@@ -28,8 +28,8 @@ def trex(store, *words):
     return Ran(*words, f"--config={store.cluster.config_path}")
 
 
-def copies(store):
-    return sum(len(store.disks[name].rows) for name in store.nodes) / len(KEYS)
+def copies(store, keys=KEYS):
+    return sum(key in store.disks[name].rows for name in store.nodes for key in keys) / len(keys)
 
 
 @contextmanager
@@ -68,6 +68,11 @@ def test_the_settings_change_under_writes(store):
     ring = f"--ring={store.name}"
     with pytest.raises(Rejected, match=f"use a plan: trex ring set --ring {store.name}"):
         store.client.put(f"ring/{store.name}/replication_factor", "3")
+    # A write that is under way may reach a former owner after its deletion, and stay there. So the
+    # copies are counted of keys that nobody writes meanwhile.
+    resting = [f"resting-{key}" for key in KEYS]
+    for key in resting:
+        store.put(a, key, "value")
     with under_writes(store, a):
         for flags in (
             ["--replicas=3"],
@@ -77,7 +82,8 @@ def test_the_settings_change_under_writes(store):
             assert ran.code == 0 and "finished" in ran.out, ran.err
     (info,) = (each for each in store.client.rings.list() if each.name == store.name)
     assert (info.replication_factor, info.spread, info.tokens_per_weight) == (1, "none", 99)
-    soon(lambda: copies(store) == 1)
+    soon(lambda: copies(store, resting) == 1)
+    assert store.values(resting) == {"value"}
     assert "already" in trex(store, "ring", "set", ring, "--replicas=1").err
     for flags, why in (
         (["--replicas=5"], "too few for 5 copies"),
