@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-RELEASES = ("f5d6e4b", "e69f46a", "d46dd87", "9c56882", "bc410d5", "2dc971b")
+RELEASES = ("f5d6e4b", "e69f46a", "d46dd87", "9c56882", "bc410d5", "2dc971b", "ebc0ea4")
 """The releases before the last one."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES
 """THIRD is version 0.2.0, which knows feature levels up to 6. FOURTH is 0.3.0, which knows 7.
-FIFTH is 0.4.0, which knows 8. SIXTH is 0.5.0, which knows 9."""
-SEVENTH = "ebc0ea4"
-"""Version 0.6.0."""
-LAST = SEVENTH
+FIFTH is 0.4.0, which knows 8. SIXTH is 0.5.0, which knows 9. SEVENTH is 0.6.0."""
+EIGHTH = "1edd57f"
+"""Version 0.7.0, the first with the agent and the engine."""
+LAST = EIGHTH
 """The last release."""
 WITH_SERVICES = "f08f2ac"
 """A release that runs services, and knows feature levels up to 5."""

@@ -13,6 +13,7 @@ import pytest
 import trex_paxos
 from tests.readme import blocks, follow_the_ring, run_block
 from tests.releases import (
+    EIGHTH,
     FIFTH,
     FIRST,
     FOURTH,
@@ -76,7 +77,7 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH])
 def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -110,6 +111,12 @@ def test_the_programs_of_its_api_page(releases, commit, cluster, tmp_path):
 def test_its_replicated_stack(releases, commit, tmp_path):
     output = python(releases[commit] / "examples" / "replicated_stack.py", cwd=tmp_path)
     assert "pop: bottom" in output
+
+
+def test_its_three_engines_in_one_loop(releases, tmp_path):
+    output = python(releases[EIGHTH] / "examples" / "engine" / "one_loop.py", cwd=tmp_path)
+    guide = releases[EIGHTH] / "docs" / "guides" / "engine.md"
+    assert f"It prints `{output.strip()}`" in guide.read_text()
 
 
 def test_its_user_service(releases, tmp_path):
