@@ -246,6 +246,7 @@ async def test_a_store_that_a_full_disk_has_torn_is_replaced_when_there_is_room(
     """A checkpoint overwrites blocks that are in use. A full copy-on-write file system, such as
     btrfs, may take only the first part of such a write."""
     monkeypatch.setattr(store_writer, "RETRY_S", 0.01)
+    monkeypatch.setattr(store_writer, "COMMIT_S", 0.01)
     path, feed = tmp_path / FILE, Feed()
     with closing(open_store(path)) as store:
         store.write(feed.batch(feed.start()))
