@@ -68,8 +68,6 @@ def test_the_settings_change_under_writes(store):
     ring = f"--ring={store.name}"
     with pytest.raises(Rejected, match=f"use a plan: trex ring set --ring {store.name}"):
         store.client.put(f"ring/{store.name}/replication_factor", "3")
-    # A write that is under way may reach a former owner after its deletion, and stay there. So the
-    # copies are counted of keys that nobody writes meanwhile.
     resting = [f"resting-{key}" for key in KEYS]
     for key in resting:
         store.put(a, key, "value")
@@ -84,6 +82,8 @@ def test_the_settings_change_under_writes(store):
     assert (info.replication_factor, info.spread, info.tokens_per_weight) == (1, "none", 99)
     soon(lambda: copies(store, resting) == 1)
     assert store.values(resting) == {"value"}
+    # The one write that was under way may have reached former owners after their deletion.
+    soon(lambda: sum(copies(store, [key]) != 1 for key in KEYS) <= 1)
     assert "already" in trex(store, "ring", "set", ring, "--replicas=1").err
     for flags, why in (
         (["--replicas=5"], "too few for 5 copies"),
