@@ -121,6 +121,10 @@ bench-peers *args:
 bench-engine *args:
     .venv/bin/python -m benchmarks.engine {{args}}
 
+# overload and recovery on slow links, beside the last release and etcd. It needs root
+bench-links *args:
+    .venv/bin/python -m benchmarks.links {{args}}
+
 # 300 nodes of a store: deaths, returns and joins; then 50 of them beside Serf, if that is installed
 bench-nodes *args:
     .venv/bin/python -m benchmarks.nodes {{args}}

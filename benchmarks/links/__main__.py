@@ -1,0 +1,198 @@
+"""Overload and recovery on links with a limited bandwidth, as JSON lines. It needs root.
+
+    just bench-links                                       # everything: about two hours
+    just bench-links burst --systems voters --mbit 25      # one figure: half a minute
+    just bench-links loss --systems voters old-voters --loss 10 --callers 1 --bytes 256
+
+Each server has a network namespace, and each line a new cluster. The `old-` systems are the last
+release. A scene runs with each combination of its settings, and a flag replaces a setting. After
+the lines of a combination come this checkout's figures divided by those of the others.
+
+Figures (null means never):
+  small_before_ms, small_during_ms   the median of another client's small writes
+  small_after_ms                     the same, 10 to 14 s after the trouble. A burst's trouble
+                                     ends when its data could have passed
+  normal_after_s                     from that end until small writes are normal
+  sent_by_needed                     the bytes that all servers sent, by the needed copies
+  useful_share                       of the leader's uplink during the overload, for answered writes
+  failed, small_failed               writes without success in 10 s
+  leases_lost                        of three, with 3, 5 and 10 s
+  load                               of this machine: above its cores, times mean little
+
+It needs iproute2 and etcd-server. Some scenes need nftables, strace, vde-switch and vde-wirefilter.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory, mkdtemp
+
+import uvloop
+
+from benchmarks.links import ordinary, overloads
+from benchmarks.links.network import make_hosts
+from benchmarks.links.stage import Figures, Stage
+from benchmarks.links.systems import Engines, Etcd, Voters
+from tests.releases import LAST, ROOT, check_out, environment_of
+
+UNSHARE = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
+"""When the first process of these namespaces ends, the kernel ends all others."""
+OLD = "old-"
+KINDS = {"voters": Voters, "engines": Engines, "etcd": Etcd}
+SYSTEMS = ("voters", "old-voters", "engines", "old-engines", "etcd")
+SETTINGS = {
+    "servers": "how many",
+    "mbit": "the rate of a limited link, in Mbit/s",
+    "bytes": "of a value",
+    "mb": "of a burst, an import or a catch-up",
+    "seconds": "of the trouble or the measurement",
+    "callers": "that share a client",
+    "loss": "percent of the packets between servers",
+}
+LARGE = {"bytes": [50_000]}
+Scene = Callable[[Stage], Awaitable[None]]
+SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
+    "burst": (overloads.burst, LARGE | {"mbit": [25, 100], "mb": [4]}),
+    "import": (overloads.bulk_import, LARGE | {"mbit": [100], "mb": [20]}),
+    "catch-up": (overloads.catch_up, {"bytes": [10_000], "mbit": [2], "mb": [4]}),
+    "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20]}),
+    "slow-voter": (overloads.slow_voter, LARGE | {"servers": [5], "mbit": [2], "seconds": [20]}),
+    "slow-syncs": (overloads.slow_syncs, LARGE | {"seconds": [20]}),
+    "sites": (overloads.sites, LARGE | {"seconds": [20]}),
+    "commits": (
+        ordinary.commits,
+        {"bytes": [256], "callers": [1, 64], "loss": [0], "seconds": [5]},
+    ),
+    "loss": (
+        ordinary.commits,
+        {"bytes": [256, 50_000], "callers": [1, 8], "loss": [1, 10], "seconds": [15]},
+    ),
+    "failover": (ordinary.failover, {}),
+    "partition": (ordinary.partition, {"seconds": [60]}),
+    "pause": (ordinary.pause, {"seconds": [60]}),
+    "needed-again": (ordinary.needed_again, {"seconds": [60]}),
+}
+Case = dict[str, object]
+"""A scene and one combination of its settings."""
+
+
+async def measure(asked: argparse.Namespace) -> Figures:
+    """Play one scene on a new cluster, in the namespaces and the folder of this process."""
+    async with AsyncExitStack() as opened:
+        system = KINDS[asked.system.removeprefix(OLD)](make_hosts(asked.servers), opened)
+        for voter in system.hosts:
+            system.start(voter)
+        await system.leader()
+        stage = Stage(system, asked)
+        await SCENES[asked.scene][0](stage)
+    return stage.figures
+
+
+def measure_apart(case: Case, system: str, code: Path, folder: Path) -> Figures | None:
+    """Run ``measure`` in new namespaces, with the product in ``code``. None if that has failed."""
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONPATH": f"{environment_of(code)['PYTHONPATH']}:{ROOT}",
+        "PYTHONDONTWRITEBYTECODE": "",
+    }
+    inside = json.dumps(case | {"system": system})
+    ran = subprocess.run(
+        [*UNSHARE, sys.executable, "-m", "benchmarks.links", "--inside", inside],
+        cwd=mkdtemp(prefix=f"{case['scene']}-{system}-", dir=folder),
+        env=environment,
+        stdout=subprocess.PIPE,
+        check=False,
+    )
+    return None if ran.returncode else json.loads(ran.stdout)
+
+
+def cases(asked: argparse.Namespace) -> Iterator[Case]:
+    """Each scene that was asked for, with each combination of its settings."""
+    for scene in asked.scenes:
+        usual = {"servers": [3]} | SCENES[scene][1]
+        chosen = [getattr(asked, name) or values for name, values in usual.items()]
+        for values in itertools.product(*chosen):
+            settings = dict(zip(usual, values, strict=True))
+            yield {"scene": scene, **settings, "at_follower": asked.at_follower}
+
+
+def ratios(ours: Figures, theirs: Figures) -> Figures:
+    """Our figures divided by theirs, where both have one and theirs is not 0."""
+    return {
+        name: figure / theirs[name]
+        for name, figure in ours.items()
+        if figure is not None and theirs.get(name)
+    }
+
+
+def show(case: Case, system: str, figures: Figures) -> None:
+    """Print one line."""
+    rounded = {name: figure and round(figure, 3) for name, figure in figures.items()}
+    print(json.dumps({"benchmark": "links", **case, "system": system, **rounded}), flush=True)
+
+
+def compare(asked: argparse.Namespace, scratch: Path) -> int:
+    """Print the lines of all cases. Returns 1 if a run has failed."""
+    has_old = any(system.startswith(OLD) for system in asked.systems)
+    old_code = check_out(LAST, scratch / "code") if has_old else ROOT
+    exit_code = 0
+    for case in cases(asked):
+        found: dict[str, Figures] = {}
+        for system in asked.systems:
+            code = old_code if system.startswith(OLD) else ROOT
+            figures = measure_apart(case, system, code, asked.logs or scratch)
+            if figures is None:
+                print(f"{system} has failed in {case}. Use --logs to keep logs.", file=sys.stderr)
+                exit_code = 1
+                continue
+            found[system] = figures
+            show(case, system, figures | {"load": os.getloadavg()[0]})
+        for ours in ("voters", "engines"):
+            for theirs in (OLD + ours, "etcd"):
+                if ours in found and theirs in found:
+                    show(case, f"{ours} / {theirs}", ratios(found[ours], found[theirs]))
+    return exit_code
+
+
+def number(text: str) -> float:
+    """A setting. It stays an integer if it is written as one."""
+    return float(text) if "." in text else int(text)
+
+
+def main() -> int:
+    """Read the command line, and run the scenes."""
+    scenes = [f"  {name:14}{play.__doc__} {usual}" for name, (play, usual) in SCENES.items()]
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog="\n".join(["scenes:", *scenes]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("scenes", nargs="*", default=list(SCENES), help="default: all")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    for name, meaning in SETTINGS.items():
+        parser.add_argument(f"--{name}", nargs="+", type=number, metavar="N", help=meaning)
+    parser.add_argument(
+        "--at-follower", action="store_true", help="call an engine or etcd that must forward"
+    )
+    parser.add_argument("--logs", type=Path, help="an existing folder in which the logs stay")
+    parser.add_argument("--inside", type=json.loads, help=argparse.SUPPRESS)
+    asked = parser.parse_args()
+    if unknown := [scene for scene in asked.scenes if scene not in SCENES]:
+        parser.error(f"there is no scene {unknown[0]!r}. Choose from: {', '.join(SCENES)}")
+    if asked.inside:
+        print(json.dumps(uvloop.run(measure(argparse.Namespace(**asked.inside)))))
+        return 0
+    with TemporaryDirectory() as scratch:
+        return compare(asked, Path(scratch))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,82 @@
+"""Hosts at a switch, and what can be wrong with their links. The callers are at the switch."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from benchmarks.fleet.machines import ROUTER_HOST, Host, run, wait_until
+
+BUFFER = "burst 64kb latency 50ms"
+FILTER = """table ip faults {{
+    chain incoming {{ type filter hook input priority 0; ip saddr {{ {senders} }} {chance} drop; }}
+}}
+"""
+
+
+def make_hosts(count: int) -> dict[int, Host]:
+    """The switch, and hosts from 1 on. This process must have namespaces of its own."""
+    run("mount -t tmpfs none /run")  # so the names of the namespaces end with the benchmark
+    run("ip link set lo up")
+    run("ip link add switch address 02:00:00:00:00:01 up type bridge")
+    run(f"ip address add {ROUTER_HOST}/24 dev switch")
+    return {number: Host(number) for number in range(1, count + 1)}
+
+
+def bytes_s(mbit: float) -> float:
+    """A rate in bytes a second."""
+    return mbit * 1e6 / 8
+
+
+def limit_sending(hosts: Iterable[Host], mbit: float) -> None:
+    """Give each host an uplink of this rate."""
+    for host in hosts:
+        run(f"tc -n {host.name} qdisc replace dev eth0 root tbf rate {mbit}mbit {BUFFER}")
+
+
+def limit_both_ways(host: Host, mbit: float) -> None:
+    """Put a host behind a link of this rate."""
+    limit_sending([host], mbit)
+    run(f"tc qdisc replace dev {host.name} root tbf rate {mbit}mbit {BUFFER}")
+
+
+def sent_bytes(hosts: Iterable[Host]) -> int:
+    """All that the switch has received from these hosts, with headers."""
+    ports = {f"{host.name}:" for host in hosts}
+    rows = map(str.split, Path("/proc/net/dev").read_text().splitlines())
+    return sum(int(row[1]) for row in rows if row[0] in ports)
+
+
+@contextmanager
+def losing(hosts: Iterable[Host], percent: float) -> Iterator[None]:
+    """Drop this share of the packets between these hosts. The callers lose none."""
+    hosts = list(hosts)
+    chance = f"numgen random mod 10000 < {round(percent * 100)}" if percent < 100 else ""
+    rules = FILTER.format(senders=", ".join(host.ip for host in hosts), chance=chance)
+    for host in hosts:
+        # Otherwise 64 kB of TCP would pass, or be lost, as one packet.
+        run(f"ip -n {host.name} link set eth0 gso_max_segs 1")
+        run(f"ip netns exec {host.name} nft -f -", rules)
+    yield
+    for host in hosts:
+        run(f"ip netns exec {host.name} nft delete table ip faults")
+
+
+def delay(host: Host, ms: float) -> None:
+    """Delay each packet from and to a host. VDE does that, since not every kernel has netem."""
+    near, far, bridge = (f"{host.name}-{part}" for part in ("near", "far", "site"))
+    hub = host.folder.resolve() / "hub"
+    run(f"ip link add {bridge} up type bridge")
+    for tap, master in ((near, bridge), (far, "switch")):
+        run(f"ip tuntap add {tap} mode tap")
+        run(f"ip link set {tap} up master {master}")
+    run(f"ip link set {host.name} master {bridge}")
+    # Each ends with its input. The shell holds that open until the namespaces end.
+    for program in (
+        f"vde_switch --hub --tap {near} --sock {hub}",
+        f"wirefilter -v {hub}:tap://{far} -d {ms}",
+    ):
+        subprocess.Popen(f"sleep infinity | {program} >>vde.log 2>&1", shell=True)
+        wait_until("the hub of VDE has started", (hub / "ctl").exists)
