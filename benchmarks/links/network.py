@@ -54,11 +54,11 @@ def losing(hosts: Iterable[Host], percent: float) -> Iterator[None]:
     """Drop this share of the packets between these hosts. The callers lose none."""
     hosts = list(hosts)
     chance = f"numgen random mod 10000 < {round(percent * 100)}" if percent < 100 else ""
-    rules = FILTER.format(senders=", ".join(host.ip for host in hosts), chance=chance)
     for host in hosts:
+        others = ", ".join(other.ip for other in hosts if other is not host)
         # Otherwise 64 kB of TCP would pass, or be lost, as one packet.
         run(f"ip -n {host.name} link set eth0 gso_max_segs 1")
-        run(f"ip netns exec {host.name} nft -f -", rules)
+        run(f"ip netns exec {host.name} nft -f -", FILTER.format(senders=others, chance=chance))
     yield
     for host in hosts:
         run(f"ip netns exec {host.name} nft delete table ip faults")
@@ -73,10 +73,13 @@ def delay(host: Host, ms: float) -> None:
         run(f"ip tuntap add {tap} mode tap")
         run(f"ip link set {tap} up master {master}")
     run(f"ip link set {host.name} master {bridge}")
+    # VDE's two programs talk by datagrams. With the default of 10 they would stall under a burst.
+    run("sysctl net.unix.max_dgram_qlen=1000")
     # Each ends with its input. The shell holds that open until the namespaces end.
     for program in (
         f"vde_switch --hub --tap {near} --sock {hub}",
         f"wirefilter -v {hub}:tap://{far} -d {ms}",
     ):
-        subprocess.Popen(f"sleep infinity | {program} >>vde.log 2>&1", shell=True)
+        # A real link does not wait for a processor.
+        subprocess.Popen(f"sleep infinity | chrt --fifo 1 {program} >>vde.log 2>&1", shell=True)
         wait_until("the hub of VDE has started", (hub / "ctl").exists)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from time import monotonic
 
+from benchmarks.fleet.machines import wait_until
 from benchmarks.latency import latency_ms
 from benchmarks.links.load import Sample, failed, in_turn, steadily
 from benchmarks.links.network import bytes_s, delay, limit_both_ways, losing, sent_bytes
@@ -127,7 +128,7 @@ async def catch_up(stage: Stage) -> None:
     limit_both_ways(system.hosts[late], stage.asked.mbit)
     elections, before = await system.elections(), sent_bytes(system.hosts.values())
     system.start(late)
-    await system.wait_for(late)
+    wait_until("the late server has started", lambda: system.listens(late))
     async with steadily(write, size, CATCH_UP_SHARE * rate / size) as samples:
         took_s = await caught_up_s(stage, late, CATCH_UP_PATIENCE * least_s)
     needed = lacking + stage.copies * size * len(samples)

@@ -24,6 +24,8 @@ from trex_paxos.voters import Client, TrexError
 
 DEADLINE_S = 10.0
 """Of a write."""
+LISTENING = "0A"
+"""The state of a socket in ``/proc/net/tcp``."""
 Write = Callable[[str, int], Awaitable[bool]]
 """Writes so many random bytes at a key. False if that has failed."""
 
@@ -70,11 +72,10 @@ class System(ABC):
                     return named.pop()
                 await asyncio.sleep(0.1)
 
-    async def wait_for(self, voter: int) -> None:
-        """Wait until a server that was started answers."""
-        async with asyncio.timeout(WAIT_S):
-            while await self.applied(voter) is None:
-                await asyncio.sleep(0.05)
+    def listens(self, voter: int) -> bool:
+        """True once a server has opened a port. Unlike a call, this does not need its link."""
+        rows = Path(f"/proc/{self.processes[voter].pid}/net/tcp").read_text().splitlines()
+        return any(row.split()[3] == LISTENING for row in rows)
 
     async def followers(self) -> list[int]:
         """The running servers that do not lead."""
