@@ -49,7 +49,7 @@ from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.runtime.net.gate import Gate
 
 ANSWER_DEADLINE_S: Final = 5.0
-"""Seconds to wait for the complete answer to one request."""
+"""Seconds to wait for the answer to one request, or for more of it."""
 SNAPSHOT_BYTES_MAX: Final = 1 << 32
 """Largest snapshot a listener downloads, in bytes."""
 MARK_SPREAD_S: Final = 1.0

@@ -54,6 +54,7 @@ from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
 from trex_paxos.runtime.net.fanout import Fanout
 from trex_paxos.runtime.net.own_network import JOIN_AGAIN_S, START_WAIT_S, own_address
+from trex_paxos.runtime.net.progress import timeout_unless_sending
 from trex_paxos.runtime.net.sockets import server_socket
 
 CONNECTIONS_MAX: Final = 8
@@ -73,7 +74,7 @@ DENIED_S: Final = 1.0
 refusal.
 """
 WRITE_S: Final = 10.0
-"""Seconds within which the client must read an answer."""
+"""Seconds within which the client must read an answer, or make progress with it."""
 BYTES_PER_S: Final = 16 << 20
 """Maximum bytes per second of all answers together."""
 ANSWER_S: Final = 0.002
@@ -270,7 +271,7 @@ class Relay:
         if writer.is_closing():
             raise ConnectionResetError
         writer.write(data)
-        async with asyncio.timeout(WRITE_S):
+        async with timeout_unless_sending(writer.transport, WRITE_S):
             await writer.drain()
 
 

@@ -9,9 +9,9 @@ that sends Follow receives the stream from then on (``stream_relay``).
 chunk continues where the last one ended.
 
 Limits: CONNECTIONS_MAX connections besides followers and read barriers, one request and one answer
-in memory for each, CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S to receive an
-answer. A connection that sends invalid data is closed and counted. ``rate_limit`` limits the rate
-of answers to listeners.
+in memory for each, CURSORS_MAX cursors, IDLE_S until the next request, WRITE_S without progress
+of an answer. A connection that sends invalid data is closed and counted. ``rate_limit`` limits the
+rate of answers to listeners.
 
 Run as ``python -m trex_paxos.voters.archive --config cluster.toml --id N``. It prints ``ready``,
 and exits when its standard input closes, so it exits with the voter that started it.

@@ -30,6 +30,7 @@ from trex_paxos.runtime.net.catchup_requests import request_reader
 from trex_paxos.runtime.net.catchup_server import CatchupPeer, serve_connection
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.runtime.net.progress import timeout_unless_sending
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
 from trex_paxos.voters.archive.stream_relay import StreamRelay
@@ -65,7 +66,7 @@ IDLE_S: Final = 60.0
 REST_S: Final = 0.5
 """Idle seconds after which a connection may be evicted for a new one."""
 WRITE_S: Final = 30.0
-"""Seconds within which a follower must read an answer."""
+"""Seconds within which a follower must read an answer, or make progress with it."""
 CLOSE_S: Final = 1.0
 """Seconds that connections get to finish when the archive stops."""
 
@@ -308,7 +309,7 @@ class ArchiveServer:
             await self._pause(writer, wait_s)
         writer.write(data)
         del data
-        async with asyncio.timeout(WRITE_S):
+        async with timeout_unless_sending(writer.transport, WRITE_S):
             await writer.drain()
 
     async def _pause(self, writer: asyncio.StreamWriter, wait_s: float) -> None:

@@ -38,7 +38,7 @@ from trex_paxos.voters.storage.machine_file import machine_of_log, machine_of_st
 from trex_paxos.voters.storage.snapshots import Download, Snapshots
 
 ANSWER_S_MAX: Final = 5.0
-"""Seconds to wait for an archive's answer."""
+"""Seconds to wait for an archive's answer, or for more of it."""
 WARN_AGAIN_S: Final = 30.0
 
 _T = TypeVar("_T")
@@ -120,6 +120,7 @@ class VoterCatchup:
                 case CatchupEntries():
                     if answer.values:
                         await self._check_machine(answer.machine, machine_of_log, answer.values)
+                    self._skip_received(first, first + len(answer.values))
                     self._learn(
                         Learn(
                             voter,
@@ -134,6 +135,7 @@ class VoterCatchup:
                         self._require_machine(answer.machine)
                     snapshot = await self._fetch(link, answer)
                     await self._check_machine(answer.machine, machine_of_state, snapshot)
+                    self._skip_received(first, snapshot.slot + 1)
                     self._install(snapshot)
                 case AskOther(reason=reason):
                     raise SnapshotError(f"its archive cannot help: {reason}")
@@ -145,6 +147,15 @@ class VoterCatchup:
             may_be_starting = isinstance(error, ConnectionRefusedError) and first == 1
             self._warn(voter, first, why, may_be_starting=may_be_starting)
             self._learn(CatchupFailed(voter))
+
+    def _skip_received(self, first: int, missing: int) -> None:
+        """Let a waiting request for the slots from ``first`` on begin at ``missing`` instead.
+
+        During a long download ``paxos`` sees no progress, and asks the next voter for the same
+        slots. That voter would send them, or the whole snapshot, once more.
+        """
+        if self._wanted is not None and self._wanted[1] == first:
+            self._wanted = (self._wanted[0], missing)
 
     async def _check_machine(self, name: str, judge: Callable[[_T], str], data: _T) -> None:
         """Raise ``ConfigError`` unless this voter may copy data of the state machine ``name``. An

@@ -7,10 +7,10 @@ cluster gets no further than :class:`TlsAcceptor`, which limits handshakes.
 
 Limits: ``connections_max`` connections, a share of them per certificate; STRANGER_S_MAX seconds
 until the first permitted frame; FRAME_S_MAX seconds to finish a frame; UNFINISHED_BYTES_MAX bytes
-of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. At a
-connection limit, a new connection evicts the oldest connection that has sent no permitted frame, or
-else a connection that has been idle for IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a
-machine that has vanished.
+of unfinished frames in total; ``write_bytes_max`` bytes not yet read by the other end. Both times
+start again whenever the frame makes progress. At a connection limit, a new connection evicts the
+oldest connection that has sent no permitted frame, or else a connection that has been idle for
+IDLE_S_MIN. TCP keep-alive and TCP_USER_TIMEOUT detect a machine that has vanished.
 """
 
 from __future__ import annotations
@@ -31,15 +31,16 @@ from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.acceptor import GOODBYE_S, ContextSource, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.resolver import address_of
 from trex_paxos.runtime.net.sockets import AddressError, server_socket
 from trex_paxos.runtime.net.tls_streams import close_once
 from trex_paxos.voters.config import StartError
 
 STRANGER_S_MAX: Final = 10.0
-"""Seconds within which a new connection must send a complete, permitted frame."""
+"""Seconds within which a new connection must send a permitted frame, or make progress with it."""
 FRAME_S_MAX: Final = 30.0
-"""Seconds within which a started frame must be complete."""
+"""Seconds within which a started frame must be complete, or make progress."""
 IDLE_S_MIN: Final = 300.0
 """Idle seconds after which a connection may be evicted for a new connection."""
 HOLDER_SHARE: Final = 4
@@ -154,6 +155,10 @@ class FrameConnection(asyncio.Protocol):
         of connecting."""
         self.unfinished = 0
         """Bytes received of an incomplete frame."""
+        self.progress_s = 0.0
+        """Loop time at which an incomplete frame last made progress."""
+        self._progress_bytes = 0
+        """The value of ``unfinished`` at that time."""
         self._buffer = FrameBuffer(server.cluster_id, server.channel, server.body_bytes_max)
 
     def on_frames(self, frames: list[Frame]) -> None:
@@ -193,6 +198,11 @@ class FrameConnection(asyncio.Protocol):
         except FrameError as error:
             self.close(f"dropped.{error.reason}")
         else:
+            # Frames that are not permitted must not keep a connection open.
+            if frames and self.known:
+                self._progress_bytes = 0
+            if unfinished >= self._progress_bytes + PROGRESS_BYTES:
+                self.progress_s, self._progress_bytes = self.server.loop.time(), unfinished
             if unfinished:
                 self.server.bound_unfinished()
 
@@ -240,9 +250,10 @@ class FrameConnection(asyncio.Protocol):
     def overdue(self, now: float) -> str | None:
         """The counter name for a timeout that this connection has exceeded; None if there is
         none."""
-        if not self.known and now - self.since > STRANGER_S_MAX:
+        waited_s = now - max(self.since, self.progress_s)
+        if not self.known and waited_s > STRANGER_S_MAX:
             return "stranger_closed"
-        if self.unfinished and now - self.since > FRAME_S_MAX:
+        if self.unfinished and waited_s > FRAME_S_MAX:
             return "unfinished_closed"
         return None
 

@@ -14,6 +14,7 @@ import resource
 import socket
 import struct
 import sys
+import termios
 import time
 from contextlib import suppress
 from typing import Final
@@ -33,6 +34,8 @@ _UCRED: Final = struct.Struct("3i")
 _XUCRED: Final = struct.Struct("2Ih16I")
 """The layout of a peer's credentials on BSD: version, user and groups."""
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
+_TCP_INFO: Final = struct.Struct("120xQ")
+"""The layout of Linux's ``tcp_info``, up to the number of acknowledged bytes."""
 SLEEPLESS_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The monotonic clock that keeps running while the machine sleeps."""
 
@@ -68,6 +71,17 @@ def reserve(fd: int, size_bytes: int) -> None:
     offset = 0
     while offset < size_bytes:  # after a short write, the next one raises the reason
         offset += os.pwrite(fd, bytes(min(_PIECE_BYTES, size_bytes - offset)), offset)
+
+
+def send_queue(sock: socket.socket) -> tuple[int, int]:
+    """How many bytes of a TCP connection wait for the other machine's acknowledgement, and how many
+    it has acknowledged so far. Only Linux tells; elsewhere both are 0."""
+    if not IS_LINUX:
+        return 0, 0
+    waiting = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4))
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    (acknowledged,) = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))  # a sandbox may give less
+    return int.from_bytes(waiting, sys.byteorder), acknowledged
 
 
 class Wakeup:

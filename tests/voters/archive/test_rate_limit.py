@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
@@ -15,7 +16,9 @@ from trex_paxos.core.wire.messages import (
     SnapshotRequest,
 )
 from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters.archive import downloads, rate_limit
+from trex_paxos.voters.archive.answers import SNAPSHOT_CHUNK_BYTES
 from trex_paxos.voters.archive.rate_limit import (
     BYTES_PER_S_MAX,
     LARGE_BYTES,
@@ -76,6 +79,26 @@ def test_a_listener_that_repeats_itself_waits_and_nobody_else_does(tmp_path, mon
         assert not stage.server._tasks, "no wait outlives the archive"
 
     play(story())
+
+
+def test_a_download_that_has_paused_gives_its_place_to_a_new_one(tmp_path, monkeypatch):
+    async def story():
+        paths = [tmp_path / str(number) for number in range(downloads.OPEN_MAX + 1)]
+        with closing(downloads.Downloads()) as files:
+            for path in paths:
+                path.write_bytes(b"ab")
+                files.read(path, 0, 1)
+                path.unlink()
+            assert files.read(paths[-1], 1, 1) == b"b"
+            with pytest.raises(FileNotFoundError):
+                files.read(paths[0], 1, 1)
+
+    monkeypatch.setattr(downloads, "YIELD_S", 0)
+    play(story())
+
+
+def test_a_file_stays_open_for_the_slowest_download_that_makes_progress():
+    assert SNAPSHOT_CHUNK_BYTES / PROGRESS_BYTES * ANSWER_DEADLINE_S < downloads.OPEN_S
 
 
 def test_downloads_outlive_their_files_within_a_limit(tmp_path):

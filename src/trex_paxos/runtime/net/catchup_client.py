@@ -30,6 +30,7 @@ from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.net.tls_streams import open_tls
 
@@ -141,12 +142,14 @@ class CatchupLink:
     ) -> Frame:
         """Send ``request`` and return the frame of the answer. ``on_read`` gets the size of each
         read. Raises ``OSError`` if the connection fails or closes, ``TimeoutError`` after
-        ``timeout_s``, and :class:`FrameError` unless the answer is one valid frame."""
+        ``timeout_s`` without progress, and :class:`FrameError` unless the answer is one valid
+        frame."""
         # No drain(): a request is small, and a server that has refused and closed the connection
         # has left a reason to be read.
         if not self._writer.is_closing():
             self._writer.write(frame(self._identity, self._channel, encode_body(request)))
-        async with asyncio.timeout(timeout_s):
+        new_bytes = 0
+        async with asyncio.timeout(timeout_s) as deadline:
             while True:
                 data = await self._reader.read(_READ_BYTES)
                 if not data or self._aborted:
@@ -158,6 +161,10 @@ class CatchupLink:
                     raise FrameError("length")
                 if frames:
                     return frames[0]
+                new_bytes += len(data)
+                if new_bytes >= PROGRESS_BYTES:
+                    new_bytes = 0
+                    deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
 
     def abort(self) -> None:
         """Close at once. A running :meth:`ask` fails, even if the answer has already arrived."""

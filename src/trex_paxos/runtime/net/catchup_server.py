@@ -18,6 +18,7 @@ from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import CatchupMessage
 from trex_paxos.runtime.net.catchup_requests import read_request
 from trex_paxos.runtime.net.gate import Gate
+from trex_paxos.runtime.net.progress import timeout_unless_sending
 from trex_paxos.runtime.net.tls_streams import close_once
 
 
@@ -106,7 +107,9 @@ async def _answer_requests(
     try:
         is_open = await service.admit(session)
         while is_open:
-            async with asyncio.timeout(service.request_timeout_s(session)):
+            # On a slow link, the last answer is still on its way.
+            timeout_s = service.request_timeout_s(session)
+            async with timeout_unless_sending(session.writer.transport, timeout_s):
                 request = await read_request(session.reader, cluster_id)
             if request is None:
                 return
