@@ -50,6 +50,7 @@ from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
+from trex_paxos.runtime.net.progress import Outflow
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters.driver.own_certificate import look_at
 
@@ -133,6 +134,7 @@ class _Link(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport: asyncio.Transport = transport  # type: ignore[assignment]  # uvloop's own
         self._abort = self._transport.abort
+        self.outflow = Outflow(transport)
         keep_alive(transport)
         if (sock := transport.get_extra_info("socket")) is not None:
             keep_socket_from_children(sock)

@@ -2,7 +2,8 @@
 
 The connection ends when the voter stops leading, when the link is cut, or when an answer is due and
 the voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a
-status, to distinguish a slow leader from a dead leader. Each connection gets a new
+status, to distinguish a slow leader from a dead leader. On a slow link that request waits behind
+large commands, so the driver stays as long as those make progress. Each connection gets a new
 :class:`LeaderConnection`, so no state carries over to the next leader except the unanswered
 commands and requests.
 """
@@ -28,11 +29,13 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing
 from trex_paxos.voters.driver.own_certificate import look_at
 from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
+from trex_paxos.voters.driver.send_window import SendWindow
 from trex_paxos.voters.driver.topology import Mismatch, Topology
 
 LOG: Final = logging.getLogger("trex.client")
@@ -40,6 +43,8 @@ BATCH_BYTES: Final = 256 << 10
 """Approximate maximum size of the commands in one write, in bytes."""
 DRAIN_S: Final = 0.25
 """How long the driver waits for answers from a voter that has stopped leading."""
+UPLOAD_PAUSE_S: Final = 3.0
+"""How long an upload over a slow link may stand still. TCP pauses after it has lost packets."""
 LEADS_NO_MORE: Final = frozenset(
     {RefusalReason.NOT_LEADER, RefusalReason.LEADERSHIP_LOST, RefusalReason.NO_QUORUM}
 )
@@ -101,6 +106,7 @@ class LeaderConnection:
         """The watches that were sent and are not answered yet, by id."""
         self._ended_watches: list[int] = []
         """Ids of withdrawn watches that the voter still has to be notified of."""
+        self._window = SendWindow()
         self._send_scheduled = False
         self._pause_timer: asyncio.TimerHandle | None = None
         """Ends the pause after a refusal."""
@@ -117,6 +123,8 @@ class LeaderConnection:
         self._ping = 0
         """The id of a status request that waits to be sent; 0 if there is none."""
         self._pinged = False
+        self._upload_until = 0.0
+        """Until when a slow upload explains the voter's silence."""
         self._has_answered = False
         self.was_mute = False
         """True if the connection ended in silence, without a single answer."""
@@ -156,14 +164,24 @@ class LeaderConnection:
                 # Ask first, however long the silence was: if this process was paused, the
                 # answers that came meanwhile have not been read yet.
                 self._pinged = True
+                self._link.outflow.look()  # only what waits now can delay the request
                 self._ping = self._pipeline.new_id()
                 self.schedule_send()
             elif silent_s < silence_s:
                 wait_s = silence_s - silent_s
-            else:
+            elif not self._is_uploading(now):
                 self.was_mute = not self._has_answered
                 raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
             await self._link.receive(wait_s)
+
+    def _is_uploading(self, now: float) -> bool:
+        """True if the status request is late because it waits, or has just waited, behind data that
+        makes progress. A new connection would have to send all that data again."""
+        outflow = self._link.outflow
+        arrived_bytes = outflow.look()
+        if arrived_bytes and outflow.waiting_bytes >= PROGRESS_BYTES:
+            self._upload_until = now + UPLOAD_PAUSE_S
+        return arrived_bytes >= PROGRESS_BYTES or now < self._upload_until
 
     def retire(self) -> None:
         """Let :meth:`run` return once the answers that are due have come. The voter still leads,
@@ -268,7 +286,10 @@ class LeaderConnection:
             batch.append(AwaitEnd(self._ended_watches.pop()))
         if self._mismatch is not None:
             self._pipeline.refuse_queued(self._mismatch.refusal, self._mismatch.bars_command)
-        submits = self._pipeline.outgoing(BATCH_BYTES)
+        # The machine of a frozen voter still acknowledges data, which would look like progress.
+        free_bytes = 0 if self._pinged else self._window.free_bytes
+        submits = self._pipeline.outgoing(min(BATCH_BYTES, free_bytes))
+        self._window.sent(submits, now)
         if LOG.isEnabledFor(logging.DEBUG):
             for each in submits:
                 name = command_id(each.session, each.sequence)
@@ -304,6 +325,8 @@ class LeaderConnection:
         self._silent_since = self._contact.answered_at = now
         self._pinged = self._unanswered = False
         self._has_answered = True
+        self._upload_until = 0.0
+        self._window.answered(replies, now)
         for reply in replies:
             away = self._take(reply)
             if away is not None:

@@ -35,6 +35,7 @@ from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
+    Answer,
     ClientReply,
     ClientRequest,
     HandOverRequest,
@@ -103,8 +104,18 @@ INBOX_REQUESTS_ALL: Final = 4 * INBOX_REQUESTS_BUSY
 """Number of queued requests, of all certificates together, above which new requests are refused as
 busy.
 """
-WRITE_BYTES_MAX: Final = 8 << 20
+WRITE_BYTES_MAX: Final = 16 << 20
 """A connection with more bytes of unread replies is closed."""
+WRITE_BYTES_BUSY: Final = 8 << 20
+"""While a connection has more bytes of unread replies, a read with a large answer is refused as
+busy. The refusal arrives behind those replies, so the client asks again when its link is free.
+"""
+HELD_SIGN_S: Final = 0.2
+"""Seconds between two signs of life to a client whose commands are not being read. The client's
+status request is not read either, so it would connect again, and send all its commands once more.
+"""
+SIGN_OF_LIFE: Final = Answer(-1, 0, b"")
+"""An answer to no request. Clients of all versions ignore it, but know that the voter runs."""
 FLUSH_CLIENTS: Final = 16
 """Once this many connections have replies, they are sent before the turn ends. Their clients can
 then continue while the rest of a large batch is applied."""
@@ -208,9 +219,9 @@ class Inbox(Generic[R]):
         if is_flood or self.holders > 1:  # an import that is the voter's only load is no overload
             client.server.overload.note(self.kind, client.holder.grant.name)
 
-    def first(self) -> R:
-        """The request that :meth:`take` returns next. The inbox must not be empty."""
-        return next(iter(self._queues.values()))[0][1]
+    def first(self) -> tuple[ClientConnection, R]:
+        """What :meth:`take` returns next. The inbox must not be empty."""
+        return next(iter(self._queues.values()))[0]
 
     def take(self) -> tuple[ClientConnection, R]:
         """Remove and return the next request. The inbox must not be empty."""
@@ -258,6 +269,7 @@ class ClientConnection(FrameConnection):
         """The full inbox that paused reading from this client; None if reading is not paused."""
         self.released_s = 0.0
         """The loop time at which reading was last resumed."""
+        self._sign_due_s = 0.0
 
     def on_frames(self, frames: list[Frame]) -> None:
         """Decode one request from each frame, and queue them. Raises ``FrameError``, which closes
@@ -290,6 +302,10 @@ class ClientConnection(FrameConnection):
         """
         if not self.open:
             return
+        if type(message) is Answer and self._has_no_capacity_for(message):
+            self.server.count("client.busy")
+            why = "earlier answers are still on their way to this client"
+            message = Refusal(message.id, RefusalReason.BUSY, 0, why)
         if not self.is_dirty:
             self.is_dirty = True
             dirty = self.server.dirty
@@ -300,6 +316,10 @@ class ClientConnection(FrameConnection):
         reply = self.server.framer.frame(message)
         self._replies.append(reply)
         self.server.reply_bytes += len(reply)
+
+    def _has_no_capacity_for(self, answer: Answer) -> bool:
+        is_large = len(answer.body) > SMALL_BYTES
+        return is_large and self.transport.get_write_buffer_size() > WRITE_BYTES_BUSY
 
     def flush(self) -> None:
         """Write the queued replies."""
@@ -326,13 +346,24 @@ class ClientConnection(FrameConnection):
         """Pause reading from this client until ``inbox`` has free capacity."""
         if self.held_by is None and self.open and not self.transport.is_closing():
             self.held_by = inbox
+            self._sign_due_s = self.server.loop.time() + HELD_SIGN_S
             self.transport.pause_reading()
             self.server.held.append(self)
+
+    def show_life(self, now_s: float) -> None:
+        """Send SIGN_OF_LIFE to a paused client, if that is due at the loop time ``now_s``."""
+        if now_s >= self._sign_due_s:
+            self._sign_due_s = now_s + HELD_SIGN_S
+            self.write(self.server.framer.frame(SIGN_OF_LIFE))
+
+    def overdue(self, now: float) -> str | None:
+        """As for any connection, but a client cannot finish a frame while reading is paused."""
+        return None if self.held_by is not None else super().overdue(now)
 
     def release(self) -> None:
         """Resume reading."""
         self.held_by = None
-        self.released_s = self.server.loop.time()
+        self.released_s = self.progress_s = self.server.loop.time()
         if self.open and not self.transport.is_closing():
             self.transport.resume_reading()
 
@@ -343,6 +374,12 @@ class ClientConnection(FrameConnection):
         """
         was_paused = self.held_by is not None or self.released_s >= since_s
         return was_paused or (self.unfinished > 0 and self.since >= since_s)
+
+
+def _is_abandoned(client: ClientConnection, submit: Submit) -> bool:
+    """True if ``submit`` is not worth its way to the other voters. Its client has given up, or
+    sends the command again on a new connection. A small command may be a client's goodbye."""
+    return not client.open and len(submit.command) > SMALL_BYTES
 
 
 class VoterHooks(NamedTuple):
@@ -734,15 +771,19 @@ class ClientServer(FrameServer):
 
     def take_submits(self, slots_max: int, bytes_max: int) -> list[tuple[ClientConnection, Submit]]:
         """Remove and return as many queued commands as fit both limits; none while a batch is still
-        being collected."""
+        being collected. Large commands of closed connections are dropped."""
         if self._batch_is_open():
             return []
         taken: list[tuple[ClientConnection, Submit]] = []
         submits = self.submits
         if len(submits) <= slots_max and submits.bytes <= bytes_max and submits.holders == 1:
-            return self.take_all_submits()
+            return [each for each in self.take_all_submits() if not _is_abandoned(*each)]
         while submits and len(taken) < slots_max:
-            bytes_max -= len(submits.first().command)
+            client, submit = submits.first()
+            if _is_abandoned(client, submit):
+                submits.take()
+                continue
+            bytes_max -= len(submit.command)
             if bytes_max < 0:
                 break
             taken.append(submits.take())
@@ -770,9 +811,14 @@ class ClientServer(FrameServer):
                 now_s = time.monotonic()
                 self.batcher.answered(dirty, now_s, now_s - proposed_s)
         if self.held:
-            held, self.held = self.held, []
-            for client in held:
-                if client.held_by is None or client.held_by.has_capacity(client):
-                    client.release()
-                else:
-                    self.held.append(client)
+            self._serve_held()
+
+    def _serve_held(self) -> None:
+        held, self.held, now_s = self.held, [], self.loop.time()
+        for client in held:
+            if client.held_by is None or client.held_by.has_capacity(client):
+                client.release()
+                continue
+            self.held.append(client)
+            if client.held_by is self.submits:
+                client.show_life(now_s)

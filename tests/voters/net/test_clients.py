@@ -44,11 +44,12 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.dashboard.admin import authority
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import clients as gateway
 from trex_paxos.voters.net import frame_server
 from trex_paxos.voters.net.clients import REQUEST_BODY_BYTES_MAX
-from trex_paxos.voters.net.frame_server import IDLE_S_MIN, STRANGER_S_MAX
+from trex_paxos.voters.net.frame_server import FRAME_S_MAX, IDLE_S_MIN, STRANGER_S_MAX
 
 pytestmark = pytest.mark.anyio
 
@@ -464,6 +465,75 @@ async def test_a_reader_that_reads_nothing_is_dropped(desk):
     assert await good.receive()
     slow.reply(Answer(1, 1, b"nobody is there any more"))
     held.flush()
+
+
+async def test_a_slow_reader_is_told_to_ask_again_and_keeps_its_connection(desk):
+    client = await desk.connect()
+    client.send(StatusRequest(1))
+    await desk.until(lambda: desk.gateway.urgent)
+    slow, _ = desk.gateway.urgent.take()
+    client.writer.transport.pause_reading()
+    for number in range(1, 41):
+        slow.reply(Answer(number, 1, bytes(1 << 20)))
+        desk.gateway.flush()
+    slow.reply(Answer(41, 1, b"a renewal"))
+    desk.gateway.flush()
+    client.writer.transport.resume_reading()
+    first, *_, refused, small = await client.receive(41)
+    assert len(first.body) == 1 << 20 and small.body == b"a renewal"
+    assert (refused.id, refused.reason) == (40, RefusalReason.BUSY)
+
+
+@pytest.mark.parametrize("slots_max", [2, 100])
+async def test_large_commands_of_a_closed_connection_are_not_proposed(desk, slots_max):
+    gone, stays = await desk.connect(), await desk.connect()
+    gone.send(submit(1, 60_000), submit(2))
+    await desk.until(lambda: len(desk.gateway.submits) == 2)
+    stays.send(submit(3, 60_000))
+    await desk.until(lambda: len(desk.gateway.submits) == 3)
+    desk.gateway.submits.first()[0].close("test")
+    taken = await until_async(lambda: desk.gateway.take_submits(slots_max, 1 << 20))
+    assert [each.id for _, each in taken] == [2, 3]
+
+
+async def test_a_paused_client_hears_that_the_voter_runs_and_is_not_overdue(desk, monkeypatch):
+    monkeypatch.setattr(gateway, "INBOX_BYTES_MAX", 100_000)
+    monkeypatch.setattr(gateway, "HELD_SIGN_S", 0)
+    client = await desk.connect()
+    client.send(submit(1, 100_000))
+    await desk.until(lambda: desk.gateway.held)
+    desk.gateway.flush()
+    assert await client.receive() == [gateway.SIGN_OF_LIFE]
+    [paused] = desk.gateway.held
+    paused.data_received(framed_submit(desk)[:100])
+    assert paused.overdue(desk.gateway.loop.time() + FRAME_S_MAX + 1) is None
+
+
+def framed_submit(desk):
+    me = Identity(desk.cluster.cluster_id_bytes)
+    return frame(me, Channel.CLIENT, encode_body(submit(9, 4 * PROGRESS_BYTES)))
+
+
+@pytest.mark.parametrize(
+    ("frames_before", "limit_s", "reason"),
+    [(0, STRANGER_S_MAX, "stranger_closed"), (1, FRAME_S_MAX, "unfinished_closed")],
+)
+async def test_a_frame_may_take_long_if_it_makes_progress(desk, frames_before, limit_s, reason):
+    await desk.connect()
+    await desk.until(lambda: desk.gateway.connections)
+    [connection], data = desk.gateway.connections, framed_submit(desk)
+
+    def overdue_after(piece):
+        connection.since -= limit_s + 1
+        connection.progress_s -= limit_s + 1
+        connection.data_received(piece)
+        return connection.overdue(desk.gateway.loop.time())
+
+    for piece in (data[:-1], data[-1:]) * frames_before:
+        connection.data_received(piece)
+    assert overdue_after(data[:PROGRESS_BYTES]) is None
+    assert overdue_after(data[PROGRESS_BYTES : 2 * PROGRESS_BYTES]) is None
+    assert overdue_after(data[2 * PROGRESS_BYTES :][:1]) == reason
 
 
 def _port(client):

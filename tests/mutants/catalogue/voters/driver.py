@@ -169,4 +169,21 @@ MUTANTS = (
         "        self._queue.extendleft(reversed(self._waiting()))\n        self._pending.clear()\n",
         "voters/driver/test_pipeline.py::test_after_a_cut_everything_unanswered_goes_again_under_the_same_sequence",
     ),
+    one(
+        "slow-upload-is-repeated",
+        "a client stays with a leader while its upload makes progress",
+        "voters/driver/leader_connection.py",
+        "            elif not self._is_uploading(now):\n",
+        "            else:\n",
+        "voters/driver/test_slow_links.py::test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops",
+    ),
+    one(
+        "slow-leader-gets-all-commands",
+        "commands beyond the window wait in the client",
+        "voters/driver/leader_connection.py",
+        "min(BATCH_BYTES, free_bytes)",
+        "BATCH_BYTES",
+        "voters/driver/test_slow_links.py::test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up",
+        dies_of="OutcomeUnknown",
+    ),
 )

@@ -117,4 +117,28 @@ MUTANTS = (
         "if False:",
         "voters/net/test_clients.py::test_only_etcds_commands_have_the_higher_limit",
     ),
+    one(
+        "slow-download-is-repeated",
+        "a voter does not download again what has just arrived",
+        CATCHUP,
+        "            self._wanted = (self._wanted[0], missing)\n",
+        "            pass\n",
+        "voters/net/test_catchup.py::test_what_has_arrived_at_last_is_not_downloaded_again",
+    ),
+    one(
+        "slow-frame-is-cut",
+        "a frame that makes progress may take long",
+        "voters/net/frame_server.py",
+        "now - max(self.since, self.progress_s)",
+        "now - self.since",
+        "voters/net/test_clients.py::test_a_frame_may_take_long_if_it_makes_progress",
+    ),
+    one(
+        "slow-abandoned-command-is-proposed",
+        "large commands of a closed connection are dropped",
+        CLIENTS,
+        "    return not client.open and len(submit.command) > SMALL_BYTES\n",
+        "    return False\n",
+        "voters/net/test_clients.py::test_large_commands_of_a_closed_connection_are_not_proposed",
+    ),
 )

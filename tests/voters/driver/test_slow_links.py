@@ -1,0 +1,75 @@
+"""A client whose link, or whose leader's link, is slow."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from tests.credentials import folder
+from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos.core.wire.messages import Answer, Kind, Submit
+from trex_paxos.runtime.net import progress
+from trex_paxos.voters import NoQuorum, connect
+from trex_paxos.voters.driver import leader_connection
+from trex_paxos.voters.driver.send_window import (
+    LATE_S,
+    WINDOW_BYTES_MAX,
+    WINDOW_BYTES_MIN,
+    SendWindow,
+)
+
+pytestmark = pytest.mark.anyio
+NEVER_S = 3600
+
+
+def test_late_answers_narrow_the_window_and_timely_ones_widen_it():
+    window = SendWindow()
+
+    def round_trips(count, took_s):
+        for number in range(count):
+            window.sent([Submit(number, Kind.COMMAND, 1, 1, 1, bytes(WINDOW_BYTES_MIN))], 0.0)
+            window.answered([Answer(number, 0, b"")], took_s)
+        return window.free_bytes
+
+    assert round_trips(3, LATE_S) == WINDOW_BYTES_MAX
+    assert round_trips(1, 2 * LATE_S) == WINDOW_BYTES_MAX // 2
+    assert round_trips(20, 2 * LATE_S) == WINDOW_BYTES_MIN
+    assert round_trips(WINDOW_BYTES_MAX // WINDOW_BYTES_MIN, 0.0) == WINDOW_BYTES_MAX
+
+
+async def test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up():
+    async with (
+        FakeCluster(1, patient=True) as fake,
+        connect(fake.config, folder(fake.config)) as client,
+    ):
+        await client.put("a", "1")
+        fake.script, before = lambda _voter, _submit: Do.MUTE, len(fake.seen)
+        tickets = [await client.driver.begin(bytes(WINDOW_BYTES_MAX // 8)) for _ in range(9)]
+        await fake.until(lambda: len(fake.seen) >= before + 8)
+        await client.driver.renew((7,))  # a renewal passes
+        with pytest.raises(NoQuorum, match="surely was not proposed"):
+            await client.driver.finish(tickets[-1], 0.0)
+
+
+async def test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops(monkeypatch):
+    async with FakeCluster(1) as fake, connect(fake.config, folder(fake.config)) as client:
+        await client.put("a", "1")
+        # TCP is slow to start, stands still after a loss, goes on, and then stops for good.
+        steps = [0, 1000, 0, progress.PROGRESS_BYTES, 0]
+        arrived = itertools.accumulate(itertools.chain(steps, itertools.repeat(0)))
+        connections = []
+
+        def send_queue(_socket):
+            connections.append(fake.connections)
+            if len(connections) == len(steps):
+                client.driver._dispatcher._connection._upload_until = 0.0
+            return 1 << 20, next(arrived)
+
+        monkeypatch.setattr(leader_connection, "UPLOAD_PAUSE_S", NEVER_S)
+        monkeypatch.setattr(progress, "send_queue", send_queue)
+        first, fake.silent = fake.connections, {1}
+        write = asyncio.ensure_future(client.put("a", "2", deadline_s=NEVER_S))
+        await fake.until(lambda: fake.connections > first)
+        assert connections[: len(steps)] == [first] * len(steps)
+        fake.silent.clear()
+        await write
