@@ -219,9 +219,9 @@ class Inbox(Generic[R]):
         if is_flood or self.holders > 1:  # an import that is the voter's only load is no overload
             client.server.overload.note(self.kind, client.holder.grant.name)
 
-    def first(self) -> tuple[ClientConnection, R]:
-        """What :meth:`take` returns next. The inbox must not be empty."""
-        return next(iter(self._queues.values()))[0]
+    def first(self) -> R:
+        """The request that :meth:`take` returns next. The inbox must not be empty."""
+        return next(iter(self._queues.values()))[0][1]
 
     def take(self) -> tuple[ClientConnection, R]:
         """Remove and return the next request. The inbox must not be empty."""
@@ -779,14 +779,12 @@ class ClientServer(FrameServer):
         if len(submits) <= slots_max and submits.bytes <= bytes_max and submits.holders == 1:
             return [each for each in self.take_all_submits() if not _is_abandoned(*each)]
         while submits and len(taken) < slots_max:
-            client, submit = submits.first()
-            if _is_abandoned(client, submit):
-                submits.take()
-                continue
-            bytes_max -= len(submit.command)
-            if bytes_max < 0:
+            if len(submits.first().command) > bytes_max:
                 break
-            taken.append(submits.take())
+            client, submit = submits.take()
+            if not _is_abandoned(client, submit):
+                bytes_max -= len(submit.command)
+                taken.append((client, submit))
         self._taken()
         return taken
 

@@ -491,7 +491,7 @@ async def test_large_commands_of_a_closed_connection_are_not_proposed(desk, slot
     await desk.until(lambda: len(desk.gateway.submits) == 2)
     stays.send(submit(3, 60_000))
     await desk.until(lambda: len(desk.gateway.submits) == 3)
-    desk.gateway.submits.first()[0].close("test")
+    next(iter(desk.gateway.submits))[0].close("test")
     taken = await until_async(lambda: desk.gateway.take_submits(slots_max, 1 << 20))
     assert [each.id for _, each in taken] == [2, 3]
 
