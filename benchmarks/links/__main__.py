@@ -33,6 +33,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
+from statistics import median
 from tempfile import TemporaryDirectory, mkdtemp
 
 import uvloop
@@ -124,6 +125,12 @@ def cases(asked: argparse.Namespace) -> Iterator[Case]:
             yield {"scene": scene, **settings, "at_follower": asked.at_follower}
 
 
+def medians(rounds: list[Figures]) -> Figures:
+    """The median of each figure. None if it was "never" in any round."""
+    columns = {name: [figures[name] for figures in rounds] for name in rounds[0]}
+    return {name: None if None in some else median(some) for name, some in columns.items()}
+
+
 def ratios(ours: Figures, theirs: Figures) -> Figures:
     """Our figures divided by theirs, where both have one and theirs is not 0."""
     return {
@@ -145,16 +152,17 @@ def compare(asked: argparse.Namespace, scratch: Path) -> int:
     old_code = check_out(LAST, scratch / "code") if has_old else ROOT
     exit_code = 0
     for case in cases(asked):
-        found: dict[str, Figures] = {}
-        for system in asked.systems:
+        rounds: dict[str, list[Figures]] = {}
+        for system in asked.systems * asked.rounds:
             code = old_code if system.startswith(OLD) else ROOT
             figures = measure_apart(case, system, code, asked.logs or scratch)
             if figures is None:
                 print(f"{system} has failed in {case}. Use --logs to keep logs.", file=sys.stderr)
                 exit_code = 1
                 continue
-            found[system] = figures
+            rounds.setdefault(system, []).append(figures)
             show(case, system, figures | {"load": os.getloadavg()[0]})
+        found = {system: medians(some) for system, some in rounds.items()}
         for ours in ("voters", "engines"):
             for theirs in (OLD + ours, "etcd"):
                 if ours in found and theirs in found:
@@ -177,6 +185,7 @@ def main() -> int:
     )
     parser.add_argument("scenes", nargs="*", default=list(SCENES), help="default: all")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("--rounds", type=int, default=1, help="in turns; ratios are of medians")
     for name, meaning in SETTINGS.items():
         parser.add_argument(f"--{name}", nargs="+", type=number, metavar="N", help=meaning)
     parser.add_argument(

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from benchmarks.links.__main__ import UNSHARE, ratios
+from benchmarks.links.__main__ import UNSHARE, medians, ratios
 from benchmarks.links.load import Sample, normal_after_s
 from tests.command import run
 
@@ -30,6 +30,11 @@ def test_a_short_calm_is_no_recovery():
 def test_a_quick_failure_is_not_normal():
     samples = one_each_second(0.01, 0.01, None, 0.01, 0.01, 0.01)
     assert normal_after_s(samples, from_s=1, normal_ms=10) == 2
+
+
+def test_a_median_does_not_hide_a_round_that_never_recovered():
+    rounds = [{"a": 1, "b": 1}, {"a": 9, "b": None}, {"a": 2, "b": 1}]
+    assert medians(rounds) == {"a": 2, "b": None}
 
 
 def test_a_ratio_needs_two_figures():
