@@ -3,6 +3,9 @@
 The algorithm chooses whom to ask, and assumes a reliable connection. This module repeats requests,
 and reports a silent voter early. A reply is used if it brings progress, however late it is. Other
 replies cause no request, so repeats do not multiply.
+
+Each request costs a large reply. So a voter is asked again only once it has answered a later probe,
+whose reply would have waited behind the large one (S2).
 """
 
 from __future__ import annotations
@@ -12,15 +15,33 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.engine.log import EncodedSnapshot
-from trex_paxos.core.engine.messages import RETRY_TICKS, AskLog, Entries, Outbox, SnapshotPart
+from trex_paxos.core.engine.messages import (
+    PROBE_TICKS,
+    RETRY_TICKS,
+    AskLog,
+    Entries,
+    Outbox,
+    Probe,
+    Probed,
+    SnapshotPart,
+)
+from trex_paxos.core.pacing import Backoff
 from trex_paxos.core.paxos.state import CatchupFailed, Learn, State
 
-PATIENCE_TICKS: Final = 3 * RETRY_TICKS
-"""After this time without progress, the next voter is asked."""
-DOWNLOAD_PATIENCE_TICKS: Final = 400
-"""The same during a download, which would have to begin again at another voter."""
-DOWNLOAD_RETRY_TICKS: Final = 3 * RETRY_TICKS
-"""Parts are large, so a slow network gets more time before a repeat."""
+PATIENCE_TICKS: Final = 2 * RETRY_TICKS
+"""The next voter is asked if a reply is overdue for this long."""
+DOWNLOAD_PATIENCE_TICKS: Final = 5 * RETRY_TICKS
+"""The same during a download, which would have to begin again at another voter. It doubles with
+each download that is given up, so that a voter's pauses cannot prevent all of them."""
+WAIT_TICKS_MAX: Final = 400
+
+
+class _Request(msgspec.Struct):
+    """A request without a reply. It was first sent at ``first_tick``, and last at ``tick``."""
+
+    first_tick: int
+    tick: int
+    is_lost: bool = False
 
 
 class _Download(msgspec.Struct):
@@ -30,6 +51,8 @@ class _Download(msgspec.Struct):
     slot: int
     digest: bytes
     parts: list[bytes]
+    is_overdue: bool = False
+    """True if another voter's snapshot may take the place of this one."""
 
 
 class CatchingUp:
@@ -38,62 +61,117 @@ class CatchingUp:
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
         self._download: _Download | None = None
-        self._waited_ticks = 0
+        self._downloads_given_up = 0
+        self._requests: dict[int, _Request] = {}
+        """By voter."""
+        self._backoff = Backoff(RETRY_TICKS, WAIT_TICKS_MAX)
+        self._repeats = 0
+        """The requests that were repeated since the last progress, at any voter."""
+        self._since_tick = self._asked_tick = 0
+        """When the wait for the present voter began, and when a voter was last asked."""
         self._unknown_ticks: dict[int, int] = {}
 
-    def ask(self, voter: int, first: int) -> None:
+    def ask(self, state: State, voter: int) -> None:
         """Carry out the algorithm's ``Catchup``, unless a download is under way."""
-        if self._download is None:
-            self._waited_ticks = 0
-            self._outbox.send(voter, AskLog(first))
+        if self._running() is None:
+            self._since_tick = state.tick
+            self._ask(state, voter)
 
     def ask_unknown(self, state: State, voter: int) -> None:
         """Ask a voter that the algorithm does not know, unless it was asked just now."""
-        if self._download is None and state.tick >= self._unknown_ticks.get(voter, 0):
-            self._unknown_ticks[voter] = state.tick + PATIENCE_TICKS
-            self._outbox.send(voter, AskLog(state.fixed + 1))
+        if self._running() is None and state.tick >= self._unknown_ticks.get(voter, 0):
+            self._unknown_ticks[voter] = state.tick + RETRY_TICKS + PATIENCE_TICKS
+            self._ask(state, voter)
 
     def tick(self, state: State) -> CatchupFailed | None:
         """Repeat the open request, or return the event that ends it."""
-        self._waited_ticks += 1
-        waited, download = self._waited_ticks, self._download
-        if download and download.slot > state.fixed and waited < DOWNLOAD_PATIENCE_TICKS:
-            if waited % DOWNLOAD_RETRY_TICKS == 0:
-                self._ask_for_part(state, download)
-            return None
-        self._download = None
+        if self._download is not None and self._download.slot <= state.fixed:
+            self._download = None
+        overdue = state.tick - self._since_tick - self._backoff.wait(0)
+        if download := self._running():
+            if overdue < min(DOWNLOAD_PATIENCE_TICKS << self._downloads_given_up, WAIT_TICKS_MAX):
+                self._repeat(state, download.voter)
+                return None
+            download.is_overdue = True
         if state.chase is None or not state.chase.asked:
             return None
-        if waited >= PATIENCE_TICKS:
+        if overdue >= PATIENCE_TICKS:
             return CatchupFailed(state.chase.asked)
-        if waited % RETRY_TICKS == 0:
-            self._outbox.send(state.chase.asked, AskLog(state.fixed + 1))
+        self._repeat(state, state.chase.asked)
         return None
+
+    def on_probed(self, sender: int, reply: Probed) -> None:
+        """Take the reply to a probe. If it has overtaken a request's reply, that one was lost."""
+        request = self._requests.get(sender)
+        if request is not None and reply.tick > request.tick:
+            request.is_lost = True
 
     def on_entries(self, state: State, sender: int, entries: Entries) -> Learn | None:
         """The event for a reply with the next slot, or that says that the sender lacks it (R8)."""
+        request = self._requests.pop(sender, None)
         if not entries.first <= state.fixed + 1 < entries.first + max(1, len(entries.values)):
             return None
+        if entries.values:
+            self._note_progress(state, request)
         return Learn(sender, entries.first, entries.chain_before, entries.values, entries.tip_slot)
 
     def on_part(self, state: State, sender: int, part: SnapshotPart) -> EncodedSnapshot | None:
         """Take a part of a snapshot. Returns the snapshot once it is complete."""
+        request = self._requests.pop(sender, None)
         if part.slot <= state.fixed:
             return None
+        if part.index == 0 and self._may_begin(sender, part):
+            self._downloads_given_up += self._download is not None
+            self._download = _Download(sender, part.slot, part.digest, [])
+            self._backoff = Backoff(RETRY_TICKS, WAIT_TICKS_MAX)  # parts take longer than slots
         download = self._download
-        may_begin = download is None or (sender == download.voter and part.slot > download.slot)
-        if may_begin and part.index == 0:
-            download = self._download = _Download(sender, part.slot, part.digest, [])
         if download is None or (part.digest, part.index) != (download.digest, len(download.parts)):
             return None
         download.parts.append(part.data)
-        self._waited_ticks = 0
+        download.voter, download.is_overdue = sender, False
+        self._note_progress(state, request)
         if len(download.parts) < part.count:
-            self._ask_for_part(state, download)
+            self._ask(state, sender)
             return None
-        self._download = None
+        self._download, self._downloads_given_up = None, 0
         return EncodedSnapshot(download.slot, tuple(download.parts))
 
-    def _ask_for_part(self, state: State, download: _Download) -> None:
-        asked = AskLog(state.fixed + 1, download.digest, len(download.parts))
-        self._outbox.send(download.voter, asked)
+    def _running(self) -> _Download | None:
+        download = self._download
+        return None if download is None or download.is_overdue else download
+
+    def _may_begin(self, sender: int, part: SnapshotPart) -> bool:
+        download = self._download
+        if download is None:
+            return True
+        if sender == download.voter:
+            return part.slot > download.slot
+        return download.is_overdue and part.digest != download.digest
+
+    def _note_progress(self, state: State, request: _Request | None) -> None:
+        self._since_tick, self._repeats = state.tick, 0
+        if request is not None:
+            self._backoff.measure(state.tick - request.first_tick)
+
+    def _repeat(self, state: State, voter: int) -> None:
+        request, waited = self._requests.get(voter), state.tick - self._asked_tick
+        if request is not None and not request.is_lost:
+            if waited % PROBE_TICKS == 0:
+                self._outbox.send(voter, Probe(state.tick))
+        elif waited >= self._backoff.wait(self._repeats):
+            self._repeats += 1
+            self._ask(state, voter)
+
+    def _ask(self, state: State, voter: int) -> None:
+        """Ask ``voter`` for what comes next, unless an earlier reply may still be on its way."""
+        request, download = self._requests.get(voter), self._download
+        if request is not None and not request.is_lost:
+            self._outbox.send(voter, Probe(state.tick))
+            return
+        first_tick = state.tick if request is None else request.first_tick
+        self._requests[voter] = _Request(first_tick, state.tick)
+        self._asked_tick = state.tick
+        if download is None:
+            self._outbox.send(voter, AskLog(state.fixed + 1))
+        else:
+            self._outbox.send(voter, AskLog(state.fixed + 1, download.digest, len(download.parts)))

@@ -15,9 +15,20 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.engine.messages import RETRY_TICKS, Forward, Life, OpenSession, Outbox
+from trex_paxos.core.engine.forwarding import Forwarding
+from trex_paxos.core.engine.messages import (
+    PROBE_TICKS,
+    Forward,
+    Life,
+    OpenSession,
+    Outbox,
+    Probe,
+    Probed,
+)
 from trex_paxos.core.engine.requests import Requests
 from trex_paxos.core.machine import message_of
+from trex_paxos.core.pacing import SMALL_BYTES
+from trex_paxos.core.paxos.state import State
 from trex_paxos.core.request_errors import Compacted, Failed, OutcomeUnknown, with_cause
 from trex_paxos.core.sessions import Delivered, Sessions, earlier_outcome
 from trex_paxos.core.wire.messages import (
@@ -26,6 +37,7 @@ from trex_paxos.core.wire.messages import (
     SESSION_RESULTS_MAX,
     Ballot,
     OutcomeStatus,
+    decode_value,
 )
 
 OWNER: Final = struct.Struct(">HQQ")
@@ -33,7 +45,6 @@ OWNER: Final = struct.Struct(">HQQ")
 SENT_MAX: Final = SESSION_RESULTS_MAX
 """Maximum number of commands that are sent and not applied yet."""
 SENT_BYTES_MAX: Final = 4 << 20
-RETRY_TICKS_MAX: Final = 8 * RETRY_TICKS
 
 
 class _Sent(msgspec.Struct, gc=False):
@@ -42,6 +53,7 @@ class _Sent(msgspec.Struct, gc=False):
     request: int
     command: bytes | None
     size: int
+    tick: int
 
 
 class Commands:
@@ -50,6 +62,7 @@ class Commands:
     def __init__(self, me: Life, requests: Requests, outbox: Outbox) -> None:
         self.session = 0
         """The id of this start's session; 0 while none is open."""
+        self._voter = me[0]
         self._owner = OWNER.pack(*me)
         self._requests = requests
         self._outbox = outbox
@@ -59,9 +72,11 @@ class Commands:
         self._sent_bytes = 0
         self._next = 1
         self._ballot = NO_BALLOT
-        """The leader that was sent all of ``_sent``."""
-        self._waited_ticks = 0
-        self._retry_ticks = RETRY_TICKS
+        """The leader that was sent the numbers below ``_cursor``."""
+        self._cursor = 1
+        self._must_open = False
+        self._tick = 0
+        self._forwarding = Forwarding(0)
 
     def add(self, request: int, command: bytes) -> None:
         """Take a new command."""
@@ -71,38 +86,87 @@ class Commands:
         """Stop sending the command of ``request``. Returns True if it was sent, and so may run."""
         if self._unsent.pop(request, None) is not None:
             return False
-        for sent in self._sent.values():
+        for sequence, sent in self._sent.items():
             if sent.request == request:
                 sent.command = None  # its number is skipped, since later commands wait for it
+                if sequence < self._cursor:  # after an overload, it may still wait at the leader
+                    self._forward(sequence, sequence + 1)
                 return True
         return False
 
-    def tick(self) -> None:
-        """Make :meth:`send` repeat everything, if there was no progress for a while."""
-        if self.session and not self._sent:
+    def tick(self, state: State) -> None:
+        """Make :meth:`send` repeat everything, if that seems to be lost."""
+        self._tick = tick = state.tick
+        if self._ballot == NO_BALLOT or (self.session and not self._sent):
             return
-        self._waited_ticks += 1
-        if self._waited_ticks >= self._retry_ticks:
-            self._retry_ticks = min(2 * self._retry_ticks, RETRY_TICKS_MAX)
-            self._ballot = NO_BALLOT
+        is_large = self._sent_bytes > SMALL_BYTES
+        if is_large and tick % PROBE_TICKS == 0:
+            self._outbox.send(self._ballot.voter, Probe(tick))
+        if self._forwarding.is_overdue(tick) and (not is_large or self._seems_lost(state)):
+            self._forwarding.repeat(tick)
+            self._cursor, self._must_open = 1, True
+
+    def _seems_lost(self, state: State) -> bool:
+        held = (decode_value(value) for run in state.accepted for value in run.values)
+        return self._forwarding.seems_lost(state.fixed) and not any(
+            (value.session, value.sequence) == (self.session, self._unanswered) for value in held
+        )
+
+    def on_probed(self, sender: int, reply: Probed) -> None:
+        """Take the reply to a probe."""
+        if sender == self._ballot.voter:
+            self._forwarding.on_probed(self._tick, reply)
 
     def send(self, leader: Ballot) -> None:
-        """Send the ``leader`` what it may lack."""
-        first = self._next
+        """Send the ``leader`` what it may lack, as far as the window allows."""
         if leader != self._ballot:
-            self._ballot, self._waited_ticks = leader, 0
-            first -= len(self._sent)
-            if not self.session:
-                self._outbox.send(leader.voter, OpenSession(leader))
-        while self._unsent and self._may_send_more():
-            request, command = self._unsent.popitem(last=False)
-            self._sent[self._next] = _Sent(request, command, len(command))
-            self._sent_bytes += len(command)
-            self._next += 1
-        unanswered = self._next - len(self._sent)
-        while first < self._next:
-            batch = _fitting(self._sent[sequence] for sequence in range(first, self._next))
-            self._outbox.send(leader.voter, Forward(leader, self.session, unanswered, first, batch))
+            self._ballot, self._forwarding = leader, Forwarding(self._tick)
+            self._cursor, self._must_open = 1, True
+        if self._must_open and not self.session:
+            self._outbox.send(leader.voter, OpenSession(leader))
+        self._must_open = False
+        if self._unsent and self.session and not self._sent:
+            self._forwarding.begin_wait(self._tick)
+        first = end = max(self._cursor, self._unanswered)
+        window = self._forwarding.window
+        before, is_local = window.flying, leader.voter == self._voter
+        while (size := self._size_of(end)) is not None:
+            if not (is_local or window.fits(self._tick, size)):
+                break
+            if end == self._next:
+                self._number_next()
+            window.flying += size
+            end += 1
+        if end > first:
+            self._cursor = end
+            self._forwarding.sent(self._tick, end - 1, window.flying - before)
+            self._forward(first, end)
+
+    @property
+    def _unanswered(self) -> int:
+        """The lowest sequence number that is not applied yet."""
+        return self._next - len(self._sent)
+
+    def _size_of(self, sequence: int) -> int | None:
+        """The bytes of the command that has or would get ``sequence``; None if there is none."""
+        if sequence < self._next:
+            return len(self._sent[sequence].command or b"")
+        if self._unsent and self._may_send_more():
+            return len(next(iter(self._unsent.values())))
+        return None
+
+    def _number_next(self) -> None:
+        request, command = self._unsent.popitem(last=False)
+        self._sent[self._next] = _Sent(request, command, len(command), self._tick)
+        self._sent_bytes += len(command)
+        self._next += 1
+
+    def _forward(self, first: int, end: int) -> None:
+        leader = self._ballot
+        while first < end:
+            batch = _fitting(self._sent[sequence] for sequence in range(first, end))
+            forward = Forward(leader, self.session, self._unanswered, first, batch)
+            self._outbox.send(leader.voter, forward)
             first += len(batch)
 
     def _may_send_more(self) -> bool:
@@ -115,7 +179,7 @@ class Commands:
             return  # it has overtaken an earlier command and is sent again, or it is a repeat
         sent = self._sent.pop(sequence)
         self._sent_bytes -= sent.size
-        self._waited_ticks, self._retry_ticks = 0, RETRY_TICKS
+        self._forwarding.applied(self._tick, sequence, sent.tick)
         if outcome.status == OutcomeStatus.APPLIED:
             self._requests.answer(sent.request, outcome.body)
         elif outcome.status == OutcomeStatus.FAILED:
@@ -128,13 +192,14 @@ class Commands:
         """Look at ``sessions`` after one was opened or closed, or a snapshot was installed."""
         session = sessions.open.get(self.session)
         if session is not None:
-            for sequence in range(self._next - len(self._sent), session.next):
+            for sequence in range(self._unanswered, session.next):
                 self.applied(sequence, earlier_outcome(session, 0, sequence))
             return
         for sent in self._sent.values():
             why = "This voter was removed from the cluster. The command may have run before that"
             self._requests.answer(sent.request, error=OutcomeUnknown(why, None))
-        self._sent, self._sent_bytes, self._next = {}, 0, 1
+        self._sent, self._sent_bytes, self._next, self._cursor = {}, 0, 1, 1
+        self._forwarding = Forwarding(self._tick)
         own = [name for name, each in sessions.open.items() if each.owner == self._owner]
         self.session = min(own, default=0)  # the leader closes those of repeated requests
 

@@ -24,13 +24,15 @@ from trex_paxos.core.engine.messages import (
 from trex_paxos.core.eras import era_value, why_no_effect
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.reads import ReadIndex, last_recovered, read_index
-from trex_paxos.core.paxos.state import Beat, Config, Leader, Propose, StartHandOver, State
+from trex_paxos.core.paxos.state import Beat, Leader, Propose, StartHandOver, State
+from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, encode_value
 
 PROPOSALS_MAX: Final = 1
 """Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
-further commands wait and share one."""
+further commands wait and share one. A proposal that has filled the followers' windows is full
+already, so the next does not wait for its commit."""
 STALL_TICKS: Final = 400
 """A leader gives way if it can commit nothing for this long. Its heartbeats may still arrive, as on
 a path that loses only large messages."""
@@ -62,9 +64,10 @@ class _Inbox:
 class Leading:
     """The requests that wait at the new leader ``role``."""
 
-    def __init__(self, config: Config, role: Leader, outbox: Outbox) -> None:
+    def __init__(self, gate: VoteGate, role: Leader, outbox: Outbox) -> None:
         self.ballot: Final = role.ballot
-        self._config = config
+        self._config = gate.config
+        self._sender = gate.sender
         self._outbox = outbox
         self._recovered = last_recovered(role)
         self._inboxes: dict[int, _Inbox] = {}
@@ -75,6 +78,7 @@ class Leading:
         self._awaited: deque[int] = deque()
         """The last slots of the proposals of whose commit a follower waits to hear."""
         self._fixed = self._stalled_ticks = 0
+        self._was_full = False
 
     @property
     def is_stalled(self) -> bool:
@@ -151,8 +155,11 @@ class Leading:
         return None
 
     def _proposal(self, state: State, role: Leader) -> Propose | None:
+        if len(role.flights) >= PROPOSALS_MAX and not self._was_full:
+            return None
         slots, size = window_left(state)
-        if len(role.flights) >= PROPOSALS_MAX or not slots or state.eras is None:
+        size = min(size, self._sender.room(state))  # S1
+        if not size or state.eras is None:
             return None
         values: list[bytes] = []
         is_awaited = False
@@ -162,6 +169,7 @@ class Leading:
             size -= len(value)
             if len(values) == slots or size <= 0:
                 break
+        self._was_full = size <= 0
         if is_awaited:
             self._awaited.append(role.next_slot + len(values) - 1)
         if not values and role.next_slot == state.eras.now.first:

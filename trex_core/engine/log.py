@@ -89,30 +89,30 @@ class Log:
     def records(self) -> Iterator[LearnedRecord]:
         """The slots after the snapshot, as records."""
         slot = self.snapshot.slot
-        while values := self._after(slot):
+        while values := self._after(slot, RUN_BYTES_MAX):
             first, slot = slot + 1, slot + len(values)
             yield LearnedRecord(first, values, self._chains[slot - self._before])
 
-    def serve(self, asked: AskLog) -> Entries | SnapshotPart:
-        """The reply to a voter that catches up."""
+    def serve(self, asked: AskLog, bytes_max: int) -> Entries | SnapshotPart:
+        """The reply to a voter that catches up, with about ``bytes_max`` bytes if it has slots."""
         slot, snapshot = asked.first - 1, self.snapshot
         if slot >= self.last:
             return Entries(asked.first, b"", (), self.last)
         if slot >= self._before:
             chain = self._chains[slot - self._before]
-            return Entries(asked.first, chain, self._after(slot), self.last)
+            return Entries(asked.first, chain, self._after(slot, bytes_max), self.last)
         digest, count = snapshot.digest, len(snapshot.parts)
         index = asked.parts % count if asked.digest == digest else 0
         return SnapshotPart(snapshot.slot, digest, index, count, snapshot.parts[index])
 
-    def _after(self, slot: int) -> tuple[bytes, ...]:
-        """As many values after ``slot`` as fit one message or record."""
+    def _after(self, slot: int, bytes_max: int) -> tuple[bytes, ...]:
+        """As many values after ``slot`` as fit ``bytes_max``, and at least one."""
         at = slot - self._before
         values: list[bytes] = []
         size = 0
         for value in self._values[at : at + ENTRIES_MAX]:
             size += len(value)
-            if values and size > RUN_BYTES_MAX:
+            if values and size > bytes_max:
                 break
             values.append(value)
         return tuple(values)

@@ -33,7 +33,9 @@ from trex_paxos.core.wire.messages import (
 MESSAGE_BYTES_MAX: Final = RUN_BYTES_MAX + (64 << 10)
 """The size of the largest message that an engine sends: 1 MiB + 64 KiB."""
 RETRY_TICKS: Final = 10
-"""A request to another engine is repeated after this many ticks without progress."""
+"""A request to another engine is repeated after at least this many ticks without progress."""
+PROBE_TICKS: Final = 4
+"""The interval of the probes that find out whether a large message was lost."""
 FOUNDED: Final = 0
 """The founding mark of an engine that has the cluster's first slot."""
 JOINING: Final = 1
@@ -90,7 +92,8 @@ class AskHandOver(msgspec.Struct, frozen=True, array_like=True, tag=25):
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag=26):
-    """Asks which storage runs under the receiver's id. ``tick`` is the sender's time."""
+    """Asks which storage runs under the receiver's id. ``tick`` is the sender's time. The reply
+    also shows that earlier messages, and their replies, are no longer on their way."""
 
     tick: Number
 

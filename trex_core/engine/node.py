@@ -168,7 +168,7 @@ class Node:
             return
         self._step(Tick())
         self._step(self._catching_up.tick(self._gate.state))
-        self._commands.tick()
+        self._commands.tick(self._gate.state)
         self.store.work_on_snapshot(self._replica)
         state = self._gate.state
         if self._leading is not None:
@@ -226,7 +226,7 @@ class Node:
             if message.asker == self._life:  # P3: else it is for an earlier start or storage
                 self._on_reply(sender, message)
         elif isinstance(message, AskLog):
-            self._outbox.send(sender[0], self.store.serve(message))
+            self._outbox.send(sender[0], self.store.serve(sender[0], message))
         elif isinstance(message, Entries):
             self._step(self._catching_up.on_entries(state, sender[0], message))
         elif isinstance(message, SnapshotPart):
@@ -248,6 +248,8 @@ class Node:
         if isinstance(reply, ReadSlot):
             self._queries.confirm(reply)
             return
+        self._commands.on_probed(sender[0], reply)
+        self._catching_up.on_probed(sender[0], reply)
         for change in self._changes.values():
             if isinstance(change, VoterChange):
                 change.hear(*sender[:2], reply)
@@ -262,7 +264,7 @@ class Node:
         if not isinstance(state.role, Leader):
             self._leading = None
         elif self._leading is None:  # a leader never changes its ballot
-            self._leading = Leading(self._gate.config, state.role, self._outbox)
+            self._leading = Leading(self._gate, state.role, self._outbox)
         if state.leader > self._newest_leader:
             self._newest_leader = state.leader
             self._elections += 1
@@ -270,7 +272,7 @@ class Node:
         for run in effects.fixed:
             self._apply(run)
         for catchup in effects.catchups:
-            self._catching_up.ask(catchup.voter, catchup.first)
+            self._catching_up.ask(self._gate.state, catchup.voter)
 
     def _send(self, sends: Iterable[Send]) -> None:
         for send in sends:

@@ -41,7 +41,8 @@ class Queries:
         self._confirmed.pop(request, None)
 
     def send(self, leader: Ballot, tick: int) -> None:
-        """Ask the ``leader`` if it or a query is new, or if the reply is late."""
+        """Ask the ``leader`` if it or a query is new, or if the reply is late. Question and
+        reply are a few bytes for any number of queries, so the repeats need no back-off."""
         if not self._unconfirmed:
             return
         asked = AskRead(leader, next(reversed(self._unconfirmed)))

@@ -18,6 +18,7 @@ from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart, bodie
 from trex_paxos.core.engine.records import Founding, Halt, Stored, framed, refusal, replacement
 from trex_paxos.core.engine.values import EngineWrite
 from trex_paxos.core.machine import Machine, message_of
+from trex_paxos.core.pacing import Window
 from trex_paxos.core.paxos.state import (
     AcceptRecord,
     PromiseRecord,
@@ -31,17 +32,17 @@ from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
 from trex_paxos.core.wire.frames import Identity
-from trex_paxos.core.wire.messages import NO_BALLOT, VOTERS_MAX
+from trex_paxos.core.wire.messages import NO_BALLOT, RUN_BYTES_MAX, VOTERS_MAX
 
 SNAPSHOT_AFTER_BYTES: Final = 2 << 20
 """A snapshot is due when the log has grown by this much, and by the size of the last snapshot."""
 PARTS_PER_TICK: Final = 4
 """A large snapshot is encoded in steps, so that heartbeats and commits go on."""
 SNAPSHOT_RETRY_TICKS: Final = 500
-SERVING_TICKS: Final = 100
+SERVING_TICKS: Final = 500
 SERVING_FACTOR: Final = 4
-"""A new snapshot makes a download begin again. So for SERVING_TICKS after a part was served, the
-log may grow this many times as much."""
+"""A new snapshot makes a download begin again, and removes the slots before the last one. So for
+SERVING_TICKS after either was asked for, the log may grow this many times as much."""
 UNWRITTEN_MAX: Final = 1 << 15
 """Maximum number of records and votes that wait behind a slow write."""
 UNWRITTEN_BYTES_MAX: Final = 128 << 20
@@ -94,6 +95,8 @@ class Store:
         self._must_replace = True  # P1
         self._draft: _Draft | None = None
         self._retry_tick = self._serving_until_tick = 0
+        self._served: dict[int, tuple[Window, int]] = {}
+        """For each voter that has caught up here: its window, and the tick of the last reply."""
 
     @property
     def is_writing(self) -> bool:
@@ -171,11 +174,20 @@ class Store:
 
     # --- snapshots --------------------------------------------------------------------------
 
-    def serve(self, asked: AskLog) -> Entries | SnapshotPart:
-        """The reply to a voter that catches up."""
-        reply = self.log.serve(asked)
-        if isinstance(reply, SnapshotPart):
-            self._serving_until_tick = self._gate.state.tick + SERVING_TICKS
+    def serve(self, voter: int, asked: AskLog) -> Entries | SnapshotPart:
+        """The reply to ``voter``, which catches up. Heartbeats wait behind the reply, so its size
+        follows how quickly the voter has asked for more (S1)."""
+        tick = self._gate.state.tick
+        window, sent_tick = self._served.get(voter) or (Window(), tick)
+        if window.flying:
+            window.measure(tick - sent_tick)
+            window.arrive(tick, window.flying)
+        reply = self.log.serve(asked, min(window.room(tick), RUN_BYTES_MAX))
+        if isinstance(reply, Entries):
+            window.flying = sum(map(len, reply.values))
+        self._served[voter] = window, tick
+        if asked.first <= self.log.snapshot.slot:
+            self._serving_until_tick = tick + SERVING_TICKS
         return reply
 
     def install(self, snapshot: EncodedSnapshot, chain: bytes) -> None:

@@ -27,6 +27,7 @@ R8  A value learned from a peer is committed. Such a value never counts as accep
     ballot.
 R9  A voter that has lost its leader first asks whether the others have too (pre-vote). A leader
     that has had no reply from an accept quorum for an election timeout steps down (check-quorum).
+    A commit counts as such a reply, because heartbeats may wait behind values. It confirms no read.
 R10 A message is ignored if its boot number is below the highest seen from that sender.
 R11 When the leader's process has ended, followers do not wait for an election timeout. They start
     pre-votes (R9) one after another, in id order from the leader. If the leader is in fact alive,
@@ -54,7 +55,8 @@ E9  Until the first slot is committed, the voters are those of the local cluster
     committed, so no vote of another disk can count there. After that the file only lists further
     voters to catch up from.
 
-A leader's ballot never changes. A higher ballot needs a new election with phase 1.
+A leader's ballot never changes. A higher ballot needs a new election with phase 1. Each Accept is
+given out once: ``sending`` paces and repeats it.
 """
 
 from __future__ import annotations
@@ -146,8 +148,6 @@ committed.
 
 At this limit, further proposals wait and then form larger batches.
 """
-RESEND_FLIGHTS_MAX: Final = 8
-"""Maximum number of flights (batches of proposed, uncommitted slots) resent in one tick."""
 FILL_SLOTS: Final = 128
 """Number of no-ops proposed at a time to fill the slots that remain before new voters take over."""
 SUCCESSOR_TICKS: Final = 3
@@ -322,9 +322,12 @@ class _Turn:
     def note_leader(self, ballot: Ballot, age_ticks: int) -> None:
         """Record that the leader of ``ballot`` is alive and had a quorum ``age_ticks`` ago."""
         state = self.state
-        deadline = state.tick - age_ticks + backoff_ticks(self.config, 0)
+        heard_tick = state.tick - age_ticks
+        deadline = heard_tick + backoff_ticks(self.config, 0)
+        if state.leader == ballot:  # R9: a heartbeat that has waited behind an Accept is older
+            heard_tick = max(heard_tick, state.heard_tick)
         if (
-            state.heard_tick == state.tick - age_ticks
+            state.heard_tick == heard_tick
             and state.leader == ballot
             and state.deadline >= deadline
             and not state.attempt
@@ -335,7 +338,7 @@ class _Turn:
         self.state = _replace(
             self.state,
             leader=ballot,
-            heard_tick=state.tick - age_ticks,
+            heard_tick=heard_tick,
             attempt=0,
             role=role,
             deadline=max(state.deadline, deadline) if type(role) is Follower else state.deadline,
@@ -475,6 +478,7 @@ class _Turn:
 
         An election takes two syncs and a round trip. The timeout grows with the attempts, like the
         back-off. Otherwise no election could succeed on disks slower than half an election timeout.
+        The repeats need no back-off: they are small, and so are their answers, but for S6.
         """
         tick = self.state.tick
         doublings = min(self.state.attempt, BACKOFF_DOUBLINGS_MAX)
@@ -492,7 +496,7 @@ class _Turn:
 
     def tick_leader(self, role: Leader, is_busy: bool) -> None:
         config, tick = self.config, self.state.tick
-        if tick - role.quorum_tick > config.election_ticks_min:
+        if role.quorum_age(tick) > config.election_ticks_min:
             self.set(leader=NO_BALLOT)
             self.follow(self.state.attempt)  # R9: check-quorum; step down
             return
@@ -501,7 +505,6 @@ class _Turn:
             self.set(role=role)
         if not self.state.has_room and tick % (4 * config.election_ticks_max) == 0:
             self.on_start_hand_over(0)
-        self.resend(self.leading())
         self.fill_era()
         role = self.leading()
         newest = role.beat_ticks[-1][1] if role.beat_ticks else -config.heartbeat_ticks
@@ -528,27 +531,6 @@ class _Turn:
         role = self.state.role
         assert isinstance(role, Leader)
         return role
-
-    def resend(self, role: Leader) -> None:
-        """Retransmit uncommitted proposals to voters that have not accepted them, oldest first. A
-        lost message only causes delay.
-        """
-        tick, due = self.state.tick, self.config.retry_ticks
-        again = [f for f in role.flights if tick - f.sent_tick >= due][:RESEND_FLIGHTS_MAX]
-        if not again:
-            return
-        flights = tuple(_replace(f, sent_tick=tick) if f in again else f for f in role.flights)
-        self.set(role=_replace(role, flights=flights))
-        for flight in again:
-            values = contiguous(self.state.accepted, flight.first, flight.last, role.ballot)
-            message = Accept(role.ballot, flight.first, values, self.tip())
-            for voter in self.voters:
-                if voter in flight.votes:
-                    continue
-                if voter == self.config.voter:
-                    self.send(voter, Accepted(role.ballot, flight.first, flight.last))
-                else:
-                    self.send(voter, message)
 
     def on_ended(self, voter: int) -> None:
         """R11: the process of ``voter`` seems to have ended. If ``voter`` was the leader, bring
@@ -810,18 +792,23 @@ class _Turn:
                 slot += len(values)
 
     def on_fetched(self, message: Fetched) -> None:
+        """R3: keep fetched values. New ones are progress, so the election's timeout starts again.
+
+        Large values may come after their holder was dropped as silent, when there is no plan. They
+        are kept too, since a value is used only in the slot and at the ballot that a plan names.
+        """
         role = self.state.role
         if not isinstance(role, Candidate) or message.ballot != role.ballot or not message.values:
             return
-        run = Run(message.first, message.accepted_at, message.values)
-        named = any(
+        run, tick = Run(message.first, message.accepted_at, message.values), self.state.tick
+        is_wanted = role.plan is None or any(
             ballot == run.ballot and first <= run.last and run.first <= last
-            for first, last, ballot in role.plan or ()
+            for first, last, ballot in role.plan
         )
-        if named:
-            self.set(
-                role=_replace(role, fetched=overlay(role.fetched, run), fetch_tick=self.state.tick)
-            )
+        held = contiguous(role.fetched, run.first, run.last, run.ballot)
+        if is_wanted and len(held) < len(run.values):
+            fetched = overlay(role.fetched, run)
+            self.set(role=_replace(role, fetched=fetched, fetch_tick=tick, since_tick=tick))
             self.try_to_lead()
 
     def try_to_lead(self) -> None:
@@ -911,7 +898,7 @@ class _Turn:
             role = self.leading()
             first, last = role.next_slot, role.next_slot + len(run) - 1
             self.records.append(AcceptRecord(role.ballot, first, run))
-            flight = Flight(first, last, (), self.state.tick, sum(map(len, run)))
+            flight = Flight(first, last, (), sum(map(len, run)))
             self.state = _replace(
                 self.state,
                 accepted=overlay(self.state.accepted, Run(first, role.ballot, run)),
@@ -982,7 +969,8 @@ class _Turn:
             first, last = self.state.fixed + 1, role.flights[won - 1].last
             values = contiguous(self.state.accepted, first, last, role.ballot)
             assert len(values) == last - first + 1, "a leader holds what it proposed (I7)"
-            self.state = _replace(self.state, role=_replace(role, flights=role.flights[won:]))
+            role = _replace(role, flights=role.flights[won:], commit_tick=self.state.tick)
+            self.state = _replace(self.state, role=role)
             self.fix(values, chain_run(self.state.chain, first, values))
             role = self.leading()
         elif role.flights:
@@ -1097,7 +1085,7 @@ class _Turn:
             announced=self.state.fixed,
         )
         self.set(role=role)
-        message = Heartbeat(role.ballot, role.beat, self.tip(), tick - role.quorum_tick)
+        message = Heartbeat(role.ballot, role.beat, self.tip(), role.quorum_age(tick))
         self.send_to_peers(message)
         eras = self.state.eras
         if eras is not None and eras.coming is not None:  # E6: let new voters catch up in time

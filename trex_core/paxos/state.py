@@ -107,7 +107,6 @@ class Flight(msgspec.Struct, frozen=True):
     first: int
     last: int
     votes: tuple[int, ...]
-    sent_tick: int
     size_bytes: int
 
 
@@ -188,6 +187,13 @@ class Leader(msgspec.Struct, frozen=True):
     barrier: int = 0
     handover: tuple[int, int] | None = None
     """(successor, tick at which to give up), while a hand-over is in progress."""
+    commit_tick: int = 0
+    """When this leader last committed slots by the votes of a quorum."""
+
+    def quorum_age(self, tick: int) -> int:
+        """The ticks since a quorum's last sign of life (R9). Votes may be old when they arrive, so
+        this only decides about elections."""
+        return tick - max(self.quorum_tick, self.commit_tick)
 
 
 Role: TypeAlias = Follower | Polling | Candidate | Leader

@@ -14,6 +14,7 @@ from typing import Final
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step
 from trex_paxos.core.paxos.invariants import check_step
+from trex_paxos.core.paxos.sending import Sender
 from trex_paxos.core.paxos.state import Config, Effects, Event, FixedRecord, Record, Send, State
 from trex_paxos.core.wire.messages import VOTES, Accepted
 
@@ -32,11 +33,15 @@ class HaltedError(BaseTrexError):
 
 
 class VoteGate:
-    """The state of one voter's algorithm, with the records and votes that wait for the disk."""
+    """The state of one voter's algorithm, with the records and votes that wait for the disk.
+    ``is_sending`` is for the :class:`Sender`, which all other messages pass."""
 
-    def __init__(self, config: Config, state: State) -> None:
+    def __init__(
+        self, config: Config, state: State, is_sending: Callable[[int], bool] = lambda _voter: False
+    ) -> None:
         self.config = config
         self.state = state
+        self.sender: Final = Sender(config, is_sending)
         self.records: list[Record] = []
         """The records whose write has not begun."""
         self.votes: list[Send] = []
@@ -69,7 +74,8 @@ class VoteGate:
                 self._hold(send)
             else:
                 at_once.append(send)
-        return Effects((), tuple(at_once), effects.fixed, effects.catchups)
+        sends = self.sender.pace(after, event, at_once)
+        return Effects((), tuple(sends), effects.fixed, effects.catchups)
 
     def _hold(self, send: Send) -> None:
         """Hold a vote. Votes for adjacent ranges of slots are merged."""
@@ -113,6 +119,9 @@ class VoteGate:
         votes: list[Send] = []
         while self._held and self._held[0][0] <= stored:
             votes += self._held.popleft()[1]
+        for vote in votes:
+            if type(vote.message) is Accepted and vote.to != self.config.voter:
+                self.sender.voted(vote.message, self.state.tick)
         return votes
 
     @property

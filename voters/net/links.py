@@ -24,7 +24,7 @@ from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import resolved
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.portable import IS_LINUX
+from trex_paxos.runtime.portable import IS_LINUX, unacknowledged_bytes
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
@@ -156,6 +156,8 @@ class PeerLink(asyncio.Protocol):
         self._lost = asyncio.Event()
         self._transport: asyncio.Transport | None = None
         self._writable = False
+        self._has_written = False
+        """True if frames were written since the connection was last seen idle."""
 
     def send(self, data: bytes) -> None:
         """Queue a frame. If the queue is full, the oldest frames are dropped."""
@@ -165,6 +167,14 @@ class PeerLink(asyncio.Protocol):
             self._queued_bytes -= len(self._queue.popleft())
             self._count("peer_tcp.queue_full")
         self._flush()
+
+    def is_sending(self) -> bool:
+        """True while the peer's machine acknowledges bytes, and has not acknowledged all."""
+        transport = self._transport
+        if not self._has_written or transport is None:
+            return False
+        self._has_written = bool(self._queue) or _unacknowledged(transport) > 0
+        return self._has_written and not _unanswered(transport)
 
     def greet(self) -> None:
         """Send the greeting again, ahead of the queue. The greeting is a link's first frame, which
@@ -220,6 +230,7 @@ class PeerLink(asyncio.Protocol):
             data = self._queue.popleft()
             self._queued_bytes -= len(data)
             self._transport.write(data)
+            self._has_written = True
 
     def _forget(self) -> None:
         self._queue.clear()
@@ -445,6 +456,17 @@ class Links:
         for link in self._links.values():
             link.close()
         await self._server.aclose()
+
+
+def _unacknowledged(transport: asyncio.Transport) -> int:
+    """The bytes that were written to this connection, and have not reached the peer's machine."""
+    sock = transport.get_extra_info("socket")
+    if sock is None:
+        return 0
+    try:
+        return transport.get_write_buffer_size() + unacknowledged_bytes(sock.fileno())
+    except (OSError, ValueError):  # the socket has just closed
+        return 0
 
 
 def _unanswered(transport: asyncio.Transport) -> bool:

@@ -318,6 +318,11 @@ class Transport:
         except OSError:
             self._count("peer_udp.send_failed")
 
+    def is_sending(self, to: int) -> bool:
+        """True while large messages to voter ``to`` are being transmitted."""
+        link = self._links.get(to)
+        return link is not None and link.is_sending()
+
     def _encode(self, message: PeerMessage, receiver: int) -> None:
         body = encode_body(message)
         self._last_message = message

@@ -12,10 +12,12 @@ Times are counted in ticks, so that a pause of this voter is not blamed on anoth
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from trex_paxos.core.monitoring.vitals import STALL_MS
+from trex_paxos.core.pacing import Backoff
 from trex_paxos.core.paxos.state import Leader, State
 from trex_paxos.core.wire.messages import (
     Accept,
@@ -27,7 +29,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 REPEAT_MS: Final = STALL_MS // 5
-"""Interval between the repeats of a proposal. A few lost packets must not look like a stall."""
+"""The first wait before a proposal is repeated. A few lost packets must not look like a stall."""
 ANSWERS_MS: Final = 500
 """A follower counts as answering heartbeats if the last answer came within this time."""
 
@@ -39,6 +41,9 @@ class _Unanswered:
     accept: Accept
     size_bytes: int
     ticks: int = 0
+    repeats: int = 0
+    repeated_at: int = 0
+    """The value of ``ticks`` at the last repeat."""
 
 
 class _Standstill:
@@ -62,7 +67,7 @@ class StallWatch:
 
     def __init__(self, tick_ms: int) -> None:
         self._tick_ms = tick_ms
-        self._repeat_ticks = max(1, REPEAT_MS // tick_ms)
+        self._backoff = Backoff(max(1, REPEAT_MS // tick_ms), max(1, STALL_MS // tick_ms))
         self._commit = _Standstill()
         self._sync = _Standstill()
         self._unanswered: dict[int, _Unanswered] = {}
@@ -90,9 +95,12 @@ class StallWatch:
         if has_voted or has_fixed:
             del self._unanswered[sender]
 
-    def tick(self, state: State, batch: int) -> list[tuple[int, Accept]]:
+    def tick(
+        self, state: State, batch: int, is_sending: Callable[[int], bool]
+    ) -> list[tuple[int, Accept]]:
         """Count a tick. ``batch`` is the oldest batch of the journal for which a vote waits (0:
-        none). Returns the proposals to send again, each with the receiver.
+        none). ``is_sending`` says whether a link is still at work, which is no stall. Returns the
+        proposals to send again, each with the receiver.
         """
         role = state.role
         self._sync.tick(batch)
@@ -109,11 +117,19 @@ class StallWatch:
         }
         repeats = []
         for voter, kept in self._unanswered.items():
-            is_due = voter in able and kept.accept.ballot == role.ballot
-            kept.ticks = kept.ticks + 1 if is_due else 0
-            if is_due and kept.ticks % self._repeat_ticks == 0:
+            if voter not in able or kept.accept.ballot != role.ballot:
+                kept.ticks = kept.repeats = kept.repeated_at = 0
+            elif not is_sending(voter) and self._count_tick(kept):
                 repeats.append((voter, kept.accept))
         return repeats
+
+    def _count_tick(self, kept: _Unanswered) -> bool:
+        """Count a tick without an answer. Returns True if the proposal is to be repeated now."""
+        kept.ticks += 1
+        if kept.ticks - kept.repeated_at < self._backoff.wait(kept.repeats):
+            return False
+        kept.repeats, kept.repeated_at = kept.repeats + 1, kept.ticks
+        return True
 
     @property
     def waits(self) -> Waits:

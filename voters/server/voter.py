@@ -79,6 +79,7 @@ from trex_paxos.core.wire.messages import (
     RefusalReason,
     Status,
     StatusRequest,
+    Submit,
 )
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import Credentials
@@ -184,7 +185,6 @@ class Voter(OwnClients):
         )
         self._events: deque[Event] = deque()
         """The input of the algorithm that is not folded yet."""
-        self._gate = VoteGate(config, state)
         self._applying = Applying(
             cluster,
             config,
@@ -222,6 +222,7 @@ class Voter(OwnClients):
             self._seats, self.identity, credentials, snapshots, self.inject, self.install
         )
         self._transport = self._make_transport()
+        self._gate = VoteGate(config, state, self._transport.is_sending)
         self._batcher = AcceptBatcher(self._send)
         self._publisher, self._stream = self._make_stream(signer)
         self._clients = self._make_clients()
@@ -566,7 +567,8 @@ class Voter(OwnClients):
             self._events.append(Tick(self._batcher.is_busy(now_s)))
             self._batcher.flush()
             self._publisher.expire(now_s)
-            for to, accept in stalls.tick(self.state, self._gate.oldest_write):
+            oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending
+            for to, accept in stalls.tick(self.state, oldest_write, is_sending):
                 self._transport.send(to, accept)
         return only_votes
 
@@ -837,10 +839,20 @@ class Voter(OwnClients):
         steps = leadership.member_steps(expired, slots - len(expired), size)
         slots -= len(expired) + len(steps)
         size -= len(steps) * STEP_BYTES_MAX
-        # Commands wait in the inbox, which is fair to all clients, until earlier slots are applied.
-        submits = [] if self._applying.applier.runs else clients.take_submits(slots, size)
-        if proposal := leadership.propose(role, expired, submits, steps):
+        if proposal := leadership.propose(role, expired, self._take_submits(slots, size), steps):
             self._fold_proposal(role, proposal)
+
+    def _take_submits(self, slots: int, size: int) -> list[tuple[ClientConnection, Submit]]:
+        """The commands to propose now. The others wait in the inbox, which is fair to all clients,
+        until earlier slots are applied and the links can take more (S1)."""
+        submits = self._clients.submits
+        if self._applying.applier.runs or not submits:
+            return []
+        room = self._gate.sender.room(self.state)
+        if not room:
+            return []
+        room = max(room, len(submits.first().command))
+        return self._clients.take_submits(slots, min(size, room))
 
     def _fold_proposal(self, role: Leader, proposal: Propose) -> Leader:
         self._fold(proposal)

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from itertools import chain
 
 from msgspec.structs import replace
 
 from trex_paxos.core.paxos.state import Config, Leader, State, voters_now
-from trex_paxos.core.stream.freshness import BACKLOG_MS, Freshness
+from trex_paxos.core.stream.freshness import BACKLOG_MS, NEVER, Confirmation, Freshness
 from trex_paxos.core.wire.messages import Heartbeat
 
 
@@ -27,6 +28,8 @@ class VoterAge(Freshness):
         self._backlog_ticks = math.ceil(BACKLOG_MS / tick_ms)
         self._ticks_ms: deque[int] = deque(maxlen=config.election_ticks_max + self._backlog_ticks)
         """When the recent ticks began, the newest first."""
+        self._confirmations: deque[Confirmation] = deque(maxlen=4 * config.election_ticks_max)
+        """A leader's recent confirmations, the newest first."""
 
     def before_tick(self, state: State, published: int, now_ms: int) -> None:
         """Call this before each tick of Paxos. ``published`` is the slot that the voter's next
@@ -36,6 +39,8 @@ class VoterAge(Freshness):
         if isinstance(role, Leader) and (at_ms := self._led_ms(state, role, now_ms)) is not None:
             # Earlier leaders may have committed the slots up to the barrier.
             self.confirm(max(state.fixed, role.barrier), at_ms)
+            if self.confirmed is not None:
+                self._confirmations.appendleft(self.confirmed)
         self._ticks_ms.appendleft(now_ms)
 
     def _led_ms(self, state: State, role: Leader, now_ms: int) -> int | None:
@@ -50,8 +55,12 @@ class VoterAge(Freshness):
         return self._ticks_ms[ticks_ago] if ticks_ago < len(self._ticks_ms) else None
 
     def stamped(self, heartbeat: Heartbeat, now_ms: int) -> Heartbeat:
-        """The leader's ``heartbeat`` to a follower, with the age."""
-        return replace(heartbeat, age_ms=self.age_ms(now_ms))
+        """The leader's ``heartbeat`` to a follower, with the age of its tip. That tip may be older
+        than the leader's copy (S3)."""
+        for each in chain([self.confirmed], self._confirmations):
+            if each is not None and each.slot <= heartbeat.tip.fixed:
+                return replace(heartbeat, age_ms=max(0, now_ms - each.at_ms))
+        return replace(heartbeat, age_ms=NEVER)
 
     def hear(self, heartbeat: Heartbeat) -> None:
         """Take a leader's heartbeat. Even a deposed leader tells the truth about its age."""

@@ -85,7 +85,7 @@ def downloading():
 
 def test_a_download_survives_lost_and_repeated_parts_and_is_stored():
     group = downloading()
-    group.tick(30)
+    group.tick(10)
     assert len(group.held) == 2
     group.hold()
     group.release()
@@ -114,7 +114,7 @@ def test_a_late_reply_begins_no_second_download():
     group = downloading()
     _, source, asked = group.sent.pop(AskLog)[-1]
     group[3].receive(envelope(source, 3, Entries(asked.first, b"", (), asked.first - 1)))
-    group.tick(30)
+    group.tick(10)
     assert group.sent[AskLog] == [(3, source, asked)]
 
 

@@ -96,6 +96,7 @@ def test_a_voter_with_a_hanging_disk_collects_no_more(monkeypatch, limit, value)
     group.slow = {3}
     for _ in range(12):
         group.submit(1, b"a".ljust(MIB // 8))
+        group.tick(4)  # the answer to a heartbeat opens the window
     assert len(group.machines[3].data) <= 8
     assert "waits for its storage" in group[3].status().why_no_leader
     group.slow.clear()

@@ -840,7 +840,7 @@ def test_propose():
     product = Product()
     a = value("a")
     full = leader(
-        Flight(11, 10 + m.WINDOW_SLOTS_MAX - 2, (), 95, 10), next_slot=11 + m.WINDOW_SLOTS_MAX - 2
+        Flight(11, 10 + m.WINDOW_SLOTS_MAX - 2, (), 10), next_slot=11 + m.WINDOW_SLOTS_MAX - 2
     )
     for quorum in QUORUMS[:3]:
         product.use(quorum)

@@ -53,7 +53,7 @@ LEADER = msgspec.structs.replace(
     FOLLOWER,
     accepted=(Run(11, OWN, (A, B)),),
     role=st.Leader(
-        OWN, 11, 13, 11, (st.Flight(11, 12, (2,), 95, 9),), 3, ((3, 98),), (), 2, 97, 50, 10
+        OWN, 11, 13, 11, (st.Flight(11, 12, (2,), 9),), 3, ((3, 98),), (), 2, 97, 50, 10
     ),
 )
 
@@ -203,7 +203,7 @@ SPOILED: tuple[Spoiled, ...] = (
         was(role=msgspec.structs.replace(CANDIDATE.role, ballot=Ballot(0, 4, 2))),
         "a leader was candidate",
     ),
-    (PROPOSE, role(flights=(st.Flight(12, 13, (), 95, 9),)), "flights continue fixed"),
+    (PROPOSE, role(flights=(st.Flight(12, 13, (), 9),)), "flights continue fixed"),
     (PROPOSE, role(next_slot=15), "flights end at the last proposed"),
     (FETCH, also(m.Accept(OLD, 11, (A,), TIP)), "only a leader sends Accept"),
     (BEAT, also(m.Accept(OLD, 11, (A,), TIP)), "only a leader sends Accept"),
@@ -234,7 +234,7 @@ SPOILED: tuple[Spoiled, ...] = (
     (INSTALL, state(eras=COMING), "I19: who votes follows"),
     (
         ACCEPTED,
-        was(role=msgspec.structs.replace(LEADER.role, flights=(st.Flight(11, 12, (), 95, 9),))),
+        was(role=msgspec.structs.replace(LEADER.role, flights=(st.Flight(11, 12, (), 9),))),
         "I20: what is counted",
     ),
     (ACCEPTED, follows_throughout, "I20: only a leader counts"),

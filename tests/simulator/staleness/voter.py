@@ -6,7 +6,7 @@ from functools import partial
 
 from tests.simulator.staleness.network import Followers, LocalClock, Process, is_detail
 from trex_paxos.core.paxos import state as paxos
-from trex_paxos.core.paxos.algorithm import step
+from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.stream.freshness import Freshness
 from trex_paxos.core.stream.tip_schedule import Standing, TipSchedule
 from trex_paxos.core.wire.messages import (
@@ -43,6 +43,7 @@ class Voter(Process):
             election_ticks_max=self.timing.election_ticks_max,
         )
         self.state = paxos.first_state(world.cluster_id)
+        self.gate = VoteGate(self.config, self.state)
         self.values = []
         self.chains = [self.state.chain]
         self.side = 0
@@ -59,12 +60,14 @@ class Voter(Process):
 
     def fold(self, event):
         before = self.state
-        self.state, effects = step(self.config, before, event)
+        effects = self.gate.step(event)
+        self.state = self.gate.state
+        self.gate.write(lambda _records: 0)
         if type(before.role) is not type(self.state.role) or before.leader != self.state.leader:
             self.tips.role_changed()
         for run in effects.fixed:
             self._commit(run)
-        for send in effects.sends:
+        for send in (*effects.sends, *self.gate.release(0)):
             self._send(self.world.voters[send.to], send.message)
         for catchup in effects.catchups:
             self._catch_up(self.world.voters[catchup.voter], catchup.first)

@@ -211,6 +211,16 @@ async def test_a_large_message_and_a_fetch_travel_by_tcp(peers, message):
     assert one.transport._links[2]._transport
 
 
+async def test_a_link_is_sending_until_the_peer_has_all_bytes(peers):
+    one, two = await peers(1), await peers(2)
+    await met(one, two)
+    for _ in range(12):
+        one.transport.send(2, accept(1 << 20))
+    assert one.transport.is_sending(2)
+    await two.until(lambda: len(two.heard) == 12)
+    await until_async(lambda: not one.transport.is_sending(2))
+
+
 async def test_frames_that_come_together_ask_for_one_turn_after_the_last(peers):
     two, turns = await peers(2), []
     two.transport._on_messages = lambda: turns.append(len(two.transport.drain(64)))
@@ -855,8 +865,10 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
                 assert not peer.counted["peer_tcp.forgotten"], "a link that works is kept"
                 machine.ip("link set v1 down")
                 peer.transport.send(2, accept(20_000))
+                assert peer.transport.is_sending(2)
                 while not tls_links._unanswered(peer.transport._links[2]._transport):
                     await asyncio.sleep(0.05)
+                assert not peer.transport.is_sending(2), "a link that is stuck is not at work"
                 peer.transport._tls._poke(2)  # as when voter 2 connects
                 assert peer.counted["peer_tcp.forgotten"] == 1
                 machine.ip("link set v1 up")

@@ -38,7 +38,7 @@ class Busy:
             each.clear()
 
     def decided(self, voter):
-        role = SimpleNamespace(ballot=BALLOT, flights=(Flight(1, 1, (1, 2), 0, 0),))
+        role = SimpleNamespace(ballot=BALLOT, flights=(Flight(1, 1, (1, 2), 0),))
         self.spares.decided(role, voter)
 
     def send(self, message, to=(2, 3, 4, 5), now_s=0.0):

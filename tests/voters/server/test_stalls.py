@@ -36,13 +36,14 @@ def accept(slot: int, size_bytes: int = 10) -> Accept:
     return Accept(BALLOT, slot, (bytes(size_bytes),), Tip(0, b"", 1))
 
 
-def run(watch, for_ms, *, open_slot=0, batch=0, silent_ms=0, has_room=True, role=None):
+def run(watch, for_ms, *, open_slot=0, batch=0, silent_ms=0, has_room=True, role=None, busy=()):
     """Ticks of voter 1, which leads voter 2. Returns the repeated proposals."""
-    flights = (Flight(open_slot, open_slot, (1,), 0, 10),) if open_slot else ()
+    flights = (Flight(open_slot, open_slot, (1,), 10),) if open_slot else ()
     acks = (Ack(2, 1, 0, 0, has_room, -silent_ms // TICK_MS),)
     role = role or Leader(BALLOT, 1, 1, 1, flights, 1, (), acks, 1, 0, 0, 0)
     state = replace(first_state(bytes(16)), role=role)
-    return [each for _ in range(for_ms // TICK_MS) for each in watch.tick(state, batch)]
+    ticks = range(for_ms // TICK_MS)
+    return [each for _ in ticks for each in watch.tick(state, batch, busy.__contains__)]
 
 
 def test_a_busy_or_idle_voter_waits_for_nothing():
@@ -57,13 +58,27 @@ def test_a_busy_or_idle_voter_waits_for_nothing():
     assert watch.waits == Waits()
 
 
+def test_a_proposal_that_is_being_transmitted_is_neither_missing_nor_repeated():
+    watch = StallWatch(TICK_MS)
+    watch.sent(2, accept(1, 50_000))
+    assert not run(watch, 5 * LONG_MS, busy=(2,))
+    assert watch.waits == Waits()
+
+
+def test_repeats_for_a_missing_vote_back_off():
+    watch = StallWatch(TICK_MS)
+    watch.sent(2, accept(1, 50_000))
+    run(watch, 2 * STALL_MS)
+    assert len(run(watch, 5 * STALL_MS)) == 5
+
+
 def test_votes_for_small_proposals_do_not_vouch_for_a_large_one():
     watch = StallWatch(TICK_MS)
     for each in (accept(1), accept(2, 5000), accept(3)):
         watch.sent(2, each)
     for answer in (Accepted(BALLOT, 1, 1), Accepted(BALLOT, 3, 3), Refused(BALLOT, BALLOT, 1)):
         watch.heard(2, answer)
-    assert run(watch, LONG_MS) == [(2, accept(2, 5000))] * 5
+    assert run(watch, LONG_MS) == [(2, accept(2, 5000))] * 4
     assert watch.waits.votes == (MissingVote(2, LONG_MS, 5000),)
     watch.heard(2, Refused(BALLOT, BALLOT, 3))  # it has fetched the slot meanwhile
     assert watch.waits == Waits()

@@ -126,8 +126,8 @@ MUTANTS = (
         "engine-catch-up-is-not-repeated",
         "P4: the engine repeats a catch-up itself",
         CATCHUP,
-        "if waited % RETRY_TICKS == 0",
-        "if False",
+        "elif waited >= self._backoff.wait(self._repeats)",
+        "elif False",
         "core/engine/test_network.py::test_a_lost_catch_up_is_repeated_and_then_another_voter_is_asked",
     ),
     one(

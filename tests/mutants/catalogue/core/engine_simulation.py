@@ -114,7 +114,7 @@ MUTANTS = (
         "engine-seeds-forward-not-repeated",
         "P5: a lost command is sent again",
         ENGINE + "node.py",
-        "self._commands.tick()",
+        "self._commands.tick(self._gate.state)",
         "pass",
         SEEDS,
     ),

@@ -1,0 +1,169 @@
+"""What an engine sends at once, and when it sends it again."""
+
+import pytest
+
+from tests.core.engine.group import MIB, serving
+from tests.core.engine.test_network import downloading
+from trex_paxos.core.engine.messages import AskLog, Entries, Forward, Probe, Probed, SnapshotPart
+from trex_paxos.core.wire.messages import Accept, Accepted
+
+LARGE = b"a".ljust(50_000)
+
+
+def forwarded(group):
+    return sum(len(forward.commands) for _, _, forward in group.sent[Forward])
+
+
+def test_a_burst_is_proposed_a_window_at_a_time():
+    group = serving()
+    group.hold(Accept)
+    requests = [group[1].submit(LARGE) for _ in range(80)]
+    group.settle()
+    assert sum(len(accept.values) for _, to, accept in group.sent[Accept] if to == 2) == 2
+    group.hold()
+    group.release()
+    assert group.answers[1][requests[-1]].result == b"80", "without a tick"
+
+
+def test_full_proposals_do_not_wait_for_slow_disks():
+    group = serving()
+    group.slow = {1, 2, 3}
+    for _ in range(20):
+        group[1].submit(LARGE)
+    group.tick(20)
+    assert sum(len(accept.values) for _, to, accept in group.sent[Accept] if to == 2) == 20
+
+
+def test_a_burst_is_forwarded_a_window_at_a_time_and_at_most_4_mib():
+    group = serving()
+    group.slow = {1, 2, 3}
+    for _ in range(100):
+        group[2].submit(LARGE)
+    group.settle()
+    assert forwarded(group) == 1
+    group.tick(60)
+    assert forwarded(group) == 84
+
+
+@pytest.mark.parametrize("command", [b"a", LARGE], ids=len)
+def test_only_small_commands_are_repeated_without_a_sign_of_loss(command):
+    group = serving()
+    group.hold(Forward, Probe)
+    group[2].submit(command)
+    group.tick(40)
+    assert (forwarded(group) > 1) == (command != LARGE)
+
+
+@pytest.mark.parametrize("command", [b"a", LARGE], ids=len)
+def test_a_lost_command_is_repeated_soon_and_then_less_often(command):
+    group = serving()
+    group.hold(Forward)
+    request = group[2].submit(command)
+    group.settle()
+    group.tick(10)
+    assert forwarded(group) == 2
+    group.tick(290)
+    assert forwarded(group) <= 8
+    group.hold()
+    assert group.result(2, request) == b"1"
+
+
+def test_a_command_that_the_leader_has_proposed_is_not_repeated():
+    group = serving()
+    group.hold(Accepted)
+    group[2].submit(LARGE)
+    group.tick(40)
+    assert forwarded(group) == 1
+
+
+def test_a_voter_that_is_behind_does_not_take_its_command_for_lost():
+    group = serving()
+    group.hold(Accept, Entries, to=2)
+    group[2].submit(LARGE)
+    group.tick(40)
+    assert forwarded(group) == 1
+
+
+@pytest.mark.parametrize("voter", [1, 2])
+def test_a_command_that_was_given_up_leaves_the_queue_of_the_leader(voter):
+    group = serving()
+    group.slow = {1, 2, 3}
+    group[1].submit(b"a")
+    group.settle()
+    group.give_up(voter, group[voter].submit(b"b"))
+    group.slow.clear()
+    group.submit(voter, b"c")
+    assert group.read(1) == b"ac"
+
+
+def behind():
+    """Voter 3 lacks 1.5 MB of the log."""
+    group = serving()
+    group.paused = {3}
+    for _ in range(30):
+        group.submit(1, LARGE)
+    group.paused.clear()
+    return group
+
+
+def test_each_voter_is_asked_once_while_its_reply_may_be_on_its_way():
+    group = behind()
+    group.hold(Entries, Probed)
+    group.tick(300)
+    assert sorted(to for _, to, _ in group.sent[AskLog]) == [1, 2]
+
+
+def test_a_lost_reply_is_asked_for_again():
+    group = behind()
+    group.hold(Entries)
+    group.until(lambda: group.held)
+    group.tick(10)
+    assert [to for _, to, _ in group.sent[AskLog]] == [1, 1]
+    group.tick(600)
+    assert len(group.sent[AskLog]) < 30
+
+
+@pytest.mark.parametrize(("ticks", "sizes"), [(0, [1, 1, 2, 4, 8, 14]), (25, [1] * 6)])
+def test_replies_grow_only_while_they_arrive_quickly(ticks, sizes):
+    group = behind()
+    group.hold(Entries, Probed)
+    group.until(lambda: group.held)
+    for _ in range(5):
+        group.tick(ticks)
+        group.release()
+    assert [len(entries.values) for _, _, entries in group.sent[Entries]] == sizes
+
+
+def test_a_download_from_a_dead_voter_goes_on_at_another_within_two_seconds():
+    group = downloading()
+    group.paused = {group.sent[SnapshotPart][0][0]}
+    group.hold()
+    group.until(lambda: len(group.machines[3].data) == MIB, 100)
+
+
+def test_a_download_that_was_overdue_goes_on_if_its_part_comes_first():
+    group = downloading()
+    group.hold(SnapshotPart, Probed)
+    group.tick(150)
+    assert len({sender for sender, _, _ in group.sent[SnapshotPart]}) == 2
+    group.hold()
+    group.release()
+    assert len(group.machines[3].data) == MIB
+    assert sorted(part.index for _, _, part in group.sent[SnapshotPart]) == [0, 0, 1, 2]
+
+
+def test_slow_parts_make_a_download_patient():
+    group = serving()
+    group.paused = {3}
+    for _ in range(3):
+        group.submit(1, b"a" * MIB)
+    group.snapshot()
+    group.snapshot()
+    group.paused.clear()
+    group.hold(SnapshotPart, Probed)
+    group.until(lambda: group.held)
+    for _ in range(7):
+        group.tick(150)
+        group.release()
+    assert len(group.machines[3].data) == 3 * MIB
+    assert len(group.sent[SnapshotPart]) <= 8

@@ -1,0 +1,86 @@
+"""When an engine's commands go to the leader, and when they go again.
+
+The engine's votes and its answers to heartbeats wait behind its commands. So commands have a window
+(S1), and large ones are repeated only if the replies to probes suggest a loss (S2).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, NamedTuple
+
+from trex_paxos.core.engine.messages import RETRY_TICKS, Probed
+from trex_paxos.core.pacing import Backoff, Window
+
+WAIT_TICKS_MAX: Final = 20 * RETRY_TICKS
+
+
+class _Batch(NamedTuple):
+    """Commands of ``size`` bytes up to the sequence number ``last``, sent at ``tick``."""
+
+    tick: int
+    last: int
+    size: int
+
+
+class Forwarding:
+    """The commands that are on their way to one leader, and the wait for their results."""
+
+    def __init__(self, tick: int) -> None:
+        self.window: Final = Window()
+        self._batches: deque[_Batch] = deque()
+        self._backoff = Backoff(RETRY_TICKS, WAIT_TICKS_MAX)
+        self._repeats = 0
+        self._progress_tick = -1
+        self.begin_wait(tick)
+
+    def begin_wait(self, tick: int) -> None:
+        """Start the wait for the next result."""
+        self._since_tick = self._probe_after = tick
+        self._has_arrived = False
+        self._leader_fixed: int | None = None
+        """The leader's last committed slot, a round trip after the commands should have arrived."""
+
+    def sent(self, tick: int, last: int, size: int) -> None:
+        """Record a batch, whose ``size`` was added to the window's flying bytes."""
+        self._batches.append(_Batch(tick, last, size))
+
+    def applied(self, tick: int, sequence: int, sent_tick: int) -> None:
+        """Record that the command ``sequence``, first sent at ``sent_tick``, has been applied."""
+        while self._batches and self._batches[0].last <= sequence:
+            self._arrive(tick)
+        if tick != self._progress_tick:
+            self._progress_tick, self._repeats = tick, 0
+            self._backoff.measure(tick - sent_tick)
+            self.begin_wait(tick)
+
+    def on_probed(self, tick: int, reply: Probed) -> None:
+        """Take the leader's reply to a probe: all that was sent before has arrived, or is lost. The
+        reply to a probe after that comes behind the Accepts of the commands that did arrive."""
+        while self._batches and self._batches[0].tick < reply.tick:
+            self._arrive(tick)
+        if reply.tick <= self._probe_after or self._leader_fixed is not None:
+            return
+        if self._has_arrived:
+            self._leader_fixed = reply.fixed
+        self._has_arrived, self._probe_after = True, tick
+
+    def is_overdue(self, tick: int) -> bool:
+        """True if the back-off has passed without a result."""
+        return tick - self._since_tick >= self._backoff.wait(self._repeats)
+
+    def seems_lost(self, fixed: int) -> bool:
+        """True if a voter that has committed the slot ``fixed`` should have seen the commands."""
+        return self._leader_fixed is not None and self._leader_fixed <= fixed
+
+    def repeat(self, tick: int) -> None:
+        """Give up the batches on their way."""
+        self._batches.clear()
+        self.window.flying = 0
+        self._repeats += 1
+        self.begin_wait(tick)
+
+    def _arrive(self, tick: int) -> None:
+        batch = self._batches.popleft()
+        self.window.measure(tick - batch.tick)
+        self.window.arrive(tick, batch.size)

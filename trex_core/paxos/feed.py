@@ -1,0 +1,212 @@
+"""A leader's Accepts on their way to one follower. ``sending`` lists the rules."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum, auto
+
+import msgspec
+
+from trex_paxos.core.pacing import SMALL_BYTES, STEADY_REPEATS, Backoff, Window
+from trex_paxos.core.paxos.state import Config, Send
+from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, Accept, Heartbeat, HeartbeatAck, Tip
+
+
+class _Fate(Enum):
+    """What the answers to later messages say about an Accept without a vote."""
+
+    UNKNOWN = auto()
+    HELD = auto()
+    """The follower seems to have the values, and to wait for its disk."""
+    MISSED = auto()
+
+
+class _Open(msgspec.Struct, gc=False):
+    """An Accept with ``size`` bytes, up to slot ``last``, that the follower has not answered."""
+
+    accept: Accept
+    last: int
+    size: int
+    first_tick: int
+    """When the Accept was queued or, once it is sent, when its first copy was."""
+    since_tick: int = 0
+    """When the wait for the next copy began."""
+    beat: int = 0
+    """The newest heartbeat that may arrive before the Accept."""
+    flying: int = 0
+    """The bytes that count against the window."""
+    repeats: int = 0
+    fate: _Fate = _Fate.UNKNOWN
+
+
+class Feed:
+    """The Accepts for the follower ``voter``. Methods add the messages to send to ``out``, and
+    ``fixed`` is the leader's last committed slot."""
+
+    def __init__(self, config: Config, voter: int, is_sending: Callable[[int], bool]) -> None:
+        self._voter = voter
+        self._is_sending = is_sending
+        self._disk_ticks = config.election_ticks_min // 2
+        """The extra wait for the vote on large values that have arrived (S2, S5)."""
+        self._patience_ticks = 2 * config.election_ticks_max
+        self._backoff = Backoff(config.retry_ticks, self._patience_ticks)
+        self._window = Window()
+        self._sent: list[_Open] = []
+        self._queued: deque[_Open] = deque()
+        self._queued_bytes = 0
+        self._beat = 0
+        self._owed: Heartbeat | None = None
+        """The newest heartbeat, if the follower got it with an older tip."""
+
+    def room(self, tick: int) -> int:
+        """The bytes of a new Accept that would be sent at once."""
+        return 0 if self._queued else self._window.room(tick)
+
+    # --- new messages -----------------------------------------------------------------------
+
+    def add(self, accept: Accept, size: int, tick: int, out: list[Send]) -> None:
+        """S1: send a new Accept with ``size`` bytes of values, or queue it."""
+        entry = _Open(accept, accept.first + len(accept.values) - 1, size, tick)
+        if self._queued or not self._window.fits(tick, size):
+            self._queued.append(entry)
+            self._queued_bytes += size
+        else:
+            self._send(entry, tick, out)
+            self._sent.append(entry)
+
+    def beat(self, heartbeat: Heartbeat, out: list[Send]) -> None:
+        """S3: send a heartbeat, with a tip that the follower can reach."""
+        self._beat, self._owed = heartbeat.beat, None
+        tip = self._reachable(heartbeat.tip)
+        if tip is not heartbeat.tip:
+            self._owed = heartbeat
+            heartbeat = msgspec.structs.replace(heartbeat, tip=tip)
+        out.append(Send(self._voter, heartbeat))
+
+    def _reachable(self, tip: Tip) -> Tip:
+        """S3: ``tip``, or an older one if ``tip`` names slots that are still on their way."""
+        sent, queued = self._sent, self._queued
+        if sent and sent[0].accept.first <= tip.fixed and self._is_sending(self._voter):
+            return sent[0].accept.tip
+        if queued and queued[0].accept.first <= tip.fixed:
+            return queued[0].accept.tip
+        return tip
+
+    def _send(self, entry: _Open, tick: int, out: list[Send]) -> None:
+        self._window.flying += entry.size - entry.flying
+        entry.flying, entry.since_tick, entry.beat = entry.size, tick, self._beat
+        accept = entry.accept
+        if self._sent and entry.size <= SMALL_BYTES:  # S3: a large one overtakes nothing
+            tip = self._reachable(accept.tip)
+            if tip is not accept.tip:
+                accept = msgspec.structs.replace(accept, tip=tip)
+        out.append(Send(self._voter, accept))
+
+    def _send_more(self, tick: int, out: list[Send]) -> None:
+        queued = self._queued
+        while queued and self._window.fits(tick, queued[0].size):  # S1
+            entry = queued.popleft()
+            self._queued_bytes -= entry.size
+            entry.first_tick = tick
+            self._send(entry, tick, out)
+            self._sent.append(entry)
+        owed = self._owed
+        if owed is not None and self._reachable(owed.tip) is owed.tip:  # S3
+            self._owed = None
+            out.append(Send(self._voter, owed))
+
+    # --- answers ----------------------------------------------------------------------------
+
+    def on_vote(self, first: int, last: int, tick: int, out: list[Send]) -> None:
+        """S2: take a vote. Earlier Accepts without one were missed, and later ones wait again."""
+        kept: list[_Open] = []
+        has_progress = False
+        for entry in self._sent:
+            if not first <= entry.last <= last:
+                if has_progress:
+                    entry.since_tick = tick
+                kept.append(entry)
+                continue
+            self._window.arrive(tick, entry.flying)
+            self._window.measure(tick - entry.first_tick)
+            self._backoff.measure(tick - entry.first_tick)
+            if entry.repeats:
+                continue  # nothing says which copy this vote answers
+            has_progress = True
+            for earlier in kept:
+                if entry.size > SMALL_BYTES or earlier.size <= SMALL_BYTES:
+                    earlier.fate = _Fate.MISSED
+        self._sent = kept
+        if self._queued or self._owed:
+            self._send_more(tick, out)
+
+    def on_ack(self, ack: HeartbeatAck, fixed: int, tick: int, out: list[Send]) -> None:
+        """S2: the follower has answered a heartbeat, so what was sent before is not on its way."""
+        self._await_link(fixed, tick)
+        for entry in self._sent:
+            if entry.beat >= ack.beat or entry.fate is not _Fate.UNKNOWN:
+                continue
+            if entry.last > ack.last_accepted:
+                entry.fate = _Fate.MISSED
+                continue
+            entry.fate = _Fate.HELD
+            self._window.arrive(tick, entry.flying)
+            entry.flying = 0
+            if entry.size > SMALL_BYTES:
+                entry.since_tick = tick + self._disk_ticks
+        self.on_fixed(ack.fixed, tick, out)
+
+    def on_fixed(self, last: int, tick: int, out: list[Send]) -> None:
+        """The follower has committed all slots up to ``last``, so it needs none of them."""
+        while self._sent and self._sent[0].last <= last:
+            self._window.arrive(tick, self._sent.pop(0).flying)
+        self._drop_queued(last)
+        self._send_more(tick, out)
+
+    # --- time -------------------------------------------------------------------------------
+
+    def tick(self, fixed: int, tick: int, out: list[Send]) -> None:
+        """Repeat or give up what is overdue."""
+        self._await_link(fixed, tick)
+        self._repeat(fixed, tick, out)
+        if self._queued:
+            is_late = tick - self._queued[0].first_tick > self._patience_ticks
+            if is_late or self._queued_bytes > 2 * WINDOW_BYTES_MAX:  # S4
+                self._drop_queued(fixed)
+        self._send_more(tick, out)
+
+    def _await_link(self, fixed: int, tick: int) -> None:
+        """S2: while the link still carries earlier bytes, the wait does not begin. A small Accept
+        goes by another path, so one that a commit needs does not wait for the link."""
+        if not self._sent or not self._is_sending(self._voter):
+            return
+        for entry in self._sent:
+            if entry.fate is _Fate.UNKNOWN and (entry.size > SMALL_BYTES or entry.last <= fixed):
+                entry.since_tick, entry.beat = tick, self._beat + 1
+
+    def _repeat(self, fixed: int, tick: int, out: list[Send]) -> None:
+        kept: list[_Open] = []
+        spare_bytes = SMALL_BYTES
+        for entry in self._sent:
+            is_needed = entry.last > fixed
+            may_repeat = entry.fate is not _Fate.UNKNOWN
+            if is_needed and not may_repeat:
+                spare_bytes -= entry.size
+                may_repeat = spare_bytes >= 0 and entry.repeats <= STEADY_REPEATS
+            if not may_repeat or tick - entry.since_tick < self._backoff.wait(entry.repeats):
+                kept.append(entry)
+            elif is_needed:  # S2
+                entry.repeats += 1
+                entry.fate = _Fate.UNKNOWN
+                self._send(entry, tick, out)
+                kept.append(entry)
+            else:  # S4
+                self._window.flying -= entry.flying
+                if entry.fate is _Fate.MISSED:
+                    self._drop_queued(fixed)
+        self._sent = kept
+
+    def _drop_queued(self, last: int) -> None:
+        while self._queued and self._queued[0].last <= last:
+            self._queued_bytes -= self._queued.popleft().size

@@ -1,0 +1,156 @@
+"""When the algorithm's messages are sent, and sent again.
+
+The algorithm gives out each Accept once. This module only delays, repeats and drops its messages,
+or gives them an older tip, which is still true. Any network may do as much, so nothing here can
+affect safety. The rules keep a slow link from jamming:
+
+S1  Each follower has a window (``pacing``). Accepts beyond it wait at the leader, and a leader
+    proposes only what the followers of a quorum can take now.
+S2  An uncommitted Accept is repeated after a back-off without progress, and only once the follower
+    has answered a later message. Until then the first copy is probably on its way. A few small
+    copies need no such sign.
+S3  No tip names slots that are still on their way to the follower, which would fetch them too. The
+    follower gets the newer tip as soon as they have arrived.
+S4  A committed Accept is never repeated, and waits for the window only for a limited time. The
+    follower then catches up (R7), so a slow follower delays no other.
+S5  A follower repeats its newest vote for large values at a heartbeat, while they are uncommitted.
+    So a lost vote costs no second copy of the values.
+S6  A voter sends a candidate no values while earlier ones are being transmitted. Where nothing
+    overtakes them, the candidate cannot ask again so soon: it waits for a promise first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trex_paxos.core.pacing import SMALL_BYTES
+from trex_paxos.core.paxos.feed import Feed
+from trex_paxos.core.paxos.state import (
+    Config,
+    Event,
+    Leader,
+    Receive,
+    Send,
+    State,
+    Tick,
+    contiguous,
+    voters_now,
+)
+from trex_paxos.core.quorum import Tally
+from trex_paxos.core.wire.messages import (
+    NO_BALLOT,
+    WINDOW_BYTES_MAX,
+    Accept,
+    Accepted,
+    Fetched,
+    Heartbeat,
+    HeartbeatAck,
+    Refused,
+)
+
+
+class Sender:
+    """Paces the messages of one voter.
+
+    ``is_sending`` is for a network in which small messages overtake large ones. It returns True
+    while large messages to a voter are still being transmitted.
+    """
+
+    def __init__(self, config: Config, is_sending: Callable[[int], bool]) -> None:
+        self._config = config
+        self._is_sending = is_sending
+        self._ballot = NO_BALLOT
+        """The ballot under which this voter leads."""
+        self._feeds: dict[int, Feed] = {}
+        self._vote: Accepted | None = None
+        """The newest votes for adjacent slots that have left, merged."""
+        self._vote_tick = 0
+
+    def room(self, state: State) -> int:
+        """S1: the bytes that a leader should propose now. Above 0, one value of any size fits."""
+        config, tick = self._config, state.tick
+        rooms = [(feed.room(tick), voter) for voter, feed in self._feeds.items()]
+        rooms.append((WINDOW_BYTES_MAX, config.voter))
+        quorums, voters = config.quorums(voters_now(config, state)), []
+        for room, voter in sorted(rooms, reverse=True):
+            voters.append(voter)
+            if quorums.accept(voters) is Tally.WIN:
+                return room
+        return 0
+
+    def pace(self, state: State, event: Event, sends: list[Send]) -> list[Send]:
+        """The messages to send now, after a step in which ``event`` has led to ``state`` and to
+        ``sends``, which has no votes."""
+        role = state.role
+        if type(role) is Leader:
+            return self._lead(state, role, event, sends)
+        if self._ballot is not NO_BALLOT:
+            self._ballot, self._feeds = NO_BALLOT, {}
+        if not sends:
+            return sends
+        if type(event) is Receive and type(event.message) is Heartbeat:
+            return sends + self._repeat_vote(state, event.message)
+        return [send for send in sends if not self._must_wait(send)]
+
+    # --- a leader ---------------------------------------------------------------------------
+
+    def _lead(self, state: State, role: Leader, event: Event, sends: list[Send]) -> list[Send]:
+        if role.ballot != self._ballot:
+            config, self._ballot = self._config, role.ballot
+            others = [voter for voter in voters_now(config, state) if voter != config.voter]
+            self._feeds = {voter: Feed(config, voter, self._is_sending) for voter in others}
+        out: list[Send] = []
+        if type(event) is Receive:
+            self._hear(state, event, out)
+        elif type(event) is Tick:
+            for each in self._feeds.values():
+                each.tick(state.fixed, state.tick, out)
+        sized, size = None, 0
+        for send in sends:
+            message, feed = send.message, self._feeds.get(send.to)
+            if feed is not None and type(message) is Accept:
+                if message is not sized:
+                    sized, size = message, sum(map(len, message.values))
+                feed.add(message, size, state.tick, out)
+            elif feed is not None and type(message) is Heartbeat:
+                feed.beat(message, out)
+            else:
+                out.append(send)
+        return out
+
+    def _hear(self, state: State, event: Receive, out: list[Send]) -> None:
+        feed, message = self._feeds.get(event.sender), event.message
+        # R10: a vote that the algorithm has ignored must not end the repeats.
+        if feed is None or (event.sender, event.incarnation, event.boot) not in state.boots:
+            return
+        if type(message) is Accepted and message.ballot == self._ballot:
+            feed.on_vote(message.first, message.last, state.tick, out)
+        elif type(message) is HeartbeatAck and message.ballot == self._ballot:
+            feed.on_ack(message, state.fixed, state.tick, out)
+        elif type(message) is Refused:
+            feed.on_fixed(message.fixed, state.tick, out)
+
+    # --- a follower -------------------------------------------------------------------------
+
+    def voted(self, vote: Accepted, tick: int) -> None:
+        """Record that ``vote`` is stored, and leaves now."""
+        last = self._vote
+        if last and last.ballot == vote.ballot and last.first <= vote.first <= last.last + 1:
+            vote = Accepted(vote.ballot, last.first, max(last.last, vote.last))
+        self._vote, self._vote_tick = vote, tick
+
+    def _repeat_vote(self, state: State, heartbeat: Heartbeat) -> list[Send]:
+        """S5: the vote to repeat, if there is one. At most one is sent in a tick."""
+        vote = self._vote
+        if vote is None or vote.ballot != heartbeat.ballot or self._vote_tick == state.tick:
+            return []
+        first = max(vote.first, state.fixed + 1)
+        held = contiguous(state.accepted, first, vote.last, vote.ballot)
+        if sum(map(len, held)) <= SMALL_BYTES:
+            return []
+        self._vote_tick = state.tick
+        return [Send(vote.ballot.voter, Accepted(vote.ballot, first, vote.last))]
+
+    def _must_wait(self, send: Send) -> bool:
+        """S6: true if ``send`` is dropped. The candidate asks again if it still lacks values."""
+        return type(send.message) is Fetched and self._is_sending(send.to)
