@@ -184,8 +184,8 @@ def leader(*flights: Flight, fixed: int = FIXED, **fields: Any) -> Leader:
     return Leader(**{**given, **fields})
 
 
-def flight(first: int, last: int, *votes: int, sent: int = 95) -> Flight:
-    return Flight(first, last, votes, sent, 10)
+def flight(first: int, last: int, *votes: int) -> Flight:
+    return Flight(first, last, votes, 10)
 
 
 RoleCase = tuple[str, st.Role, dict[str, Any], Journal | None]
@@ -246,6 +246,7 @@ LEADERS: tuple[RoleCase, ...] = (
         (),
     ),
     ("leader without room", leader(flight(11, 11)), {"has_room": False}, IN_FLIGHT[:1]),
+    ("leader, only commits", leader(quorum_tick=60, commit_tick=99), {"leader": OWN}, ()),
     ("leader, new", leader(since_tick=96, quorum_tick=96), {}, ((12, BEFORE, "b"),)),
 )
 ROLES = (*FOLLOWERS, *CANDIDATES, *LEADERS)
@@ -700,6 +701,42 @@ def test_fetched():
     product.report("Fetched", 19_000, "Candidate->Leader", "AcceptRecord", "nothing")
 
 
+def test_only_new_values_restart_the_timeout_of_a_candidate():
+    """R3: values are kept also without a plan. A copy of what was fetched before is no progress."""
+    product = Product()
+    values = {slot: value(f"v{slot}") for slot in range(11, 15)}
+    subsets = [slots for count in range(4) for slots in itertools.combinations((11, 12, 13), count)]
+    for plan, had, had_at, at, first, count in itertools.product(
+        (None, ((11, 15, BEFORE),)), subsets, (BEFORE, OLDER), (BEFORE, OLDER), (11, 12, 13), (1, 2)
+    ):
+        fetched = tuple(Run(slot, had_at, (values[slot],)) for slot in had)
+        parts = (part(1, *plan), part(3)) if plan else (part(3),)
+        before = state(("fetching", candidate(*parts, plan=plan, fetched=fetched), {}, ()))
+        slots = range(first, first + count)
+        sent = tuple(values[slot] for slot in slots)
+        after, _ = product.receive(before, 1, m.Fetched(OWN, first, at, sent))
+        is_new = at != had_at or not set(slots) <= set(had)
+        if is_new and (plan is None or at == BEFORE):
+            assert st.contiguous(after.role.fetched, first, slots[-1], at) == sent
+            assert after.role.since_tick == after.role.fetch_tick == TICK
+        else:
+            assert after is before
+    product.report("Fetched, progress", 384, "nothing")
+
+
+def test_values_kept_without_a_plan_are_used_only_at_the_ballot_that_a_plan_names():
+    product = Product()
+    waiting = state(("holder dropped", candidate(part(3), silent=(1,)), {}, ()))
+    for at, named in itertools.product((BEFORE, OLDER), (BEFORE, OLDER, None)):
+        kept, _ = product.receive(waiting, 1, m.Fetched(OWN, 11, at, (value("a"),)))
+        pairs = (Pairs(11, 11, named),) if named else ()
+        after, effects = product.receive(kept, 1, m.Promise(OWN, 11, 0, pairs))
+        assert after.accepted == ((Run(11, OWN, (value("a"),)),) if named == at else ())
+        asks = any(isinstance(each.message, m.Fetch) for each in effects.sends)
+        assert asks == (named not in (at, None))
+    product.report("Fetched, then a plan", 12, "Candidate->Leader", "Fetch", "AcceptRecord")
+
+
 # --- phase 2 (R4, R6) -----------------------------------------------------------------------
 
 
@@ -828,11 +865,28 @@ def test_accepted():
     product.report("Accepted", 15_000, "FixedRecord", "fixed", "nothing")
 
 
+def test_a_commit_is_a_sign_of_life_and_acknowledges_no_round():
+    """R9: votes may be old when they arrive. A vote that commits nothing is no sign at all."""
+    product = Product()
+    for quorum in QUORUMS:
+        product.use(quorum)
+        for before, sender, first, last in itertools.product(
+            worlds(COUNTING), VOTERS, (11, 12, 13), (11, 12, 13)
+        ):
+            was = before.role
+            if was.flights and quorum.accepted_by(was.flights[0].votes):
+                continue  # it would be fixed
+            after, effects = product.receive(before, sender, m.Accepted(OWN, first, last))
+            assert after.role.commit_tick == (TICK if effects.fixed else was.commit_tick)
+            assert after.role.quorum_tick == was.quorum_tick
+            assert after.role.beat_acked == was.beat_acked
+    product.report("Accepted, sign of life", 1_000, "fixed", "nothing")
+
+
 def many_runs(count: int) -> st.State:
-    """A leader with ``count`` slots in flight, each a run of its own, sent one tick after another
-    and all due again."""
+    """A leader with ``count`` slots in flight, each a run of its own."""
     held = tuple((slot, OWN, "a") for slot in range(11, 11 + count))
-    flights = (flight(slot, slot, 1, sent=slot - 11) for slot in range(11, 11 + count))
+    flights = (flight(slot, slot, 1) for slot in range(11, 11 + count))
     return state(("many runs", leader(*flights, quorum_tick=95), {}, held))
 
 
@@ -898,6 +952,34 @@ def test_heartbeat():
         "Polling->Follower",
         "nothing",
     )
+
+
+def test_an_older_sign_of_the_same_leader_does_not_move_the_time_back():
+    """R9: a heartbeat that has waited behind an Accept. Another ballot's time begins anew."""
+    product = Product()
+    tip = Tip(FIXED, CHAIN, 11)
+    for role, known, heard, age in itertools.product(
+        FOLLOWERS, (NO_BALLOT, BEFORE, THEIRS), (70, 89, 90, 91, 100), (0, 10, 24)
+    ):
+        before = state(role, THEIRS, leader=known, heard_tick=heard)
+        after, _ = product.receive(before, 3, m.Heartbeat(THEIRS, 4, tip, age))
+        assert after.heard_tick == (max(heard, TICK - age) if known == THEIRS else TICK - age)
+        assert after.deadline >= before.deadline
+    product.report("Heartbeat, older", 360, "HeartbeatAck", "Polling->Follower")
+
+
+def test_the_quorum_age_counts_from_the_later_of_a_round_and_a_commit():
+    """R9: for check-quorum, and in the heartbeat."""
+    product = Product()
+    for quorum_tick, commit_tick in itertools.product((0, 75, 76, 90, 100), repeat=2):
+        role = leader(quorum_tick=quorum_tick, commit_tick=commit_tick)
+        before = state(("leader", role, {"leader": OWN}, ()))
+        latest = max(quorum_tick, commit_tick)
+        after, _ = product.play(before, st.Tick())
+        assert isinstance(after.role, Leader) == (latest >= 76)
+        _, effects = product.play(before, st.Beat())
+        assert {each.message.quorum_age_ticks for each in effects.sends} == {TICK - latest}
+    product.report("Quorum age", 50, "Heartbeat", "Leader->Follower")
 
 
 def test_heartbeat_ack():
@@ -1195,7 +1277,7 @@ def test_tick():
         )
         for flights, journal in (
             ((), ()),
-            ((flight(11, 12, 2, sent=97), flight(13, 13, 1, sent=98)), IN_FLIGHT),
+            ((flight(11, 12, 2), flight(13, 13, 1)), IN_FLIGHT),
         )
     ]
     for quorum in QUORUMS[: 6 if WIDE else 4]:
@@ -1206,8 +1288,6 @@ def test_tick():
         for before in worlds(FOLLOWERS):
             product.play(msgspec.structs.replace(before, deadline=TICK), st.Tick())
     product.use(MAJORITY)
-    for count in (1, 7, 8, 9, 70):
-        product.play(many_runs(count), st.Tick())
     for before, deadline, tick in itertools.product(
         with_chases(ROLES), (0, 100, 101, 102, 51, 52), (TICK, 199, 399, 400)
     ):
@@ -1234,8 +1314,6 @@ def test_tick():
         "Leader->Follower",
         "Prepare",
         "Poll",
-        "Accept",
-        "Accepted",
         "Heartbeat",
         "HandOver",
         "Catchup",
