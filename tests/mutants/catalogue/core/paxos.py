@@ -267,13 +267,15 @@ MUTANTS = (
         "fetch_tick=tick)",
         "core/paxos/test_exhaustive.py::test_only_new_values_restart_the_timeout_of_a_candidate",
     ),
-    one(
+    Mutant(
         "fetched-is-used-at-any-ballot",
         "R3: a kept value is used only at the ballot that the plan names",
         ALGORITHM,
-        "held = contiguous(role.fetched, slot, last, ballot)",
-        "held = contiguous(role.fetched, slot, last)",
-        "core/paxos/test_exhaustive.py::test_values_kept_without_a_plan_are_used_only_at_the_ballot_that_a_plan_names",
+        (
+            ("role.fetched, slot, last, ballot", "role.fetched, slot, last"),
+            ("role.fetched, slot, b, ballot", "role.fetched, slot, b"),
+        ),
+        "tests/core/paxos/test_exhaustive.py::test_values_kept_without_a_plan_are_used_only_at_the_ballot_that_a_plan_names",
     ),
     one(
         "r9-commit-is-not-recorded",
