@@ -159,13 +159,12 @@ def test_every_merge_of_two_small_sequences(monkeypatch):
 
 
 def test_every_short_run_is_clipped_at_its_limits(monkeypatch):
-    monkeypatch.setattr(algorithm, "RUN_BYTES_MAX", 3)
     monkeypatch.setattr(algorithm, "RUN_SLOTS_MAX", 3)
-    assert algorithm.clip(()) == ()
+    assert algorithm.clip((), 3) == ()
     for sizes in itertools.product(range(5), repeat=4):
         values = tuple(map(bytes, sizes))
         longest = max(count for count in (1, 2, 3) if count == 1 or sum(sizes[:count]) <= 3)
-        assert algorithm.clip(values) == values[:longest]
+        assert algorithm.clip(values, 3) == values[:longest]
 
 
 def test_values_before_a_damaged_one_are_decoded():

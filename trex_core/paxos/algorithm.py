@@ -27,7 +27,8 @@ R8  A value learned from a peer is committed. Such a value never counts as accep
     ballot.
 R9  A voter that has lost its leader first asks whether the others have too (pre-vote). A leader
     that has had no reply from an accept quorum for an election timeout steps down (check-quorum).
-    A commit counts as such a reply, because heartbeats may wait behind values. It confirms no read.
+    For a while, a commit counts as such a reply, because heartbeats may wait behind values. It
+    confirms no read.
 R10 A message is ignored if its boot number is below the highest seen from that sender.
 R11 When the leader's process has ended, followers do not wait for an election timeout. They start
     pre-votes (R9) one after another, in id order from the leader. If the leader is in fact alive,
@@ -157,6 +158,9 @@ CHASE_PATIENCE_TICKS: Final = 2
 """Ticks a follower waits for Accepts still in transit before it catches up over TCP."""
 CHASE_ROUNDS_MAX: Final = 20
 """A catch-up without progress for this many maximum election timeouts moves to another voter."""
+COMMIT_TIMEOUTS_MAX: Final = 8
+"""Commits stand in for answered heartbeats for this many election timeouts. A leader whose
+heartbeats never pass can serve no read, and must give way."""
 BACKOFF_DOUBLINGS_MAX: Final = 3
 CHAIN_MARKS_MAX: Final = 4
 
@@ -785,7 +789,8 @@ class _Turn:
                 self.refuse(sender, message.ballot)
                 return
             while slot <= pair.last:
-                values = clip(contiguous(state.accepted, slot, pair.last, pair.ballot))
+                held = contiguous(state.accepted, slot, pair.last, pair.ballot)
+                values = clip(held, RUN_BYTES_MAX)
                 if not values:
                     break
                 self.send(sender, Fetched(message.ballot, slot, pair.ballot, values))
@@ -893,7 +898,7 @@ class _Turn:
         """
         rest = tuple(values)
         while rest:
-            run = clip(rest)
+            run = clip(rest, RUN_BYTES_MAX)
             rest = rest[len(run) :]
             role = self.leading()
             first, last = role.next_slot, role.next_slot + len(run) - 1
@@ -969,7 +974,9 @@ class _Turn:
             first, last = self.state.fixed + 1, role.flights[won - 1].last
             values = contiguous(self.state.accepted, first, last, role.ballot)
             assert len(values) == last - first + 1, "a leader holds what it proposed (I7)"
-            role = _replace(role, flights=role.flights[won:], commit_tick=self.state.tick)
+            latest = role.quorum_tick + COMMIT_TIMEOUTS_MAX * self.config.election_ticks_min  # R9
+            commit_tick = min(self.state.tick, latest)
+            role = _replace(role, flights=role.flights[won:], commit_tick=commit_tick)
             self.state = _replace(self.state, role=role)
             self.fix(values, chain_run(self.state.chain, first, values))
             role = self.leading()
@@ -1420,14 +1427,14 @@ class _Turn:
 # --- values of runs -------------------------------------------------------------------------
 
 
-def clip(values: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def clip(values: tuple[bytes, ...], bytes_max: int) -> tuple[bytes, ...]:
     """The longest prefix of ``values`` that fits one message or record: RUN_SLOTS_MAX slots,
-    RUN_BYTES_MAX bytes; at least one value if there is any.
+    ``bytes_max`` bytes; at least one value if there is any.
     """
     values = values[:RUN_SLOTS_MAX]
-    if sum(map(len, values)) <= RUN_BYTES_MAX:
+    if sum(map(len, values)) <= bytes_max:
         return values
-    fitting = bisect.bisect(list(itertools.accumulate(map(len, values))), RUN_BYTES_MAX)
+    fitting = bisect.bisect(list(itertools.accumulate(map(len, values))), bytes_max)
     return values[: fitting or 1]
 
 

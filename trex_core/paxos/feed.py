@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
+from typing import TypeAlias
 
 import msgspec
 
-from trex_paxos.core.pacing import SMALL_BYTES, STEADY_REPEATS, Backoff, Window
+from trex_paxos.core.pacing import SMALL_BYTES, STEADY_REPEATS, WINDOW_BYTES_MIN, Backoff, Window
+from trex_paxos.core.paxos.algorithm import clip
 from trex_paxos.core.paxos.state import Config, Send
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, Accept, Heartbeat, HeartbeatAck, Tip
+
+IsSending: TypeAlias = Callable[[int], bool]
+"""For a network in which small messages overtake large ones: a function that returns True while
+large messages to a voter are being transmitted."""
 
 
 class _Fate(Enum):
@@ -44,9 +50,11 @@ class Feed:
     """The Accepts for the follower ``voter``. Methods add the messages to send to ``out``, and
     ``fixed`` is the leader's last committed slot."""
 
-    def __init__(self, config: Config, voter: int, is_sending: Callable[[int], bool]) -> None:
+    def __init__(self, config: Config, voter: int, is_sending: IsSending | None) -> None:
         self._voter = voter
         self._is_sending = is_sending
+        self._large_tick = -1
+        """When a large Accept was last given out. The link may not have it before the next tick."""
         self._disk_ticks = config.election_ticks_min // 2
         """The extra wait for the vote on large values that have arrived (S2, S5)."""
         self._patience_ticks = 2 * config.election_ticks_max
@@ -68,53 +76,76 @@ class Feed:
     def add(self, accept: Accept, size: int, tick: int, out: list[Send]) -> None:
         """S1: send a new Accept with ``size`` bytes of values, or queue it."""
         entry = _Open(accept, accept.first + len(accept.values) - 1, size, tick)
-        if self._queued or not self._window.fits(tick, size):
+        if self._queued or 2 * (self._window.flying + size) > WINDOW_BYTES_MIN:
             self._queued.append(entry)
             self._queued_bytes += size
-        else:
+            self._send_more(tick, out)
+        else:  # most Accepts
             self._send(entry, tick, out)
             self._sent.append(entry)
 
-    def beat(self, heartbeat: Heartbeat, out: list[Send]) -> None:
+    def beat(self, heartbeat: Heartbeat, tick: int, out: list[Send]) -> None:
         """S3: send a heartbeat, with a tip that the follower can reach."""
         self._beat, self._owed = heartbeat.beat, None
-        tip = self._reachable(heartbeat.tip)
+        tip = self._reachable(heartbeat.tip, tick)
         if tip is not heartbeat.tip:
             self._owed = heartbeat
             heartbeat = msgspec.structs.replace(heartbeat, tip=tip)
         out.append(Send(self._voter, heartbeat))
 
-    def _reachable(self, tip: Tip) -> Tip:
+    def _reachable(self, tip: Tip, tick: int) -> Tip:
         """S3: ``tip``, or an older one if ``tip`` names slots that are still on their way."""
         sent, queued = self._sent, self._queued
-        if sent and sent[0].accept.first <= tip.fixed and self._is_sending(self._voter):
+        if sent and sent[0].accept.first <= tip.fixed and self._is_busy(tick):
             return sent[0].accept.tip
         if queued and queued[0].accept.first <= tip.fixed:
             return queued[0].accept.tip
         return tip
 
+    def _is_busy(self, tick: int) -> bool:
+        """True if a small message would overtake large ones."""
+        if self._is_sending is None:
+            return False
+        return self._large_tick == tick or self._is_sending(self._voter)
+
     def _send(self, entry: _Open, tick: int, out: list[Send]) -> None:
         self._window.flying += entry.size - entry.flying
         entry.flying, entry.since_tick, entry.beat = entry.size, tick, self._beat
         accept = entry.accept
-        if self._sent and entry.size <= SMALL_BYTES:  # S3: a large one overtakes nothing
-            tip = self._reachable(accept.tip)
+        if entry.size > SMALL_BYTES:
+            self._large_tick = tick
+        elif self._sent:  # S3: only a small one can overtake others
+            tip = self._reachable(accept.tip, tick)
             if tip is not accept.tip:
                 accept = msgspec.structs.replace(accept, tip=tip)
         out.append(Send(self._voter, accept))
 
     def _send_more(self, tick: int, out: list[Send]) -> None:
-        queued = self._queued
-        while queued and self._window.fits(tick, queued[0].size):  # S1
-            entry = queued.popleft()
+        while self._queued and (entry := self._take_queued(tick)):
             self._queued_bytes -= entry.size
             entry.first_tick = tick
             self._send(entry, tick, out)
             self._sent.append(entry)
         owed = self._owed
-        if owed is not None and self._reachable(owed.tip) is owed.tip:  # S3
+        if owed is not None and self._reachable(owed.tip, tick) is owed.tip:  # S3
             self._owed = None
             out.append(Send(self._voter, owed))
+
+    def _take_queued(self, tick: int) -> _Open | None:
+        """S1: remove the first queued Accept, or as many of its values as fit the window."""
+        entry, room = self._queued[0], self._window.room(tick)
+        if entry.size <= room:
+            return self._queued.popleft()
+        ballot, first, values, tip = msgspec.structs.astuple(entry.accept)
+        if not self._window.fits(tick, len(values[0])):
+            return None
+        head = clip(values, room)
+        if len(head) == len(values):
+            return self._queued.popleft()
+        size = sum(map(len, head))
+        entry.accept = Accept(ballot, first + len(head), values[len(head) :], tip)
+        entry.size -= size
+        return _Open(Accept(ballot, first, head, tip), first + len(head) - 1, size, tick)
 
     # --- answers ----------------------------------------------------------------------------
 
@@ -179,7 +210,7 @@ class Feed:
     def _await_link(self, fixed: int, tick: int) -> None:
         """S2: while the link still carries earlier bytes, the wait does not begin. A small Accept
         goes by another path, so one that a commit needs does not wait for the link."""
-        if not self._sent or not self._is_sending(self._voter):
+        if not self._sent or not self._is_busy(tick):
             return
         for entry in self._sent:
             if entry.fate is _Fate.UNKNOWN and (entry.size > SMALL_BYTES or entry.last <= fixed):

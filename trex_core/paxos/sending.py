@@ -1,8 +1,8 @@
 """When the algorithm's messages are sent, and sent again.
 
-The algorithm gives out each Accept once. This module only delays, repeats and drops its messages,
-or gives them an older tip, which is still true. Any network may do as much, so nothing here can
-affect safety. The rules keep a slow link from jamming:
+The algorithm gives out each Accept once. This module only delays, repeats, drops and splits its
+messages, or gives them an older tip, which is still true. None of that says anything new, so it
+cannot affect safety. The rules keep a slow link from jamming:
 
 S1  Each follower has a window (``pacing``). Accepts beyond it wait at the leader, and a leader
     proposes only what the followers of a quorum can take now.
@@ -21,10 +21,8 @@ S6  A voter sends a candidate no values while earlier ones are being transmitted
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from trex_paxos.core.pacing import SMALL_BYTES
-from trex_paxos.core.paxos.feed import Feed
+from trex_paxos.core.pacing import SMALL_BYTES, WINDOW_BYTES_MIN
+from trex_paxos.core.paxos.feed import Feed, IsSending
 from trex_paxos.core.paxos.state import (
     Config,
     Event,
@@ -50,13 +48,9 @@ from trex_paxos.core.wire.messages import (
 
 
 class Sender:
-    """Paces the messages of one voter.
+    """Paces the messages of one voter. ``is_sending`` is None if no message overtakes another."""
 
-    ``is_sending`` is for a network in which small messages overtake large ones. It returns True
-    while large messages to a voter are still being transmitted.
-    """
-
-    def __init__(self, config: Config, is_sending: Callable[[int], bool]) -> None:
+    def __init__(self, config: Config, is_sending: IsSending | None) -> None:
         self._config = config
         self._is_sending = is_sending
         self._ballot = NO_BALLOT
@@ -67,7 +61,9 @@ class Sender:
         self._vote_tick = 0
 
     def room(self, state: State) -> int:
-        """S1: the bytes that a leader should propose now. Above 0, one value of any size fits."""
+        """S1: the bytes that a leader should propose now. Above 0, one value of any size fits.
+
+        That is half of the room, so that a link has more to carry while a vote comes back."""
         config, tick = self._config, state.tick
         rooms = [(feed.room(tick), voter) for voter, feed in self._feeds.items()]
         rooms.append((WINDOW_BYTES_MAX, config.voter))
@@ -75,7 +71,7 @@ class Sender:
         for room, voter in sorted(rooms, reverse=True):
             voters.append(voter)
             if quorums.accept(voters) is Tally.WIN:
-                return room
+                return max(room // 2, min(room, WINDOW_BYTES_MIN // 2))
         return 0
 
     def pace(self, state: State, event: Event, sends: list[Send]) -> list[Send]:
@@ -113,7 +109,7 @@ class Sender:
                     sized, size = message, sum(map(len, message.values))
                 feed.add(message, size, state.tick, out)
             elif feed is not None and type(message) is Heartbeat:
-                feed.beat(message, out)
+                feed.beat(message, state.tick, out)
             else:
                 out.append(send)
         return out
@@ -153,4 +149,5 @@ class Sender:
 
     def _must_wait(self, send: Send) -> bool:
         """S6: true if ``send`` is dropped. The candidate asks again if it still lacks values."""
-        return type(send.message) is Fetched and self._is_sending(send.to)
+        is_sending = self._is_sending
+        return type(send.message) is Fetched and is_sending is not None and is_sending(send.to)

@@ -13,6 +13,7 @@ from typing import Final
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step
+from trex_paxos.core.paxos.feed import IsSending
 from trex_paxos.core.paxos.invariants import check_step
 from trex_paxos.core.paxos.sending import Sender
 from trex_paxos.core.paxos.state import Config, Effects, Event, FixedRecord, Record, Send, State
@@ -36,9 +37,7 @@ class VoteGate:
     """The state of one voter's algorithm, with the records and votes that wait for the disk.
     ``is_sending`` is for the :class:`Sender`, which all other messages pass."""
 
-    def __init__(
-        self, config: Config, state: State, is_sending: Callable[[int], bool] = lambda _voter: False
-    ) -> None:
+    def __init__(self, config: Config, state: State, is_sending: IsSending | None = None) -> None:
         self.config = config
         self.state = state
         self.sender: Final = Sender(config, is_sending)

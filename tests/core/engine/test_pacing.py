@@ -19,10 +19,11 @@ def test_a_burst_is_proposed_a_window_at_a_time():
     group.hold(Accept)
     requests = [group[1].submit(LARGE) for _ in range(80)]
     group.settle()
-    assert sum(len(accept.values) for _, to, accept in group.sent[Accept] if to == 2) == 2
+    assert sum(len(accept.values) for _, to, accept in group.sent[Accept] if to == 2) == 1
+    group.give_up(1, requests[1])
     group.hold()
     group.release()
-    assert group.answers[1][requests[-1]].result == b"80", "without a tick"
+    assert group.answers[1][requests[-1]].result == b"79", "without a tick"
 
 
 def test_full_proposals_do_not_wait_for_slow_disks():

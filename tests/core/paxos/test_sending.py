@@ -82,17 +82,15 @@ class Cluster:
                     self.step(voter, Tick())
             self.deliver(*voters, only=only)
 
-    def propose(self, size):
+    def propose(self, size, count=1):
         role = self.state().role
         value = encode_value(Value(Kind.COMMAND, role.ballot, command=bytes(size)))
-        self.step(1, Propose((value,)))
+        self.step(1, Propose((value,) * count))
         return role.next_slot
 
     def sent(self, kind, to, sender=1):
         """The leader's tick and the message, for each message of this class on one link."""
         return [(tick, m) for tick, *way, m in self.log if way == [sender, to] and type(m) is kind]
-            (tick, m) for tick, *link, m in self.log if link == [sender, to] and type(m) is kind
-        ]
 
     def slots(self, to):
         return [accept.first for _, accept in self.sent(Accept, to)]
@@ -109,17 +107,35 @@ def test_accepts_beyond_the_window_wait_for_votes():
     cluster.deliver(2)
     assert (cluster.slots(2), cluster.slots(3)) == (slots, slots[:1])
     assert cluster.state().fixed == slots[-1]
-    assert cluster.room() > 2 * LARGE, "the slow follower does not count"
+    assert cluster.room() > LARGE, "the slow follower does not count"
+
+
+def test_a_long_run_is_split_for_each_follower():
+    cluster = Cluster()
+    cluster.propose(20_000, count=10)
+    cluster.deliver(2)
+    assert [len(accept.values) for _, accept in cluster.sent(Accept, 2)] == [3, 3, 4]
+    assert [len(accept.values) for _, accept in cluster.sent(Accept, 3)] == [3]
+    cluster.tick(1)
+    assert cluster.state(3).chain == cluster.state(2).chain == cluster.state().chain
+
+
+def test_a_leader_whose_heartbeats_never_pass_gives_way_although_it_commits():
+    cluster = Cluster()
+    while isinstance(cluster.state().role, Leader) and cluster.state().tick < 300:
+        cluster.propose(SMALL)
+        cluster.tick(1, only=(Accept, Accepted))
+    assert cluster.state().tick == 226
 
 
 def test_a_leader_has_room_only_if_a_quorum_has():
     cluster = Cluster(5)
-    assert cluster.room() == WINDOW_BYTES_MIN
+    assert cluster.room() == WINDOW_BYTES_MIN // 2
     cluster.propose(LARGE)
     cluster.deliver(2)
     assert cluster.room() == 0
     cluster.deliver(3)
-    assert cluster.room() == WINDOW_BYTES_MIN
+    assert cluster.room() == WINDOW_BYTES_MIN // 2
     assert cluster.gates[2].sender.room(cluster.state(2)) == 0
 
 
@@ -287,6 +303,17 @@ def test_no_tip_names_slots_that_are_being_transmitted():
     cluster.links[1, 3] += large
     cluster.deliver()
     assert cluster.state(3).fixed == slot + 1, "it need not wait for the next heartbeat"
+
+
+def test_no_tip_overtakes_an_accept_that_leaves_with_it():
+    cluster = Cluster()
+    slots = [cluster.propose(LARGE) for _ in range(2)]
+    cluster.tick(1, 2)
+    cluster.deliver(3, only=Accept)
+    cluster.step(1, Receive(3, 3, 1, cluster.links[3, 1].pop()))
+    cluster.deliver(3, only=BEATS)
+    assert cluster.slots(3) == slots
+    assert cluster.state(3).chase is None
 
 
 def test_no_tip_names_slots_that_wait_for_the_window():
