@@ -24,7 +24,7 @@ from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import resolved
 from trex_paxos.runtime.net.sockets import AddressError
-from trex_paxos.runtime.portable import IS_LINUX, unacknowledged_bytes
+from trex_paxos.runtime.portable import IS_LINUX, send_queue
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.frame_server import Count, FrameConnection, FrameServer
@@ -464,7 +464,7 @@ def _unacknowledged(transport: asyncio.Transport) -> int:
     if sock is None:
         return 0
     try:
-        return transport.get_write_buffer_size() + unacknowledged_bytes(sock.fileno())
+        return transport.get_write_buffer_size() + send_queue(sock)[0]
     except (OSError, ValueError):  # the socket has just closed
         return 0
 

@@ -45,13 +45,6 @@ def clock_ms() -> int:
     return int(1000 * time.clock_gettime(SLEEPLESS_CLOCK))
 
 
-def unacknowledged_bytes(fd: int) -> int:
-    """The bytes in a TCP socket that the other end has not acknowledged; 0 if that is unknown."""
-    if not IS_LINUX:
-        return 0
-    return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-
-
 def sync_file(fd: int) -> None:
     """Wait until a file or folder is on the disk, with all metadata."""
     if _FULL_SYNC is None:
