@@ -43,8 +43,9 @@ BATCH_BYTES: Final = 256 << 10
 """Approximate maximum size of the commands in one write, in bytes."""
 DRAIN_S: Final = 0.25
 """How long the driver waits for answers from a voter that has stopped leading."""
-UPLOAD_PAUSE_S: Final = 3.0
-"""How long an upload over a slow link may stand still. TCP pauses after it has lost packets."""
+SLOW_LINK_S: Final = 3.0
+"""How long a link that has just proved slow may stand still. TCP pauses after it has lost
+packets, and a full link loses many."""
 LEADS_NO_MORE: Final = frozenset(
     {RefusalReason.NOT_LEADER, RefusalReason.LEADERSHIP_LOST, RefusalReason.NO_QUORUM}
 )
@@ -123,8 +124,8 @@ class LeaderConnection:
         self._ping = 0
         """The id of a status request that waits to be sent; 0 if there is none."""
         self._pinged = False
-        self._upload_until = 0.0
-        """Until when a slow upload explains the voter's silence."""
+        self._slow_until = 0.0
+        """Until when a slow link explains the voter's silence."""
         self._has_answered = False
         self.was_mute = False
         """True if the connection ended in silence, without a single answer."""
@@ -169,19 +170,20 @@ class LeaderConnection:
                 self.schedule_send()
             elif silent_s < silence_s:
                 wait_s = silence_s - silent_s
-            elif not self._is_uploading(now):
+            elif not self._is_link_slow(now):
                 self.was_mute = not self._has_answered
                 raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
             await self._link.receive(wait_s)
 
-    def _is_uploading(self, now: float) -> bool:
+    def _is_link_slow(self, now: float) -> bool:
         """True if the status request is late because it waits, or has just waited, behind data that
-        makes progress. A new connection would have to send all that data again."""
+        makes progress, or if the voter was busy with late commands when it last answered. A new
+        connection would have to send all that data again."""
         outflow = self._link.outflow
         arrived_bytes = outflow.look()
         if arrived_bytes and outflow.waiting_bytes >= PROGRESS_BYTES:
-            self._upload_until = now + UPLOAD_PAUSE_S
-        return arrived_bytes >= PROGRESS_BYTES or now < self._upload_until
+            self._slow_until = now + SLOW_LINK_S
+        return arrived_bytes >= PROGRESS_BYTES or now < self._slow_until
 
     def retire(self) -> None:
         """Let :meth:`run` return once the answers that are due have come. The voter still leads,
@@ -325,8 +327,8 @@ class LeaderConnection:
         self._silent_since = self._contact.answered_at = now
         self._pinged = self._unanswered = False
         self._has_answered = True
-        self._upload_until = 0.0
         self._window.answered(replies, now)
+        self._slow_until = now + SLOW_LINK_S if self._window.is_late(now) else 0.0
         for reply in replies:
             away = self._take(reply)
             if away is not None:

@@ -39,6 +39,11 @@ class SendWindow:
         """How many bytes may be sent now; 0 or less if the window is full."""
         return self._window_bytes - self._flying_bytes
 
+    def is_late(self, now_s: float) -> bool:
+        """True if the answer to a command in flight is late."""
+        oldest = next(iter(self._flying.values()), None)
+        return oldest is not None and now_s - oldest[1] > LATE_S
+
     def sent(self, submits: Iterable[Submit], now_s: float) -> None:
         """Record that ``submits`` were sent."""
         for submit in submits:

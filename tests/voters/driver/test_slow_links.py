@@ -10,7 +10,8 @@ from tests.voters.fake_gateway import Do, FakeCluster
 from trex_paxos.core.wire.messages import Answer, Kind, Submit
 from trex_paxos.runtime.net import progress
 from trex_paxos.voters import NoQuorum, connect
-from trex_paxos.voters.driver import leader_connection
+from trex_paxos.voters.driver import leader_connection, send_window
+from trex_paxos.voters.driver.deadlines import loop_time
 from trex_paxos.voters.driver.send_window import (
     LATE_S,
     WINDOW_BYTES_MAX,
@@ -62,10 +63,10 @@ async def test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops(mo
         def send_queue(_socket):
             connections.append(fake.connections)
             if len(connections) == len(steps):
-                client.driver._dispatcher._connection._upload_until = 0.0
+                client.driver._dispatcher._connection._slow_until = 0.0
             return 1 << 20, next(arrived)
 
-        monkeypatch.setattr(leader_connection, "UPLOAD_PAUSE_S", NEVER_S)
+        monkeypatch.setattr(leader_connection, "SLOW_LINK_S", NEVER_S)
         monkeypatch.setattr(progress, "send_queue", send_queue)
         first, fake.silent = fake.connections, {1}
         write = asyncio.ensure_future(client.put("a", "2", deadline_s=NEVER_S))
@@ -73,3 +74,22 @@ async def test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops(mo
         assert connections[: len(steps)] == [first] * len(steps)
         fake.silent.clear()
         await write
+
+
+async def test_a_client_has_more_patience_only_while_a_large_command_is_late(monkeypatch):
+    monkeypatch.setattr(leader_connection, "SLOW_LINK_S", NEVER_S)
+    monkeypatch.setattr(send_window, "LATE_S", NEVER_S)
+    async with (
+        FakeCluster(1, patient=True) as fake,
+        connect(fake.config, folder(fake.config)) as client,
+    ):
+        await client.put("a", "1")
+        connection, before = client.driver._dispatcher._connection, len(fake.seen)
+        fake.script = lambda _voter, _submit: Do.MUTE
+        await client.driver.begin(bytes(1000))
+        await fake.until(lambda: len(fake.seen) > before)
+        await client.driver.renew((7,))
+        assert not connection._is_link_slow(loop_time())
+        monkeypatch.setattr(send_window, "LATE_S", -1)
+        await client.driver.renew((7,))
+        assert connection._is_link_slow(loop_time())

@@ -173,7 +173,7 @@ MUTANTS = (
         "slow-upload-is-repeated",
         "a client stays with a leader while its upload makes progress",
         "voters/driver/leader_connection.py",
-        "            elif not self._is_uploading(now):\n",
+        "            elif not self._is_link_slow(now):\n",
         "            else:\n",
         "voters/driver/test_slow_links.py::test_a_client_stays_while_its_upload_moves_and_leaves_when_it_stops",
     ),
