@@ -34,6 +34,8 @@ QUORUM_LATE_MS: Final = 400
 """A leader that no majority has answered for longer than this (five heartbeats) commits nothing."""
 SMALL_BYTES: Final = 256
 """A proposal of up to this size is hardly larger than a heartbeat."""
+LARGE_BYTES: Final = 16 << 10
+"""A proposal above this size may take seconds on a link that is slow or full."""
 START_S: Final = 1
 """Up to this uptime, a voter may not have measured the free disk space yet."""
 
@@ -520,10 +522,12 @@ class _Judge:
             since = _since(leader.quorum_age_ms)
             return False, f"voter {self.leader} leads, but no majority has answered it{since}"
         if leader.waits.commit_ms > STALL_MS:
-            return False, (
+            why = (
                 f"voter {self.leader} leads, but has committed none of its proposals"
                 f"{_since(leader.waits.commit_ms)}"
             )
+            # A leader misses no vote for a proposal that it is still sending.
+            return False, why if any(self.causes.values()) else f"{why}: {LINK_IS_FULL}"
         takes = {
             each: self._accepts(self.known[each])
             for each in self.linked[False][self.leader] & self.alive
@@ -548,6 +552,7 @@ class _Judge:
         return None if voter.voter in self.missing else voter.has_room
 
 
+LINK_IS_FULL: Final = "its link is probably full, or too slow for these writes"
 _NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
 REPAIR_CUT: Final = (
     "Check the network and the firewalls between them (peer_port, UDP). If another voter fails, "
@@ -628,7 +633,13 @@ def _is_disk_stalled(voter: Known) -> bool:
 
 def _not_accepting(missing: MissingVote, leader: int) -> Cause:
     advice = "It is probably overloaded, or its disk is slow. Check its load, its disk and its log."
-    if missing.size_bytes > SMALL_BYTES:
+    if missing.size_bytes > LARGE_BYTES:
+        advice = (
+            f"The link from voter {leader} may be full: compare its traffic with its bandwidth. "
+            "If not, the path probably loses large packets. Check the MTU of both machines, and "
+            "the tunnels and firewalls between them (peer_port, UDP and TCP)."
+        )
+    elif missing.size_bytes > SMALL_BYTES:
         advice = (
             f"The path from voter {leader} probably loses large packets. Check the MTU of both "
             "machines, and the tunnels and firewalls between them (peer_port, UDP and TCP). "

@@ -11,7 +11,13 @@ from trex_paxos.dashboard.fmt import age, plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import claimants, heard_now
-from trex_paxos.dashboard.health.evidence.majority import NO_MAJORITY, QUORUM_LATE_MS, listed
+from trex_paxos.dashboard.health.evidence.majority import (
+    LINK_IS_FULL,
+    NO_MAJORITY,
+    QUORUM_LATE_MS,
+    Health,
+    listed,
+)
 from trex_paxos.dashboard.health.finding import Finding, well
 
 ELECTIONS_MS: Final = 600_000
@@ -45,9 +51,7 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
             code = "writes_wait"
         yield Finding(
             "quorum", "bad", "cluster", f"writes fail: {judged.why}",
-            "Nothing is lost. Repair or start the voters that are named in this list."
-            if judged.has_majority
-            else NO_MAJORITY,
+            _how_to_write_again(judged),
             code, judged.why,
         )  # fmt: skip
     elif judged.can_lose == 0 and len(judged.voters) > 1:
@@ -58,6 +62,14 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
     else:
         yield well("quorum", "cluster", f"{words}; {judged.can_lose} more may fail")
+
+
+def _how_to_write_again(judged: Health) -> str:
+    if not judged.has_majority:
+        return NO_MAJORITY
+    if judged.why.endswith(LINK_IS_FULL):
+        return "Nothing is lost. Write less or smaller values, or give the voters faster links."
+    return "Nothing is lost. Repair or start the voters that are named in this list."
 
 
 def leader(evidence: Evidence) -> Iterator[Finding]:
@@ -141,7 +153,8 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "leader", "bad", "cluster",
                 f"no slot has been committed for {fmt.age(stuck_ms)}, although some are proposed",
-                "A majority does not accept them. Check the disks and the network of the voters.",
+                "They have not reached the disks of a majority. Check whether the leader's link "
+                "is full, and then the network and the disks of the other voters.",
                 "stuck", "nothing is committed",
             )  # fmt: skip
     late_ms = view.now_ms - (leader.heard_ms or 0)
@@ -167,8 +180,8 @@ def elections(evidence: Evidence) -> Iterator[Finding]:
             "elections", "warn", "cluster",
             f"the leader changed {changes} times in the last {fmt.age(ELECTIONS_MS)}",
             "The logs of the voters and the timeline of `trex-dash` say why. The usual causes are "
-            "slow disks and overloaded machines: [timing] election_ticks_min must be longer than "
-            "their pauses.",
+            "slow disks, full links and overloaded machines: [timing] election_ticks_min must be "
+            "longer than their pauses.",
             "elections",
         )  # fmt: skip
     words = f"{plural(changes, 'change')} of leader seen in the last {age(ELECTIONS_MS)}"

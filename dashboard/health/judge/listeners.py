@@ -136,7 +136,8 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
             f"{fmt.age(each.report.behind_ms)}"
         ),
         "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "
-        "overloaded or loses packets: check its CPU and net.core.rmem_max.",
+        "overloaded or loses packets: check its CPU and net.core.rmem_max. If all listeners are "
+        "behind, check first whether the leader's link is full.",
     )
 
 
@@ -153,7 +154,8 @@ def losses(evidence: Evidence) -> Iterator[Finding]:
             "listeners", "note", f"listener {each.report.name}",
             f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
             "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
-            "loses packets, or the machine drops them because net.core.rmem_max is too small.",
+            "loses packets, or the machine drops them because net.core.rmem_max is too small. "
+            "If all listeners lose packets, check first whether the leader's link is full.",
             "listener_lossy", "loses packets",
         )  # fmt: skip
 

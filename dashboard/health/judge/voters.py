@@ -56,7 +56,8 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                 yield Finding(
                     "voters", "warn", subject,
                     f"it takes {age(reply.took_ms)} to answer at {where}",
-                    "The voter is overloaded, or its disk or network is slow. Check its load.",
+                    "The voter is overloaded, or its link is full or slow. Check its load and its "
+                    "traffic.",
                     "voter_slow", "slow to answer",
                 )  # fmt: skip
         elif reply.voter in heard:
