@@ -88,6 +88,12 @@ class Window:
         left = max(WINDOW_BYTES_MIN, self._arrived) - self.flying
         return left if 2 * left >= WINDOW_BYTES_MIN else 0
 
+    def batch(self, tick: int) -> int:
+        """The bytes for one new batch: half of the room, so that the link has more to carry while
+        the answer comes back."""
+        room = self.room(tick)
+        return max(room // 2, min(room, WINDOW_BYTES_MIN // 2))
+
     def fits(self, tick: int, size: int) -> bool:
         """True if a message of ``size`` bytes may be sent now. An idle link takes any size."""
         return 2 * self.flying <= WINDOW_BYTES_MIN or size <= self.room(tick)

@@ -130,8 +130,9 @@ class Commands:
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
         before, is_local = window.flying, leader.voter == self._voter
+        limit = before + window.batch(self._tick)
         while (size := self._size_of(end)) is not None:
-            if not (is_local or window.fits(self._tick, size)):
+            if not (is_local or (window.flying < limit and window.fits(self._tick, size))):
                 break
             if end == self._next:
                 self._number_next()

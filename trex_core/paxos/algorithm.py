@@ -161,6 +161,8 @@ CHASE_ROUNDS_MAX: Final = 20
 COMMIT_TIMEOUTS_MAX: Final = 8
 """Commits stand in for answered heartbeats for this many election timeouts. A leader whose
 heartbeats never pass can serve no read, and must give way."""
+FETCHED_BYTES_MAX: Final = 32 << 10
+"""A candidate gets values in pieces of this size, so that it sees progress on a slow link."""
 BACKOFF_DOUBLINGS_MAX: Final = 3
 CHAIN_MARKS_MAX: Final = 4
 
@@ -790,7 +792,7 @@ class _Turn:
                 return
             while slot <= pair.last:
                 held = contiguous(state.accepted, slot, pair.last, pair.ballot)
-                values = clip(held, RUN_BYTES_MAX)
+                values = clip(held, FETCHED_BYTES_MAX)
                 if not values:
                     break
                 self.send(sender, Fetched(message.ballot, slot, pair.ballot, values))

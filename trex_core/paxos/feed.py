@@ -64,12 +64,16 @@ class Feed:
         self._queued: deque[_Open] = deque()
         self._queued_bytes = 0
         self._beat = 0
+        self._timed: tuple[int, int] | None = None
+        """The heartbeat whose round trip is being measured, and when it was sent."""
+        self._round_trip = 0
+        """The latest such measurement. Unlike the quickest vote, it shows a queue on the link."""
         self._owed: Heartbeat | None = None
         """The newest heartbeat, if the follower got it with an older tip."""
 
     def room(self, tick: int) -> int:
-        """The bytes of a new Accept that would be sent at once."""
-        return 0 if self._queued else self._window.room(tick)
+        """The bytes that a new Accept should have at most."""
+        return 0 if self._queued else self._window.batch(tick)
 
     # --- new messages -----------------------------------------------------------------------
 
@@ -87,6 +91,7 @@ class Feed:
     def beat(self, heartbeat: Heartbeat, tick: int, out: list[Send]) -> None:
         """S3: send a heartbeat, with a tip that the follower can reach."""
         self._beat, self._owed = heartbeat.beat, None
+        self._timed = self._timed or (heartbeat.beat, tick)
         tip = self._reachable(heartbeat.tip, tick)
         if tip is not heartbeat.tip:
             self._owed = heartbeat
@@ -174,6 +179,9 @@ class Feed:
 
     def on_ack(self, ack: HeartbeatAck, fixed: int, tick: int, out: list[Send]) -> None:
         """S2: the follower has answered a heartbeat, so what was sent before is not on its way."""
+        if self._timed is not None and ack.beat >= self._timed[0]:
+            self._round_trip = tick - self._timed[1] if ack.beat == self._timed[0] else 0
+            self._timed = None
         self._await_link(fixed, tick)
         for entry in self._sent:
             if entry.beat >= ack.beat or entry.fate is not _Fate.UNKNOWN:
@@ -225,7 +233,7 @@ class Feed:
             if is_needed and not may_repeat:
                 spare_bytes -= entry.size
                 may_repeat = spare_bytes >= 0 and entry.repeats <= STEADY_REPEATS
-            if not may_repeat or tick - entry.since_tick < self._backoff.wait(entry.repeats):
+            if not may_repeat or not self._is_overdue(entry, tick):
                 kept.append(entry)
             elif is_needed:  # S2
                 entry.repeats += 1
@@ -237,6 +245,12 @@ class Feed:
                 if entry.fate is _Fate.MISSED:
                     self._drop_queued(fixed)
         self._sent = kept
+
+    def _is_overdue(self, entry: _Open, tick: int) -> bool:
+        wait = self._backoff.wait(entry.repeats)
+        if entry.fate is not _Fate.MISSED:
+            wait = max(wait, min(2 * self._round_trip, self._patience_ticks))
+        return tick - entry.since_tick >= wait
 
     def _drop_queued(self, last: int) -> None:
         while self._queued and self._queued[0].last <= last:

@@ -21,7 +21,7 @@ S6  A voter sends a candidate no values while earlier ones are being transmitted
 
 from __future__ import annotations
 
-from trex_paxos.core.pacing import SMALL_BYTES, WINDOW_BYTES_MIN
+from trex_paxos.core.pacing import SMALL_BYTES
 from trex_paxos.core.paxos.feed import Feed, IsSending
 from trex_paxos.core.paxos.state import (
     Config,
@@ -61,9 +61,7 @@ class Sender:
         self._vote_tick = 0
 
     def room(self, state: State) -> int:
-        """S1: the bytes that a leader should propose now. Above 0, one value of any size fits.
-
-        That is half of the room, so that a link has more to carry while a vote comes back."""
+        """S1: the bytes that a leader should propose now. Above 0, one value of any size fits."""
         config, tick = self._config, state.tick
         rooms = [(feed.room(tick), voter) for voter, feed in self._feeds.items()]
         rooms.append((WINDOW_BYTES_MAX, config.voter))
@@ -71,7 +69,7 @@ class Sender:
         for room, voter in sorted(rooms, reverse=True):
             voters.append(voter)
             if quorums.accept(voters) is Tally.WIN:
-                return max(room // 2, min(room, WINDOW_BYTES_MIN // 2))
+                return room
         return 0
 
     def pace(self, state: State, event: Event, sends: list[Send]) -> list[Send]:

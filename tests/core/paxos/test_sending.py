@@ -209,6 +209,18 @@ def test_the_wait_follows_the_time_of_the_votes():
     assert cluster.slots(2) == [slot]
 
 
+def test_a_queue_that_delays_heartbeats_delays_repeats():
+    cluster = Cluster()
+    cluster.step(1, Beat())
+    cluster.tick(5, only=())
+    cluster.deliver()
+    slot = cluster.propose(SMALL)
+    cluster.tick(9, only=())
+    assert cluster.slots(2) == [slot]
+    cluster.tick(1, only=())
+    assert cluster.slots(2) == [slot, slot]
+
+
 def test_each_vote_starts_the_wait_for_later_accepts_again():
     cluster = Cluster()
     slots = [cluster.propose(SMALL) for _ in range(5)]
@@ -366,6 +378,14 @@ def test_a_voter_that_no_longer_leads_repeats_nothing():
     cluster.tick(20, 1, only=())
     assert cluster.slots(2) == []
     assert cluster.room() == 0
+
+
+def test_a_candidate_gets_values_in_small_pieces():
+    cluster = Cluster()
+    slot, ballot = cluster.propose(15_000, count=4), cluster.state().promised
+    cluster.deliver(2, only=Accept)
+    cluster.step(2, Receive(1, 1, 1, Fetch(ballot, (Pairs(slot, slot + 3, ballot),))))
+    assert [len(each.values) for _, each in cluster.sent(Fetched, 1, sender=2)] == [2, 2]
 
 
 def test_a_candidate_gets_no_values_while_earlier_ones_are_being_transmitted():

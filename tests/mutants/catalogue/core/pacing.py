@@ -14,6 +14,22 @@ _ENGINE = "core/engine/test_pacing.py::test_"
 
 MUTANTS = (
     one(
+        "pacing-queue-is-not-seen",
+        "S2: the wait follows the round trip of heartbeats",
+        FEED,
+        "2 * self._round_trip",
+        "0",
+        _VOTER + "a_queue_that_delays_heartbeats_delays_repeats",
+    ),
+    one(
+        "pacing-fetched-in-one-piece",
+        "R3: a candidate sees the progress of its fetch",
+        "trex_core/paxos/algorithm.py",
+        "clip(held, FETCHED_BYTES_MAX)",
+        "clip(held, RUN_BYTES_MAX)",
+        _VOTER + "a_candidate_gets_values_in_small_pieces",
+    ),
+    one(
         "pacing-run-is-not-split",
         "S1: a run is cut to each follower's window",
         FEED,
@@ -209,7 +225,7 @@ MUTANTS = (
         "pacing-engine-forwards-all-at-once",
         "S1: forwarded commands have a window",
         COMMANDS,
-        "if not (is_local or window.fits(self._tick, size)):",
+        "if not (is_local or (window.flying < limit and window.fits(self._tick, size))):",
         "if False:",
         _ENGINE + "a_burst_is_forwarded_a_window_at_a_time_and_at_most_4_mib",
     ),
