@@ -47,7 +47,8 @@ TEXTS: Final = {
     Fault.OLD_RING: Text(
         "serving an old ring",
         f"has an old ring: no majority of the voters has confirmed it for over {OLD_MS // 1000} s",
-        "Check the listener's load and its network to the voters. Its log gives the cause.",
+        "Check the listener's load, its network to the voters, and whether the leader's link is "
+        "full. Its log gives the cause.",
     ),
     Fault.STORE_STOPPED: Text(
         "without a working store",
