@@ -15,7 +15,7 @@ Figures (null means never):
   normal_after_s                     from that end until small writes are normal
   sent_by_needed                     the bytes that all servers sent, by the needed copies
   useful_share                       of the leader's uplink during the overload, for answered writes
-  failed, small_failed               writes without success in 10 s
+  failed, small_failed               writes without success by their deadline
   leases_lost                        of three, with 3, 5 and 10 s
   load                               of this machine: above its cores, times mean little
 
@@ -55,6 +55,7 @@ SETTINGS = {
     "bytes": "of a value",
     "mb": "of a burst, an import or a catch-up",
     "seconds": "of the trouble or the measurement",
+    "deadline": "of a write, in seconds",
     "callers": "that share a client",
     "loss": "percent of the packets between servers",
 }
@@ -64,7 +65,7 @@ SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "burst": (overloads.burst, LARGE | {"mbit": [25, 100], "mb": [4]}),
     "import": (overloads.bulk_import, LARGE | {"mbit": [100], "mb": [20]}),
     "catch-up": (overloads.catch_up, {"bytes": [10_000], "mbit": [2], "mb": [4]}),
-    "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20]}),
+    "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20], "deadline": [5, 10]}),
     "slow-voter": (overloads.slow_voter, LARGE | {"servers": [5], "mbit": [2], "seconds": [20]}),
     "slow-syncs": (overloads.slow_syncs, LARGE | {"seconds": [20]}),
     "sites": (overloads.sites, LARGE | {"seconds": [20]}),

@@ -87,6 +87,7 @@ async def twice(stage: Stage) -> None:
     """The uplinks are used to 30 %. For ``--seconds``, the load is twice what they can carry."""
     size = stage.asked.bytes
     full_per_s = stage.capacity / size
+    stage.system.deadline_s = stage.asked.deadline  # the queue in the client is this long
     stage.limit_uplinks()
     write = await stage.connect()
 

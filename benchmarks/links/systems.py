@@ -48,6 +48,8 @@ class System(ABC):
     def __init__(self, hosts: dict[int, Host], opened: AsyncExitStack) -> None:
         self.hosts = hosts
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.deadline_s = DEADLINE_S
+        """Of the writes of clients that connect from now on."""
         self._opened = opened
 
     def start(self, voter: int) -> None:
@@ -121,7 +123,7 @@ class Voters(System):
         return ["trex-voter", "run", "--id", str(voter)]
 
     async def _client(self) -> Client:
-        return await self._opened.enter_async_context(connect(deadline_s=DEADLINE_S))
+        return await self._opened.enter_async_context(connect(deadline_s=self.deadline_s))
 
     async def _status(self, voter: int, field: str) -> int | None:
         self._observer = self._observer or await self._client()
@@ -203,7 +205,9 @@ class Engines(System):
         async def write(key: str, size: int) -> bool:
             number = next(numbers)
             answer = waiting[number] = asyncio.Queue()
-            writer.write(json.dumps([number, "write", [key, size, DEADLINE_S]]).encode() + b"\n")
+            writer.write(
+                json.dumps([number, "write", [key, size, self.deadline_s]]).encode() + b"\n"
+            )
             return await asyncio.wait_for(answer.get(), WAIT_S)
 
         self._opened.callback(asyncio.create_task(read_answers()).cancel)
@@ -231,7 +235,8 @@ class Etcd(System):
         }
         return ["etcd", *(f"--{name}={value}" for name, value in options.items())]
 
-    def _client(self, voter: int, timeout_s: float = DEADLINE_S) -> aetcd.Client:
+    def _client(self, voter: int, timeout_s: float = 0) -> aetcd.Client:
+        timeout_s = timeout_s or self.deadline_s
         # Otherwise all clients of a server would share one connection.
         options = {"grpc.use_local_subchannel_pool": 1}
         return aetcd.Client(self.hosts[voter].ip, timeout=timeout_s, options=options)
