@@ -48,16 +48,15 @@ def service_machine(name: str) -> str:
 
 
 class TooOld(BaseTrexError):  # noqa: N818 - an established name
-    """A committed slot needs a higher feature level than this program supports.
+    """A committed command needs a newer version of this program.
 
-    The replica must stop and be upgraded. Rejecting the command would make the replica diverge from
-    newer replicas. This is the only exception that ``apply`` of the built-in machine raises, and
-    the guard lets it pass.
+    If ``apply`` raises this, the replica stops until it is upgraded. Any other exception would skip
+    the command here, and the replica would differ from the newer ones.
     """
 
     def __init__(self, what: str) -> None:
         super().__init__(
-            f"{what}. This program is too old for that: upgrade TRex here and start it again. Its "
+            f"{what}. This program is too old for that: upgrade it here and start it again. Its "
             "files are intact, and it goes on from them"
         )
         self._what = what
@@ -99,7 +98,8 @@ class Machine(Protocol):
 
     def apply(self, slot: int, command: bytes) -> bytes:
         """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX
-        bytes. Slots ascend, with holes. May raise: see :class:`GuardedMachine`."""
+        bytes. Slots ascend, with holes. An exception becomes the command's result, but
+        :class:`TooOld` and ``MemoryError`` stop the replica."""
         ...
 
     def query(self, query: bytes) -> bytes:

@@ -41,6 +41,7 @@ from trex_paxos.core.wire.messages import (
 )
 
 _M = TypeVar("_M", bound=Machine)
+_CHUNKS: Final = "snapshot must return chunks of bytes, such as [data], and not bytes or text"
 
 
 @runtime_checkable
@@ -81,6 +82,9 @@ def _hashes_of(machine: Machine) -> OwnHashes:
 
 
 def _immutable(chunk: bytes) -> bytes:
+    given: object = chunk
+    if isinstance(given, str | int):
+        raise TypeError(_CHUNKS)
     return chunk if type(chunk) is bytes else bytes(memoryview(chunk))
 
 
@@ -121,7 +125,7 @@ class _UserMachine:
 
     def snapshot(self) -> Iterable[bytes]:
         chunks = self._machine.snapshot()
-        if isinstance(chunks, Iterator | list):  # a later read could see later commands
+        if isinstance(chunks, Iterator | list | bytes | str):  # later, it could have changed
             return tuple(map(_immutable, chunks))
         return chunks
 

@@ -108,13 +108,18 @@ class Merged(msgspec.Struct, frozen=True):
     @property
     def first_slot(self) -> int:
         """The slot at which the restored cluster starts."""
-        return ((self.last_slot + LIFE_SLOTS // 2) // LIFE_SLOTS + 1) * LIFE_SLOTS
+        return first_slot_after(self.last_slot)
 
     def after(self, slot: int) -> Merged:
         """The same data, for a cluster that must also start above ``slot``. A backup cannot know
         the slots of a cluster that was restored from it before.
         """
         return msgspec.structs.replace(self, last_slot=max(self.last_slot, slot))
+
+
+def first_slot_after(last_slot: int) -> int:
+    """The slot at which a cluster starts that is restored from data up to ``last_slot``."""
+    return ((last_slot + LIFE_SLOTS // 2) // LIFE_SLOTS + 1) * LIFE_SLOTS
 
 
 class SeedError(ValueError, BaseTrexError):

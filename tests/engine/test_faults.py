@@ -186,7 +186,7 @@ def slots_voted_in(data, service):
         return ()
     cluster_id = service.cluster_id.bytes
     receiver = unframe(envelope, cluster_id, Channel.ENGINE).counter
-    _, messages = open_envelope(envelope, Identity(cluster_id, receiver, 1))
+    _, _, messages = open_envelope(envelope, Identity(cluster_id, receiver, 1))
     votes = [message for message in messages if isinstance(message, Accepted)]
     return [slot for vote in votes for slot in range(vote.first, vote.last + 1)]
 

@@ -14,4 +14,8 @@ P4  The network may lose, repeat, delay and reorder messages. Damaged or foreign
 P5  A command changes the state at most once, a query is linearizable, and an error is true.
 P6  Voters and leadership change on request, but never to voters that cannot serve.
 P7  After a fatal error, every call raises it. A halted engine first marks its records.
+P8  All voters have one first state and one history. A voter that did not found the cluster copies
+    that state. A voter that has the first slot stores nothing of another history.
+P9  A storage that has gone back in time halts its own voter once that is certain, and never
+    answers with the results of an earlier start.
 """

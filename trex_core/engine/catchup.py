@@ -58,7 +58,9 @@ class _Download(msgspec.Struct):
 class CatchingUp:
     """The requests of one engine for slots that it lacks."""
 
-    def __init__(self, outbox: Outbox) -> None:
+    def __init__(self, outbox: Outbox, *, lacks_first_state: bool) -> None:
+        self.lacks_first_state = lacks_first_state
+        """P8: true if the engine needs a snapshot, even one of slot 0, before the first slot."""
         self._outbox = outbox
         self._download: _Download | None = None
         self._downloads_given_up = 0
@@ -85,7 +87,7 @@ class CatchingUp:
 
     def tick(self, state: State) -> CatchupFailed | None:
         """Repeat the open request, or return the event that ends it."""
-        if self._download is not None and self._download.slot <= state.fixed:
+        if self._download is not None and self._download.slot < self._next(state):
             self._download = None
         overdue = state.tick - self._since_tick - self._backoff.wait(0)
         if download := self._running():
@@ -109,7 +111,7 @@ class CatchingUp:
     def on_entries(self, state: State, sender: int, entries: Entries) -> Learn | None:
         """The event for a reply with the next slot, or that says that the sender lacks it (R8)."""
         request = self._requests.pop(sender, None)
-        if not entries.first <= state.fixed + 1 < entries.first + max(1, len(entries.values)):
+        if not entries.first <= self._next(state) < entries.first + max(1, len(entries.values)):
             return None
         if entries.values:
             self._note_progress(state, request)
@@ -118,7 +120,7 @@ class CatchingUp:
     def on_part(self, state: State, sender: int, part: SnapshotPart) -> EncodedSnapshot | None:
         """Take a part of a snapshot. Returns the snapshot once it is complete."""
         request = self._requests.pop(sender, None)
-        if part.slot <= state.fixed:
+        if part.slot < self._next(state):
             return None
         if part.index == 0 and self._may_begin(sender, part):
             self._downloads_given_up += self._download is not None
@@ -135,6 +137,10 @@ class CatchingUp:
             return None
         self._download, self._downloads_given_up = None, 0
         return EncodedSnapshot(download.slot, tuple(download.parts))
+
+    def _next(self, state: State) -> int:
+        """The first slot that the engine lacks."""
+        return 0 if self.lacks_first_state and state.genesis is None else state.fixed + 1
 
     def _running(self) -> _Download | None:
         download = self._download
@@ -171,7 +177,5 @@ class CatchingUp:
         first_tick = state.tick if request is None else request.first_tick
         self._requests[voter] = _Request(first_tick, state.tick)
         self._asked_tick = state.tick
-        if download is None:
-            self._outbox.send(voter, AskLog(state.fixed + 1))
-        else:
-            self._outbox.send(voter, AskLog(state.fixed + 1, download.digest, len(download.parts)))
+        have = (download.digest, len(download.parts)) if download else (b"", 0)
+        self._outbox.send(voter, AskLog(self._next(state), *have))

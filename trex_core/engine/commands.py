@@ -4,6 +4,10 @@ Each start of an engine has one session (``core.sessions``). The engine forwards
 leader until it sees them in the log. No reply carries a result: the local machine computes it.
 
 A command gets its sequence number when it is first sent. Until then it surely has not run.
+
+A storage that has gone back in time repeats a boot number, and so finds the session of an earlier
+start. So the first command waits until all slots from before this start are applied, and a command
+in the session that this start has not sent halts the voter (P9).
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ import msgspec
 from trex_paxos.core.engine.forwarding import Forwarding
 from trex_paxos.core.engine.messages import (
     PROBE_TICKS,
+    AskRead,
     Forward,
     Life,
     OpenSession,
@@ -26,9 +31,11 @@ from trex_paxos.core.engine.messages import (
     Probed,
 )
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.engine.standings import WENT_BACK
 from trex_paxos.core.machine import message_of
 from trex_paxos.core.pacing import SMALL_BYTES
 from trex_paxos.core.paxos.state import State
+from trex_paxos.core.paxos.vote_gate import HaltedError
 from trex_paxos.core.request_errors import Compacted, Failed, OutcomeUnknown, with_cause
 from trex_paxos.core.sessions import Delivered, Sessions, earlier_outcome
 from trex_paxos.core.wire.messages import (
@@ -37,6 +44,7 @@ from trex_paxos.core.wire.messages import (
     SESSION_RESULTS_MAX,
     Ballot,
     OutcomeStatus,
+    Value,
     decode_value,
 )
 
@@ -45,6 +53,7 @@ OWNER: Final = struct.Struct(">HQQ")
 SENT_MAX: Final = SESSION_RESULTS_MAX
 """Maximum number of commands that are sent and not applied yet."""
 SENT_BYTES_MAX: Final = 4 << 20
+_USED_BEFORE: Final = f"{WENT_BACK}. The log has commands of a start that it has forgotten"
 
 
 class _Sent(msgspec.Struct, gc=False):
@@ -62,8 +71,11 @@ class Commands:
     def __init__(self, me: Life, requests: Requests, outbox: Outbox) -> None:
         self.session = 0
         """The id of this start's session; 0 while none is open."""
-        self._voter = me[0]
-        self._owner = OWNER.pack(*me)
+        self.start_slot: int | None = None
+        """The slot of this start's first linearizable read, once the leader has named it."""
+        self._is_current = False
+        """True once that slot is applied."""
+        self._me = me
         self._requests = requests
         self._outbox = outbox
         self._unsent: OrderedDict[int, bytes] = OrderedDict()
@@ -97,7 +109,7 @@ class Commands:
     def tick(self, state: State) -> None:
         """Make :meth:`send` repeat everything, if that seems to be lost."""
         self._tick = tick = state.tick
-        if self._ballot == NO_BALLOT or (self.session and not self._sent):
+        if self._ballot == NO_BALLOT or (self.session and self._is_current and not self._sent):
             return
         is_large = self._sent_bytes > SMALL_BYTES
         if is_large and tick % PROBE_TICKS == 0:
@@ -117,19 +129,22 @@ class Commands:
         if sender == self._ballot.voter:
             self._forwarding.on_probed(self._tick, reply)
 
-    def send(self, leader: Ballot) -> None:
+    def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""
+        self._is_current = self.start_slot is not None and self.start_slot <= applied
         if leader != self._ballot:
             self._ballot, self._forwarding = leader, Forwarding(self._tick)
             self._cursor, self._must_open = 1, True
         if self._must_open and not self.session:
             self._outbox.send(leader.voter, OpenSession(leader))
+        if self._must_open and self.start_slot is None:
+            self._outbox.send(leader.voter, AskRead(leader, 0))
         self._must_open = False
-        if self._unsent and self.session and not self._sent:
+        if self._unsent and not self._sent and self._may_send_more():
             self._forwarding.begin_wait(self._tick)
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
-        before, is_local = window.flying, leader.voter == self._voter
+        before, is_local = window.flying, leader.voter == self._me[0]
         limit = before + window.batch(self._tick)
         while (size := self._size_of(end)) is not None:
             if not (is_local or (window.flying < limit and window.fits(self._tick, size))):
@@ -172,10 +187,17 @@ class Commands:
 
     def _may_send_more(self) -> bool:
         has_room = len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX
-        return has_room and self.session != 0
+        return has_room and self.session != 0 and self._is_current
 
-    def applied(self, sequence: int, outcome: Delivered, cause: Exception | None = None) -> None:
+    def applied(self, value: Value, outcome: Delivered, cause: Exception | None) -> None:
         """Take the ``outcome`` of a command of this session. ``cause`` is what ``apply`` raised."""
+        sent = self._sent.get(value.sequence)
+        is_other = sent is not None and sent.command not in (None, value.command)
+        if value.sequence >= self._next or is_other:  # P9
+            raise HaltedError(_USED_BEFORE)
+        self._answer(value.sequence, outcome, cause)
+
+    def _answer(self, sequence: int, outcome: Delivered, cause: Exception | None = None) -> None:
         if outcome.status == OutcomeStatus.GAP or sequence not in self._sent:
             return  # it has overtaken an earlier command and is sent again, or it is a repeat
         sent = self._sent.pop(sequence)
@@ -191,17 +213,25 @@ class Commands:
 
     def use_sessions(self, sessions: Sessions) -> None:
         """Look at ``sessions`` after one was opened or closed, or a snapshot was installed."""
-        session = sessions.open.get(self.session)
-        if session is not None:
-            for sequence in range(self._unanswered, session.next):
-                self.applied(sequence, earlier_outcome(session, 0, sequence))
+        if self.session not in sessions.open:
+            self._change_session(sessions)
+        if (session := sessions.open.get(self.session)) is None:
             return
+        if session.next > self._next:  # P9
+            raise HaltedError(_USED_BEFORE)
+        for sequence in range(self._unanswered, session.next):
+            self._answer(sequence, earlier_outcome(session, 0, sequence))
+
+    def _change_session(self, sessions: Sessions) -> None:
         for sent in self._sent.values():
             why = "This voter was removed from the cluster. The command may have run before that"
             self._requests.answer(sent.request, error=OutcomeUnknown(why, None))
         self._sent, self._sent_bytes, self._next, self._cursor = {}, 0, 1, 1
         self._forwarding = Forwarding(self._tick)
-        own = [name for name, each in sessions.open.items() if each.owner == self._owner]
+        owners = {name: OWNER.unpack(each.owner) for name, each in sessions.open.items()}
+        if any(owner[:2] == self._me[:2] and owner > self._me for owner in owners.values()):  # P9
+            raise HaltedError(_USED_BEFORE)
+        own = [name for name, owner in owners.items() if owner == self._me]
         self.session = min(own, default=0)  # the leader closes those of repeated requests
 
 

@@ -8,7 +8,7 @@ from typing import TypeVar, TypeVarTuple
 import msgspec
 
 from trex_paxos.core.engine.node import Node
-from trex_paxos.core.engine.records import REPLACE_IT, read_records, voter_ids
+from trex_paxos.core.engine.records import REPLACE_IT, check_may_start, read_records, voter_ids
 from trex_paxos.core.engine.values import EngineFailedError, EngineStatus, EngineWork
 from trex_paxos.core.machine import Machine, message_of
 from trex_paxos.core.paxos.vote_gate import HaltedError
@@ -21,14 +21,18 @@ class Engine:
     """One voter that replicates ``machine``, without I/O, threads or a clock.
 
     At each start, pass a new machine and all stored ``records``. Raises
-    :class:`EngineStorageError` if there are none, or if they are damaged. Call :meth:`take_work`
-    after one or many other calls, and use the engine and its machine from one thread.
+    :class:`EngineStorageError` if there are none, if they are damaged, or if they are not those of
+    ``voter``. Call :meth:`take_work` after one or many other calls, and use the engine and its
+    machine from one thread.
 
     After a fatal error, every call raises :class:`EngineFailedError`.
     """
 
-    def __init__(self, machine: Machine, records: Iterable[bytes]) -> None:
+    def __init__(
+        self, machine: Machine, records: Iterable[bytes], *, voter: int | None = None
+    ) -> None:
         stored = read_records([_as_bytes("A record", record) for record in records])
+        check_may_start(stored, None if voter is None else voter_ids([voter])[0])
         self._node = Node(machine, stored)
         self._failure: EngineFailedError | None = None
         self._halted = ""
@@ -56,6 +60,12 @@ class Engine:
         """Run ``query`` on the local machine, once that has all commands that were answered at any
         voter before this call. Returns the number of the request."""
         return self._call(self._node.query, _as_bytes("A query", query))
+
+    def save_state(self) -> int:
+        """Ask for a backup with all commands that were answered at any voter before this call.
+        Returns the number of the request. Its result is a saved state, for ``state=`` of
+        :func:`first_records`."""
+        return self._call(self._node.query, None)
 
     def change_voters(self, *, add: Iterable[int] = (), remove: Iterable[int] = ()) -> int:
         """Add and remove voters, by id. Returns the number of the request.

@@ -14,7 +14,7 @@ from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart
 from trex_paxos.core.paxos.state import LearnedRecord
 from trex_paxos.core.replica import Capture
-from trex_paxos.core.snapshot import DIGEST_BYTES
+from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot
 from trex_paxos.core.wire.messages import RUN_BYTES_MAX, WINDOW_SLOTS_MAX
 
 PART_BYTES: Final = 512 << 10
@@ -54,16 +54,18 @@ def size_of(values: tuple[bytes, ...] | list[bytes]) -> int:
 
 
 class Log:
-    """``snapshot``, whose hash chain is ``chain``, and the committed slots that follow."""
+    """``snapshot``, which is ``decoded`` in parts, and the committed slots that follow."""
 
-    def __init__(self, snapshot: EncodedSnapshot, chain: bytes) -> None:
+    def __init__(self, snapshot: EncodedSnapshot, decoded: Snapshot) -> None:
         self.snapshot = snapshot
+        self.first_state: Final = snapshot.digest if decoded.formed is None else b""
+        """The digest of the state before the cluster's first slot, if the log began with that."""
         self.new_bytes = 0
         """The size of the slots after the snapshot."""
         self._before = snapshot.slot
         self._values: list[bytes] = []
         """The values from slot ``_before + 1`` on."""
-        self._chains = [chain]
+        self._chains = [decoded.chain]
         """The hash chain from slot ``_before`` on."""
 
     @property

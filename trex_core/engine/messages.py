@@ -5,7 +5,7 @@ The frame's ``counter`` is the receiver's id, and its ``salt`` the sender's *fou
 """
 
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeAlias
 
 import msgspec
@@ -43,6 +43,23 @@ JOINING: Final = 1
 
 Life: TypeAlias = tuple[int, int, int]
 """One start of one storage: voter, incarnation and boot (P3)."""
+NOBODY: Final[Life] = (0, 0, 0)
+Position: TypeAlias = tuple[Number, Number, Number]
+"""How far a storage was written: the boot, its replacement, and the number of records (P9)."""
+
+
+class Standing(msgspec.Struct, frozen=True, array_like=True):
+    """What the sender's storage belongs to, and what it knows of the receiver's (``standings``)."""
+
+    history: bytes
+    first_state: bytes
+    """The digest of the sender's first snapshot, if it is founded and still knows that."""
+    first_chain: bytes
+    """The hash chain from which the sender would found the cluster; empty once it is founded."""
+    loaded: Position | None
+    """Where the sender's start began, until the receiver has said what it remembers."""
+    your_incarnation: int
+    your_position: Position
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=20):
@@ -70,11 +87,14 @@ class AskRead(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class ReadSlot(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """The reply to the :class:`AskRead` of ``asker``."""
+    """The reply to the :class:`AskRead` of ``asker``. With NOBODY as the asker, it is the *notice*
+    that begins an envelope. 0.7.0 ignores that, but would drop an envelope with a new message."""
 
     asker: Life
     request: Number
     slot: Number
+    position: Position | None = None
+    standing: Standing | None = None
 
 
 class AskChange(msgspec.Struct, frozen=True, array_like=True, tag=24):
@@ -155,26 +175,30 @@ def founding_mark(voters: tuple[int, ...]) -> int:
     return max(JOINING + 1, zlib.crc32(encode_body(voters)))
 
 
-def bodies(items: Iterable[object]) -> Iterator[bytes]:
-    """``items`` as few encoded arrays. Only an array of one item exceeds RUN_BYTES_MAX by much."""
-    batch: list[msgspec.Raw] = []
+def bodies(items: Iterable[object], *head: object) -> Iterator[bytes]:
+    """``items`` as few encoded arrays, each of which begins with ``head``. Only an array of one
+    item exceeds RUN_BYTES_MAX by much."""
+    batch: list[object] = [*head]
     size = 0
     for data in map(encode_body, items):
-        if batch and size + len(data) > RUN_BYTES_MAX:
+        if size and size + len(data) > RUN_BYTES_MAX:
             yield encode_body(batch)
-            batch, size = [], 0
+            batch, size = [*head], 0
         batch.append(msgspec.Raw(data))
         size += len(data)
     if batch:
         yield encode_body(batch)
 
 
-def open_envelope(data: bytes, me: Identity) -> tuple[Frame, tuple[Message, ...]]:
-    """The header and the messages in ``data``. Raises only ``FrameError`` (P4)."""
+def open_envelope(data: bytes, me: Identity) -> tuple[Frame, ReadSlot | None, tuple[Message, ...]]:
+    """The header, the notice and the messages in ``data``. Raises only ``FrameError`` (P4)."""
     header = unframe(data, me.cluster_id, Channel.ENGINE)
     if header.counter != me.sender:
         raise FrameError("receiver")
-    return header, decoded(_decoder, header.body)
+    messages = decoded(_decoder, header.body)
+    if messages and type(messages[0]) is ReadSlot and messages[0].asker == NOBODY:
+        return header, messages[0], messages[1:]
+    return header, None, messages
 
 
 class Outbox:
@@ -188,6 +212,10 @@ class Outbox:
         """Queue ``message`` for the voter ``to``."""
         self._waiting.setdefault(to, []).append(message)
 
+    def open(self, to: int) -> None:
+        """Make sure that an envelope goes to the voter ``to``, if only with its notice."""
+        self._waiting.setdefault(to, [])
+
     @property
     def has_own(self) -> bool:
         """True if a message to this engine itself waits."""
@@ -197,11 +225,14 @@ class Outbox:
         """Remove and return the messages to this engine itself."""
         return self._waiting.pop(self._me.sender, [])
 
-    def take_envelopes(self, mark: int) -> list[tuple[int, bytes]]:
-        """Remove all messages, and return them in envelopes with the founding ``mark``."""
+    def take_envelopes(
+        self, mark: int, notice: Callable[[int], ReadSlot]
+    ) -> list[tuple[int, bytes]]:
+        """Remove all messages, and return them in envelopes with the founding ``mark`` and the
+        ``notice`` for their receiver."""
         waiting, self._waiting = self._waiting, {}
         return [
             (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
             for to, messages in waiting.items()
-            for body in bodies(messages)
+            for body in bodies(messages, notice(to))
         ]

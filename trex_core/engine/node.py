@@ -3,16 +3,18 @@ the effects. It makes no protocol decisions."""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 import msgspec
 
-from trex_paxos.core.chain import FixedRun, chain_start
+from trex_paxos.core.chain import FixedRun, chain_start, genesis_of
 from trex_paxos.core.engine.admin import LeaderChange, VoterChange
 from trex_paxos.core.engine.catchup import CatchingUp
 from trex_paxos.core.engine.commands import Commands
+from trex_paxos.core.engine.comparing import Comparing
 from trex_paxos.core.engine.leading import Leading
 from trex_paxos.core.engine.log import EncodedSnapshot
 from trex_paxos.core.engine.messages import (
@@ -20,7 +22,6 @@ from trex_paxos.core.engine.messages import (
     RETRY_TICKS,
     AskLog,
     Entries,
-    Hashes,
     Life,
     Message,
     Outbox,
@@ -33,12 +34,13 @@ from trex_paxos.core.engine.messages import (
 )
 from trex_paxos.core.engine.queries import Queries
 from trex_paxos.core.engine.records import Stored
+from trex_paxos.core.engine.replays import Replays
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.engine.standings import Standings
 from trex_paxos.core.engine.status import Peers
 from trex_paxos.core.engine.store import Store, recover
 from trex_paxos.core.engine.values import EngineStatus, EngineWork
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.monitoring.comparison import VoterComparison
 from trex_paxos.core.paxos.state import (
     Config,
     Event,
@@ -46,11 +48,12 @@ from trex_paxos.core.paxos.state import (
     Leader,
     Receive,
     Send,
+    State,
     Tick,
     voters_now,
 )
 from trex_paxos.core.paxos.vote_gate import VoteGate
-from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.replica import Leveled, MachineReplica
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown
 from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.frames import FrameError
@@ -59,6 +62,7 @@ from trex_paxos.core.wire.messages import (
     WINDOW_SLOTS_MAX,
     Accept,
     Ballot,
+    Heartbeat,
     HeartbeatAck,
     Kind,
     PeerMessage,
@@ -71,6 +75,11 @@ PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
 AHEAD_SLOTS_MAX: Final = 2 * WINDOW_SLOTS_MAX
 """A voter that is further behind catches up first. Else it would collect values without a bound."""
+NO_LEVELS: Final = (
+    "The machine has levels, but an engine never raises them, and TooOld does not stop such a "
+    "machine: an old voter would skip a new command. Remove level_command, and see the guide's "
+    "steps for adding a command"
+)
 
 
 class Node:
@@ -100,14 +109,16 @@ class Node:
         self.requests: Final = Requests()
         self._outbox = Outbox(me)
         self._peers = Peers(config, stored.founding)
-        self._catching_up = CatchingUp(self._outbox)
+        self._catching_up = CatchingUp(self._outbox, lacks_first_state=stored.founding.is_joining)
+        self._has_copied_state = False
+        self._standings = Standings(me, stored.position, self.store, self._outbox)
+        self._replays: defaultdict[tuple[int, int], Replays] = defaultdict(Replays)
         self._commands = Commands(self._life, self.requests, self._outbox)
-        self._queries = Queries(self._replica, self.requests, self._outbox)
+        self._queries = Queries(me.cluster_id, self._replica, self.requests, self._outbox)
         self._changes: dict[int, VoterChange | LeaderChange] = {}
         self._leading: Leading | None = None
-        self._comparison = VoterComparison(
-            self._life[:2], self._replica.hashes, states_count=False, hides_state=True
-        )
+        self._comparing = Comparing(self._life, self._replica)
+        self._warnings = [NO_LEVELS] if isinstance(machine, Leveled) else []
         self._dropped: Counter[str] = Counter()
         self._newest_leader = NO_BALLOT
         self._elections = 0
@@ -121,9 +132,9 @@ class Node:
             self._commands.add(request, command)
         return request
 
-    def query(self, query: bytes) -> int:
-        """Take a query."""
-        request = self.requests.add(len(query))
+    def query(self, query: bytes | None) -> int:
+        """Take a query, or with None a request for a saved state."""
+        request = self.requests.add(len(query or b""))
         if request in self.requests.waiting:
             self._queries.add(request, query)
         return request
@@ -171,6 +182,7 @@ class Node:
         self._commands.tick(self._gate.state)
         self.store.work_on_snapshot(self._replica)
         state = self._gate.state
+        self._peers.tick(state, has_leader=self.leader() != NO_BALLOT)
         if self._leading is not None:
             self._leading.tick(state)
         if state.tick % RETRY_TICKS == 0:
@@ -178,29 +190,41 @@ class Node:
                 change.go_on(state, self.leader(), self.requests, self._outbox)
                 if request not in self.requests.waiting:
                     del self._changes[request]
-        if state.tick % PERIOD_TICKS == 0 and state.eras is not None:
-            self._comparison.use_voters(state.eras.now.disks)
-            self._comparison.compare()
-            hashes = Hashes(self._comparison.fingerprints(), self._comparison.compared())
-            for voter in self._peers.others(state):
-                self._outbox.send(voter, hashes)
-            if self._leading is not None:
-                self._leading.close_unused(self._replica.sessions, state.eras.now)
+        if state.tick % PERIOD_TICKS == 0:
+            self._each_period(state)
+
+    def _each_period(self, state: State) -> None:
+        others = self._peers.others(state)
+        for voter in sorted({*others, *self._standings.foreign(state)}):
+            self._standings.tell(voter)
+        if state.eras is None:
+            return
+        state_bytes = sum(map(len, self.store.log.snapshot.parts))
+        hashes = self._comparing.each_period(state.eras.now, state_bytes)
+        for voter in others:
+            self._outbox.send(voter, hashes)
+        if self._leading is not None:
+            self._leading.close_unused(self._replica.sessions, state.eras.now)
 
     def receive(self, data: bytes) -> None:
         """Take an envelope from the network."""
+        state = self._gate.state
         try:
-            header, messages = open_envelope(data, self._me)
+            header, notice, messages = open_envelope(data, self._me)
         except FrameError as error:
             self._dropped[error.reason] += 1
+            self._peers.dropped(state, error.reason)
             return
-        if self.store.pauses_voter:
+        if self.store.pauses_voter or not self._standings.admits(state, header, notice):
             return
-        self._peers.hear(self._gate.state, header)
-        if header.salt == FOUNDED and self.leader() == NO_BALLOT:
+        self._peers.hear(state, header)
+        is_founded = header.salt == FOUNDED
+        if is_founded and self.leader() == NO_BALLOT:
             self._ask_if_unknown(header.sender)
-        may_vote = self._peers.may_vote_with(self._gate.state, header.salt)
+        may_vote = self._peers.may_vote_with(state, header.salt)
         for message in messages:
+            if type(message) is SnapshotPart and not is_founded:
+                continue  # P8: only a cluster's state is copied, not what one machine began with
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
 
@@ -217,7 +241,7 @@ class Node:
     def _dispatch(self, sender: Life, message: Message) -> None:
         state = self._gate.state
         if isinstance(message, PeerMessage):
-            if not self._drops(message):
+            if not self._drops(sender, message):
                 self._step(Receive(*sender, message))
         elif isinstance(message, ToLeader):
             if self._leading is not None and isinstance(state.role, Leader):
@@ -228,25 +252,52 @@ class Node:
         elif isinstance(message, AskLog):
             self._outbox.send(sender[0], self.store.serve(sender[0], message))
         elif isinstance(message, Entries):
-            self._step(self._catching_up.on_entries(state, sender[0], message))
+            self._on_entries(sender, message)
         elif isinstance(message, SnapshotPart):
             if snapshot := self._catching_up.on_part(state, sender[0], message):
-                self._install(snapshot)
+                self._install(sender, snapshot)
         elif isinstance(message, Probe):
             self._outbox.send(sender[0], Probed(sender, message.tick, state.fixed, self.leader()))
         else:
-            self._comparison.hear(sender[:2], sender[2], message.fingerprints, message.compared)
-            self._comparison.compare()
+            self._comparing.hear(sender, message)
 
-    def _drops(self, message: PeerMessage) -> bool:
+    def _drops(self, sender: Life, message: PeerMessage) -> bool:
         """True if ``message`` is treated as lost, which is always safe."""
         if type(message) is HeartbeatAck:  # R9: without these, the leader steps down
             return self._leading is not None and self._leading.is_stalled
-        return type(message) is Accept and message.first > self._gate.state.fixed + AHEAD_SLOTS_MAX
+        state = self._gate.state
+        if type(message) is Heartbeat:
+            return self._replays[sender[:2]].is_old(state, message)
+        return type(message) is Accept and (
+            self._replays[sender[:2]].is_old(state, message)
+            or message.first > state.fixed + AHEAD_SLOTS_MAX
+            or self._needs_first_state(message.values)
+        )
+
+    def _needs_first_state(self, values: tuple[bytes, ...]) -> bool:
+        """P8: true if ``values`` begin a cluster that this storage did not found, and whose first
+        state it lacks. A new disk may have been formatted without joining=True."""
+        if self._gate.state.genesis is not None or self._has_copied_state:
+            return False
+        genesis = genesis_of(values, None)
+        if genesis is None or self._me.incarnation in genesis.incarnations:
+            return False
+        self._catching_up.lacks_first_state = True
+        return True
+
+    def _on_entries(self, sender: Life, entries: Entries) -> None:
+        state = self._gate.state
+        is_next = entries.values and entries.first == state.fixed + 1
+        if is_next and state.genesis is not None and entries.chain_before != state.chain:  # P8
+            self._standings.mark_foreign(state, sender[:2])
+        self._needs_first_state(entries.values)
+        self._step(self._catching_up.on_entries(state, sender[0], entries))
 
     def _on_reply(self, sender: Life, reply: ReadSlot | Probed) -> None:
         if isinstance(reply, ReadSlot):
             self._queries.confirm(reply)
+            if self._commands.start_slot is None:
+                self._commands.start_slot = reply.slot
             return
         self._commands.on_probed(sender[0], reply)
         self._catching_up.on_probed(sender[0], reply)
@@ -279,22 +330,30 @@ class Node:
             self._outbox.send(send.to, send.message)
 
     def _apply(self, run: FixedRun) -> None:
-        replica, commands = self._replica, self._commands
+        replica, commands, hash_slots = self._replica, self._commands, self._comparing.hash_slots
         self.store.add(run)
         for slot, _, outcome in replica.apply(run):
             value = replica.value
             if value.kind in (Kind.OPEN, Kind.CLOSE):
                 commands.use_sessions(replica.sessions)
-            elif value.session == commands.session and outcome is not None:
-                commands.applied(value.sequence, outcome, self._raised.get(slot))
+            elif value.session == commands.session != 0 and outcome is not None:
+                commands.applied(value, outcome, self._raised.get(slot))
+            if hash_slots and slot % hash_slots == 0:
+                self._comparing.hash_state()
 
     def _note_raised(self, _method: str, slot: int, error: Exception) -> None:
         self._raised = {slot: error}
 
-    def _install(self, encoded: EncodedSnapshot) -> None:
-        snapshot = decode_snapshot(b"".join(encoded.parts))
+    def _install(self, sender: Life, encoded: EncodedSnapshot) -> None:
+        snapshot, state = decode_snapshot(b"".join(encoded.parts)), self._gate.state
+        is_first_state = (snapshot.slot, snapshot.chain) == (state.fixed, state.chain)
+        is_own_history = state.genesis is None or snapshot.formed == state.genesis
+        if not (is_own_history and (is_first_state or snapshot.slot > state.fixed)):  # P8
+            self._standings.mark_foreign(state, sender[:2])
+            return
+        self._catching_up.lacks_first_state, self._has_copied_state = False, True
         self._replica.restore(snapshot)
-        self.store.install(encoded, snapshot.chain)
+        self.store.install(encoded, snapshot)
         self._commands.use_sessions(snapshot.sessions)
         self._step(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
 
@@ -304,14 +363,16 @@ class Node:
         """Do all that can be done now. Requests wait for this call, so that they form batches."""
         leader = self.leader()
         if leader != NO_BALLOT and self._gate.state.eras is not None:
-            self._commands.send(leader)
+            self._commands.send(leader, self._replica.applied)
             self._queries.send(leader, self._gate.state.tick)
         self._settle()
         while votes := self.store.write():
             self._send(votes)
             self._settle()
         self._queries.answer()
-        messages = self._outbox.take_envelopes(self._peers.mark(self._gate.state))
+        state = self._gate.state
+        notice = partial(self._standings.notice, state)
+        messages = self._outbox.take_envelopes(self._peers.mark(state), notice)
         return EngineWork(messages, self.requests.take_answers(), self.store.take_writes())
 
     def _settle(self) -> None:
@@ -340,11 +401,12 @@ class Node:
             return ""
         if self.store.pauses_voter:
             return "This voter waits for its storage: a write has not been reported as stored"
-        return self._peers.why_no_leader(self._gate.state)
+        state = self._gate.state
+        return self._peers.why_no_leader(state, self._standings.other_starts(state))
 
     def status(self) -> EngineStatus:
         """This engine's view of itself and its cluster."""
-        state, divergence = self._gate.state, self._comparison.divergence()
+        state = self._gate.state
         return EngineStatus(
             voter=self._me.sender,
             voters=voters_now(self._gate.config, state),
@@ -355,7 +417,8 @@ class Node:
             silent=self._peers.silent(state),
             applied=self._replica.applied,
             waiting=len(self.requests.waiting),
-            differs_from=divergence.voters if divergence else (),
+            differs_from=self._comparing.differs_from,
             snapshot_error=self.store.snapshot_error,
             dropped=dict(self._dropped),
+            warnings=(*self._warnings, *self._standings.warnings(state)),
         )

@@ -2,6 +2,7 @@
 
 The leader names a slot that the queries must see (``paxos.reads``). They run on the local machine
 once that slot is applied. Requests are numbered in order, so a reply covers all earlier queries.
+The query None asks for a saved state.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections import OrderedDict
 
 from trex_paxos.core.engine.messages import RETRY_TICKS, AskRead, Outbox, ReadSlot
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.engine.saved import saved_state
 from trex_paxos.core.machine import Machine, QueryFailed, message_of
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.request_errors import Failed, with_cause
@@ -20,18 +22,23 @@ class Queries:
     """Asks the leader about queries, and answers them from ``replica``."""
 
     def __init__(
-        self, replica: MachineReplica[Machine], requests: Requests, outbox: Outbox
+        self,
+        cluster_id: bytes,
+        replica: MachineReplica[Machine],
+        requests: Requests,
+        outbox: Outbox,
     ) -> None:
+        self._cluster_id = cluster_id
         self._replica = replica
         self._requests = requests
         self._outbox = outbox
-        self._unconfirmed: OrderedDict[int, bytes] = OrderedDict()
-        self._confirmed: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
+        self._unconfirmed: OrderedDict[int, bytes | None] = OrderedDict()
+        self._confirmed: OrderedDict[int, tuple[int, bytes | None]] = OrderedDict()
         """The queries that wait only for a slot, each with that slot."""
         self._asked = AskRead(NO_BALLOT, 0)
         self._asked_tick = 0
 
-    def add(self, request: int, query: bytes) -> None:
+    def add(self, request: int, query: bytes | None) -> None:
         """Take a new query."""
         self._unconfirmed[request] = query
 
@@ -64,8 +71,16 @@ class Queries:
                 return
             del self._confirmed[request]
             try:
-                self._requests.answer(request, self._replica.query(query))
+                result = self._saved_state() if query is None else self._replica.query(query)
+                self._requests.answer(request, result)
             except QueryFailed as error:
                 cause = error.__cause__ or error
                 failed = Failed("failed", str(error), message=message_of(cause))
                 self._requests.answer(request, error=with_cause(failed, cause))
+
+    def _saved_state(self) -> bytes:
+        replica = self._replica
+        try:
+            return saved_state(self._cluster_id, replica.applied, replica.capture().machine)
+        except Exception as error:
+            raise QueryFailed(type(error).__name__) from error

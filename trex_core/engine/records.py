@@ -5,7 +5,8 @@ the voter, the incarnation and the boot. Its ``salt`` numbers the replacements o
 ``counter`` is the record's position in the list. The bodies are, in this order:
 
 1. one :class:`Head`;
-2. the parts of a snapshot (``core.snapshot``), unless the storage has never started;
+2. the parts of a snapshot (``core.snapshot``), unless the storage has never started and was given
+   no state;
 3. arrays of the algorithm's records. A :class:`Halt` among them forbids another start.
 """
 
@@ -14,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX, Position
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.core.paxos.state import Record
 from trex_paxos.core.wire.frames import (
@@ -34,7 +35,8 @@ RECORD_BYTES_MAX: Final = MESSAGE_BYTES_MAX
 """The size of the largest record that an engine writes: 1 MiB + 64 KiB."""
 REPLACE_IT: Final = (
     "To replace this voter's storage, format an empty one with joining=True, start it, and call "
-    "change_voters(add=[ID]) with the voter's id"
+    "change_voters(add=[ID]) with the voter's id. That needs a majority of the voters. Without "
+    "one, found a new cluster with salvage() or a backup"
 )
 
 
@@ -66,6 +68,9 @@ class Stored(msgspec.Struct, frozen=True):
     founding: Founding
     snapshot: tuple[bytes, ...]
     records: list[Record]
+    position: Position
+    halted: str
+    """Why the storage must never start again, or ""."""
 
 
 _head: Final = msgspec.msgpack.Decoder(Head)
@@ -83,8 +88,11 @@ def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:
     return tuple(sorted(given))
 
 
-def formatted(me: Identity, voters: Iterable[int], *, is_joining: bool) -> list[bytes]:
-    """The records of a new storage. Raises ``ValueError`` if the ids do not fit."""
+def formatted(
+    me: Identity, voters: Iterable[int], *, is_joining: bool, parts: Sequence[bytes] = ()
+) -> list[bytes]:
+    """The records of a new storage, with the ``parts`` of its first snapshot if there is one.
+    Raises ``ValueError`` if the ids do not fit."""
     ids = voter_ids(voters)
     (voter,) = voter_ids([me.sender])
     if not 0 < len(ids) <= VOTERS_MAX:
@@ -94,7 +102,7 @@ def formatted(me: Identity, voters: Iterable[int], *, is_joining: bool) -> list[
     if not is_joining and voter not in ids:
         raise ValueError(f"Voter {voter} is not among {ids}. For a later voter, pass joining=True")
     founding = Founding(tuple(sorted({*ids, voter})), is_joining)
-    return framed(me, 0, 0, replacement(founding, (), ()))
+    return framed(me, 0, 0, replacement(founding, parts, ()))
 
 
 def replacement(founding: Founding, parts: Sequence[bytes], rest: Sequence[bytes]) -> list[bytes]:
@@ -143,12 +151,42 @@ def read_records(records: Sequence[bytes]) -> Stored:
         raise _too_new("A record") from None
     if len(frames) < head.records:
         raise refusal(f"a replacement is incomplete, with {len(frames)} of {head.records} records")
+    contents = [record for batch in batches for record in batch]
     return Stored(
         Identity(cluster_id, first.sender, first.incarnation, first.boot),
         head.founding,
         tuple(each.body for each in frames[1 : 1 + head.parts]),
-        [_unless_halt(record) for batch in batches for record in batch],
+        [record for record in contents if not isinstance(record, Halt)],
+        (first.boot, first.salt, len(frames)),
+        next((record.why for record in contents if isinstance(record, Halt)), ""),
     )
+
+
+def readable(records: Sequence[bytes]) -> int:
+    """The number of records before the first that is damaged, foreign or out of order."""
+    origins = set()
+    for position, data in enumerate(records):
+        try:
+            record = _unframed(position, data)
+        except EngineStorageError:
+            return position
+        origins.add((cluster_of(data), _origin(record)))
+        if record.counter != position or len(origins) > 1:
+            return position
+    return len(records)
+
+
+def check_may_start(stored: Stored, voter: int | None) -> None:
+    """Raise :class:`EngineStorageError` if the storage has halted, or is not that of ``voter``."""
+    if voter is not None and voter != stored.writer.sender:
+        raise EngineStorageError(
+            f"This is the storage of voter {stored.writer.sender}, not of voter {voter}. Check the "
+            "path and the id. Never copy a storage: each voter needs its own"
+        )
+    if stored.halted:
+        raise EngineStorageError(
+            f"This storage must never start again: {stored.halted}. {REPLACE_IT}"
+        )
 
 
 def _unframed(position: int, data: bytes) -> Frame:
@@ -180,9 +218,3 @@ def _check_order(positions: list[int]) -> None:
         if expected in positions:
             raise refusal(f"they are in a wrong order, with record {found} before {expected}")
         raise refusal(f"there is a gap, because record {expected} is missing")
-
-
-def _unless_halt(record: Record | Halt) -> Record:
-    if isinstance(record, Halt):
-        raise EngineStorageError(f"This storage must never start again: {record.why}. {REPLACE_IT}")
-    return record

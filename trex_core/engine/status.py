@@ -11,6 +11,18 @@ from trex_paxos.core.paxos.state import Config, Polling, State, voters_now
 from trex_paxos.core.wire.frames import Frame
 
 SILENT_TICKS: Final = 150
+ELECTING_TICKS: Final = 250
+"""Voters that hear each other elect a leader well within this time."""
+_STRAY: Final = {
+    "receiver": "Messages for another voter arrive here. Check the addresses of all voters, and "
+    "that this voter has its own storage",
+    "cluster": "Messages with another cluster id arrive here. Check the addresses, and that all "
+    "voters were formatted with the same id",
+}
+_WITHOUT_MAJORITY: Final = (
+    "If the storages of a majority are lost for good, found a new cluster with salvage() or a "
+    "backup"
+)
 
 
 def named(voters: Iterable[int]) -> str:
@@ -27,6 +39,19 @@ class Peers:
         self._mark = JOINING if founding.is_joining else founding_mark(founding.voters)
         self._heard_ticks: dict[int, int] = {}
         self._marks: dict[int, int] = {}
+        self._stray_ticks: dict[str, int] = {}
+        """When a message was last dropped, by the reason."""
+        self._electing_tick = 0
+        """Since when enough voters have been heard for an election, but no leader."""
+
+    def tick(self, state: State, *, has_leader: bool) -> None:
+        """Note whether this engine knows a leader."""
+        if has_leader or self._lacks_voters(state):
+            self._electing_tick = state.tick
+
+    def dropped(self, state: State, reason: str) -> None:
+        """Note a message that was damaged, or not meant for this engine."""
+        self._stray_ticks[reason] = state.tick
 
     def mark(self, state: State) -> int:
         """This engine's founding mark."""
@@ -60,8 +85,16 @@ class Peers:
         since, heard = state.tick - SILENT_TICKS, self._heard_ticks
         return tuple(voter for voter in self.others(state) if heard.get(voter, since) <= since)
 
-    def why_no_leader(self, state: State) -> str:
-        """The likely reason why this engine, whose storage works, knows no leader."""
+    def _lacks_voters(self, state: State) -> bool:
+        silent = len(self.silent(state))
+        return silent > 0 if state.eras is None else 2 * silent >= len(state.eras.now.voters)
+
+    def why_no_leader(self, state: State, other_starts: list[int]) -> str:
+        """The likely reason why this engine, whose storage works, knows no leader.
+        ``other_starts`` are the voters that were formatted with another state."""
+        for reason, why in _STRAY.items():
+            if state.tick - self._stray_ticks.get(reason, -SILENT_TICKS) < SILENT_TICKS:
+                return why
         silent = self.silent(state)
         unheard = f". No message has come lately from {named(silent)}" if silent else ""
         if state.eras is None and self._mark == JOINING:
@@ -69,21 +102,35 @@ class Peers:
         if not self.is_voting(state):
             return (
                 "This voter's storage was not added to the cluster yet, or was removed. To add it, "
-                f"call change_voters(add=[{self._config.voter}])"
+                f"call change_voters(add=[{self._config.voter}]). That needs a majority of the old "
+                f"voters. {_WITHOUT_MAJORITY}"
             )
-        if state.eras is None:
-            return self._why_not_founded(state) + unheard
+        if state.eras is None and (why := self._why_not_founded(state, other_starts)):
+            return why + unheard
         if isinstance(state.role, Polling) and any(hears for _, hears in state.role.answers):
             return f"Other voters have a leader whose messages do not reach this voter{unheard}"
-        if 2 * len(silent) >= len(state.eras.now.voters):
-            return f"A leader needs a majority of the voters{unheard}"
+        if self._lacks_voters(state):
+            return f"A leader needs a majority of the voters{unheard}. {_WITHOUT_MAJORITY}"
+        if state.tick - self._electing_tick > ELECTING_TICKS:
+            return (
+                "Enough voters are heard, but no election finishes. Check that each voter has the "
+                "right addresses of the others. If a round trip or a sync takes over 20 ticks, "
+                f"tick more slowly at all voters{unheard}"
+            )
         return f"An election is under way{unheard}"
 
-    def _why_not_founded(self, state: State) -> str:
+    def _why_not_founded(self, state: State, other_starts: list[int]) -> str:
         marks = {voter: self._marks.get(voter, FOUNDED) for voter in self.others(state)}
         if odd := [voter for voter, mark in marks.items() if not self.may_vote_with(state, mark)]:
             return (
                 "All founders must be formatted with the same voters, and without joining=True. "
                 f"This voter differs from {named(odd)}"
             )
-        return "The first start of a cluster waits for all voters"
+        if other_starts:
+            return (
+                "All founders must be formatted with the same state. This voter differs from "
+                f"{named(other_starts)}. Format the wrong storages again"
+            )
+        if self._lacks_voters(state):
+            return "The first start of a cluster waits for all voters"
+        return ""

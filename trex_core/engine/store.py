@@ -14,7 +14,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.engine.log import EncodedSnapshot, Log, parts_of, size_of
-from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart, bodies
+from trex_paxos.core.engine.messages import AskLog, Entries, Position, SnapshotPart, bodies
 from trex_paxos.core.engine.records import Founding, Halt, Stored, framed, refusal, replacement
 from trex_paxos.core.engine.values import EngineWrite
 from trex_paxos.core.machine import Machine, message_of
@@ -30,7 +30,7 @@ from trex_paxos.core.paxos.state import (
 )
 from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.replica import MachineReplica
-from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
+from trex_paxos.core.snapshot import Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.frames import Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, RUN_BYTES_MAX, VOTERS_MAX
 
@@ -49,6 +49,11 @@ UNWRITTEN_BYTES_MAX: Final = 128 << 20
 """The same for the bytes of committed slots."""
 
 
+def state_after(snapshot: Snapshot) -> State:
+    """The algorithm's state before the records that follow ``snapshot``."""
+    return State(NO_BALLOT, snapshot.slot, snapshot.chain, (), snapshot.formed, snapshot.eras)
+
+
 def recover(stored: Stored, replica: MachineReplica[Machine]) -> tuple[State, Log]:
     """Bring the new ``replica`` to the ``stored`` state, and return the algorithm's state."""
     # The initial state is stored too. So a restart with a used machine applies nothing twice.
@@ -56,8 +61,7 @@ def recover(stored: Stored, replica: MachineReplica[Machine]) -> tuple[State, Lo
     try:
         snapshot = decode_snapshot(b"".join(parts))
         replica.restore(snapshot)
-        log = Log(EncodedSnapshot(snapshot.slot, parts), snapshot.chain)
-        state = State(NO_BALLOT, snapshot.slot, snapshot.chain, (), snapshot.formed, snapshot.eras)
+        log, state = Log(EncodedSnapshot(snapshot.slot, parts), snapshot), state_after(snapshot)
         for record in stored.records:
             state, runs = replay(state, record)
             for run in runs:
@@ -82,6 +86,8 @@ class Store:
     def __init__(self, me: Identity, founding: Founding, gate: VoteGate, log: Log) -> None:
         self.log = log
         self.snapshot_error = ""
+        self.position: Position = (0, 0, 0)
+        """The end of the last write that was reported as stored."""
         self._me = me
         self._founding = founding
         self._gate = gate
@@ -145,6 +151,8 @@ class Store:
     def stored(self, number: int) -> list[Send]:
         """Note that the write ``number`` is durable. Returns the votes that may be sent (R5)."""
         self._stored = max(self._stored, number)
+        if not self.is_writing:
+            self.position = self._me.boot, self._generation, self._position
         return self._gate.release(self._stored)
 
     def _store(self, records: list[Record]) -> int:
@@ -190,10 +198,10 @@ class Store:
             self._serving_until_tick = tick + SERVING_TICKS
         return reply
 
-    def install(self, snapshot: EncodedSnapshot, chain: bytes) -> None:
+    def install(self, encoded: EncodedSnapshot, snapshot: Snapshot) -> None:
         """Go on from another voter's snapshot. Later votes wait for the replacement. After a crash
         before that, the old records still hold all that this voter has voted for."""
-        self.log = Log(snapshot, chain)
+        self.log = Log(encoded, snapshot)
         self._draft = None
         self._must_replace = True
 

@@ -68,8 +68,10 @@ class EngineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The number of requests without an answer."""
     differs_from: tuple[int, ...]
     """The voters whose machines gave other results: ``apply`` is not deterministic, or a snapshot
-    loses a part of the state."""
+    loses a part of the state. A voter stays here until its state is found equal."""
     snapshot_error: str
     """What the machine's last ``snapshot`` raised, or "". The storage grows until one succeeds."""
     dropped: dict[str, int]
     """The number of damaged or foreign messages, by reason."""
+    warnings: tuple[str, ...] = ()
+    """Mistakes that stop no voter but need a person, each with what to do."""

@@ -17,7 +17,7 @@ from trex_paxos.core.engine.values import (
     EngineWork,
     EngineWrite,
 )
-from trex_paxos.core.machine import Machine
+from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.request_errors import (
     Compacted,
     Failed,
@@ -33,6 +33,7 @@ from trex_paxos.lazy import lazily
 
 if TYPE_CHECKING:
     from trex_paxos.engine.network import EngineNetwork, MemoryNetwork
+    from trex_paxos.engine.recovery import salvage
     from trex_paxos.engine.sqlite import SqliteStorage
     from trex_paxos.engine.voter import EngineVoter, open_engine
 
@@ -58,12 +59,16 @@ __all__ = [
     "Rejected",
     "SqliteStorage",
     "TooLarge",
+    "TooOld",
     "TrexError",
     "Unavailable",
     "first_records",
     "format_storage",
     "open_engine",
+    "salvage",
 ]
 
 if not TYPE_CHECKING:  # else a type checker would accept any name as part of this package
-    __getattr__ = lazily(__name__, __all__, ("engine.network", "engine.voter", "engine.sqlite"))
+    __getattr__ = lazily(
+        __name__, __all__, ("engine.network", "engine.voter", "engine.sqlite", "engine.recovery")
+    )

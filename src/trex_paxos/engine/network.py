@@ -10,10 +10,8 @@ from typing import Final, Protocol
 
 import anyio
 
-from trex_paxos.runtime.logs import log_event, spell_out
-
-LOG: Final = logging.getLogger("trex.engine")
-LOG.addFilter(spell_out)
+from trex_paxos.engine.logs import LOG
+from trex_paxos.runtime.logs import log_event
 
 QUEUED_MAX: Final = 256
 """Maximum number of messages that wait for one voter. Beyond it, the oldest are dropped."""

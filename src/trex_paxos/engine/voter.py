@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import anyio
+import msgspec
 from anyio.abc import TaskGroup
 
 from trex_paxos.core.engine.engine import Engine
@@ -21,7 +22,8 @@ from trex_paxos.core.engine.values import (
 )
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
-from trex_paxos.engine.network import LOG, EngineNetwork, Mailbox, receive_all, send_all
+from trex_paxos.engine.logs import LOG
+from trex_paxos.engine.network import EngineNetwork, Mailbox, receive_all, send_all
 from trex_paxos.engine.storage import EngineStorage, finished, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -64,14 +66,22 @@ class _Runner:
         self._waiters: dict[int, _Waiter] = {}
         self._is_scheduled = False
         self._is_running = True
-        self._reported = engine.status()
+        self._reported = msgspec.structs.replace(engine.status(), warnings=())
+        self._is_checking_lock = False
 
     @property
     def engine(self) -> Engine:
         if not self._is_running:
             raise Unavailable("The voter has stopped. Open it again") from self.failure
-        if asyncio.get_running_loop() is not self._loop:
-            raise RuntimeError("Use the voter in the event loop that has opened it")
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            loop = None
+        if loop is not self._loop:
+            raise RuntimeError(
+                "Use the voter in the event loop that has opened it. From another thread, call it "
+                "through asyncio.run_coroutine_threadsafe"
+            )
         return self._engine
 
     async def ask(self, make: Callable[[Engine], int], deadline_s: float) -> bytes:
@@ -93,10 +103,13 @@ class _Runner:
 
     async def keep_time(self, tick_s: float) -> None:
         while True:
+            self._guarded(self._report)
             for _ in range(REPORT_TICKS):
                 self._input(self._tick)
                 await asyncio.sleep(tick_s)
-            self._guarded(self._report)
+            if hasattr(self._storage, "check_lock") and not self._is_checking_lock:
+                self._is_checking_lock = True
+                self._thread.submit(partial(self._check_lock, self._storage.check_lock))
 
     def stop(self) -> None:
         self._is_running = False
@@ -126,6 +139,10 @@ class _Runner:
         if now.snapshot_error and not before.snapshot_error:
             fields = {"voter": now.voter, "why": now.snapshot_error}
             log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
+        for why in now.warnings:
+            if why not in before.warnings:
+                fields = {"voter": now.voter, "why": why}
+                log_event(LOG, logging.WARNING, "engine.mistake.found", fields)
 
     def _input(self, call: Callable[..., None], *args: object) -> None:
         self._guarded(call, *args)
@@ -178,13 +195,22 @@ class _Runner:
     def _write(self, write: EngineWrite) -> None:
         """Runs in the storage's thread. A failed write is never repeated: after a failed sync,
         a second one may succeed without the data."""
+        if self._succeeds(partial(write_to, self._storage, write.records, replaces=write.replaces)):
+            tell(self._loop, partial(self._input, self._engine.stored, write.number))
+
+    def _check_lock(self, check: Callable[[], object]) -> None:
+        """Runs in the storage's thread."""
+        self._is_checking_lock = not self._succeeds(check)
+
+    def _succeeds(self, call: Callable[[], object]) -> bool:
+        """Make a call of the storage. If it raises, end the voter and return False."""
         try:
-            write_to(self._storage, write.records, replaces=write.replaces)
+            call()
         except BaseException as error:  # noqa: BLE001 - raised at the end of the block
             what = "The voter has stopped, because its storage raised"
             tell(self._loop, partial(self._fail, what, error))
-        else:
-            tell(self._loop, partial(self._input, self._engine.stored, write.number))
+            return False
+        return True
 
 
 class EngineVoter:
@@ -205,6 +231,10 @@ class EngineVoter:
     async def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
         """Return the result of a linearizable query. See :meth:`Engine.query`."""
         return await self._runner.ask(lambda engine: engine.query(query), deadline_s)
+
+    async def save_state(self, deadline_s: float = 60.0) -> bytes:
+        """Return a backup. See :meth:`Engine.save_state`."""
+        return await self._runner.ask(Engine.save_state, deadline_s)
 
     async def change_voters(
         self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
@@ -228,12 +258,17 @@ class EngineVoter:
 
 @in_own_task
 async def open_engine(
-    machine: Machine, storage: EngineStorage, network: EngineNetwork, *, tick_s: float = 0.02
+    machine: Machine,
+    storage: EngineStorage,
+    network: EngineNetwork,
+    *,
+    voter: int | None = None,
+    tick_s: float = 0.02,
 ) -> AsyncIterator[EngineVoter]:
     """Run an engine for the new ``machine`` in this event loop, during an ``async with`` block.
 
-    Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged or in use. If the
-    storage or the engine fails later, the block is cancelled and raises
+    Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged, in use, or not that
+    of ``voter``. If the storage or the engine fails later, the block is cancelled and raises
     :class:`EngineFailedError`. The caller closes the storage and the network.
 
     A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
@@ -244,7 +279,9 @@ async def open_engine(
     if not (hasattr(network, "send") and hasattr(network, "receive")):
         raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
     async with _thread_for(storage) as thread:
-        engine = Engine(machine, await thread.run(_load, storage, abandon_on_cancel=True))
+        records = await thread.run(_load, storage, abandon_on_cancel=True)
+        engine = Engine(machine, records, voter=voter)
+        del records
         async with anyio.create_task_group() as tasks:
             runner = _Runner(engine, storage, thread, network, tasks)
             tasks.start_soon(runner.keep_time, tick_s)

@@ -37,7 +37,8 @@ class Tape:
 
 
 def opened(to, data):
-    return open_envelope(data, Identity(CLUSTER.bytes, to))
+    header, _, messages = open_envelope(data, Identity(CLUSTER.bytes, to))
+    return header, messages
 
 
 def envelope(sender, to, *messages):

@@ -1,0 +1,104 @@
+"""The way back after a lost majority: a saved state from the storages that are left."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+
+import msgspec
+
+from trex_paxos.core.chain import FixedRun, chain_run
+from trex_paxos.core.engine.records import read_records, readable, refusal
+from trex_paxos.core.engine.saved import saved_state
+from trex_paxos.core.engine.store import state_after
+from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.core.eras import first_eras
+from trex_paxos.core.machine import OWN_MACHINE, Machine
+from trex_paxos.core.paxos.state import ReplayError, replay
+from trex_paxos.core.replica import MachineReplica
+from trex_paxos.core.seed import Seed, SeedError, SeedTail, merge
+from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
+from trex_paxos.engine.logs import LOG
+from trex_paxos.engine.storage import EngineStorage, ShortenedError, finished
+from trex_paxos.runtime.logs import log_event
+
+
+def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> bytes:
+    """Return a saved state, for ``state=`` of a new cluster, from the storages of stopped voters.
+    Each may also be a list of records. ``machine`` must be new. Nothing is written.
+
+    The state has all that these voters had accepted, so it may have commands that were never
+    answered. From a minority of the voters, answered commands may be missing: the logger
+    ``trex.engine`` then warns. **Stop all old voters for good first.** Raises
+    :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
+    """
+    seeds = [seed for storage in storages if (seed := _seed(storage)) is not None]
+    if not seeds:
+        raise EngineStorageError("Nothing can be salvaged: no storage has run in a cluster")
+    try:
+        merged = merge(seeds)
+    except SeedError as error:
+        raise EngineStorageError(f"The storages of {error}") from None
+    base = merged.newest.snapshot
+    replica = MachineReplica(machine, base.chain)
+    replica.restore(base)
+    if values := merged.values:
+        chains = chain_run(base.chain, base.slot + 1, values)
+        list(replica.apply(FixedRun(base.slot + 1, base.chain, values, chains)))
+    if not merged.is_whole:
+        _warn(
+            "The intact storages are not a majority of the voters. Answered commands may be "
+            "missing, and unanswered ones included. All old voters must stay stopped for good"
+        )
+    return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
+
+
+def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
+    """What one storage holds; None if it has never had the cluster's state."""
+    doubt = ""
+    try:
+        records = list(finished(storage.load()) if hasattr(storage, "load") else storage)
+    except ShortenedError as error:
+        records, doubt = error.records, "has lost its newest writes"
+    if 0 < (count := readable(records)) < len(records):
+        records, doubt = records[:count], f"is damaged from record {count} on"
+    stored = read_records(records)
+    voter, fixed = stored.writer.sender, list[bytes]()
+    if not stored.snapshot:
+        return None
+    try:
+        snapshot = decode_snapshot(b"".join(stored.snapshot))
+        state, chains = state_after(snapshot), list[tuple[int, bytes]]()
+        for record in stored.records:
+            state, runs = replay(state, record)
+            for run in runs:
+                fixed += run.values
+                chains += enumerate(run.chains, run.first)
+    except (SnapshotError, ReplayError) as error:
+        raise refusal(f"they contradict each other ({error})") from None
+    if stored.founding.is_joining and state.genesis is None:
+        return None
+    if stored.halted:
+        doubt = "has halted"
+    if doubt:
+        _warn(f"The storage of voter {voter} {doubt}. What it still holds is used")
+    tail = SeedTail(
+        cluster_id=stored.writer.cluster_id,
+        voter=voter,
+        incarnation=0 if doubt else stored.writer.incarnation,  # it counts for no majority
+        last_slot=state.last_accepted,
+        accepted=state.accepted,
+        chains=tuple(chains),
+        machine=OWN_MACHINE,
+        fixed=tuple(fixed),
+    )
+    if snapshot.formed is None and state.genesis is not None:
+        # So that a storage of another history is recognised, whichever slots it has.
+        snapshot = msgspec.structs.replace(
+            snapshot, genesis=state.genesis, eras=first_eras(state.genesis)
+        )
+    return Seed(f"voter {voter}", snapshot, tail)
+
+
+def _warn(why: str) -> None:
+    log_event(LOG, logging.WARNING, "engine.salvage.doubt", {"why": why})
