@@ -77,8 +77,8 @@ def test_calm_cluster_elects_once(voters):
 
 
 def test_a_core_that_is_healed_alone_commits_though_those_that_are_not_well_lead():
-    """Seed 1619: two voters that start again and again were elected, now one, now the other."""
-    world = World(1619, draw(1619)).run()
+    """Seed 2031: the first leader after the healing is a voter that starts again and again."""
+    world = World(2031, draw(2031)).run()
     assert world.core_only and 0 < world.commit_after_ticks <= CORE_COMMIT_TICKS
     assert world.leader_after_us > 0
 

@@ -70,6 +70,7 @@ AT_LEAST = {
     "datagrams_repeated": 11_250,
     "datagrams_late": 1_800,
     "datagrams_damaged": 187,
+    "dropped_by_a_full_queue": 200,
     "dropped_checksum": 150,
     "connections_broken": 2_250,
     "held_back_by_a_clogged_path": 1_800,

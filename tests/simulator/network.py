@@ -1,7 +1,8 @@
 """The simulated network, which decides whether and when bytes arrive.
 
 It loses, duplicates, reorders and damages datagrams, breaks connections, and cuts links in one or
-both directions. It carries real bytes, so the real frame check must reject what it damages.
+both directions. It carries real bytes, so the real frame check must reject what it damages. In
+some worlds, the links between voters have a limited ``bandwidth``.
 """
 
 from __future__ import annotations
@@ -9,10 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from tests.simulator.bandwidth import Bandwidth
+
 if TYPE_CHECKING:
     from tests.simulator.world import World
 
 IPV6_AND_UDP_BYTES = 48
+FAST_BYTES_PER_S = 50_000_000
+"""The rate of a link without a limit, and of all links after the healing."""
+HEALED_QUEUE_BYTES = 1 << 20
+"""A queue that is smaller than the datagrams of one Accept would never let it pass."""
+PEER_PORT = "peer"
+ARCHIVE_PORT = "archive"
 
 
 class Node(Protocol):
@@ -42,7 +51,9 @@ class Network:
         """Links that hold back all that is sent until this time, then let it through at once."""
         self.lossy: dict[tuple[int, int], float] = {}
         """Links that lose this share, whatever the others do."""
-        self._stream_end: dict[tuple[int, int], int] = {}
+        self.bandwidth = Bandwidth(world) if options.link_bytes_per_s else None
+        self._stream_end: dict[tuple[int, int, str], int] = {}
+        """When the newest bytes of each connection arrive."""
 
     def heal(self) -> None:
         """From now on nothing is damaged or late, and no more lost than the options say."""
@@ -52,6 +63,23 @@ class Network:
         self.delay_span_us = min(self.delay_span_us, 2_000)
         self.cut.clear()
         self.clogged.clear()
+        if self.bandwidth is not None:
+            self.bandwidth.set_uplinks(FAST_BYTES_PER_S, HEALED_QUEUE_BYTES)
+
+    def on_crash(self, voter: int) -> None:
+        """The links of ``voter`` to its peers are closed."""
+        if self.bandwidth is not None:
+            self.bandwidth.reset(voter, PEER_PORT)
+
+    def is_sending(self, source: int, target: int) -> bool:
+        """Whether the link between two peers still carries bytes that were written earlier."""
+        if self.bandwidth and self.bandwidth.connection(source, target, PEER_PORT).buffer:
+            return True
+        return self._stream_end.get((source, target, PEER_PORT), 0) > self.world.now
+
+    def _is_limited(self, source: int, target: int) -> bool:
+        voters = self.world.voters
+        return self.bandwidth is not None and source in voters and target in voters
 
     def _held_back(self, link: tuple[int, int]) -> int:
         """How long ``link`` still holds back what is sent now."""
@@ -93,6 +121,12 @@ class Network:
             world.counts["datagrams_lost"] += 1
             return
         delay = self.delay_min_us + int(random() * self.delay_span_us)
+        if self._is_limited(source, target.address):
+            size = len(data) + IPV6_AND_UDP_BYTES
+            queued_us = self.bandwidth.datagram(source, target.address, size)
+            if queued_us is None:
+                return
+            delay += queued_us
         if self.clogged:
             delay += self._held_back((source, target.address))
         if self.slow and random() < self.slow:
@@ -109,7 +143,12 @@ class Network:
             world.push(delay + self._delay(), target, handler, data, None)
 
     def connection(
-        self, source: int, target: Node, data: bytes, handler: Callable[[bytes, object], None]
+        self,
+        source: int,
+        target: Node,
+        data: bytes,
+        handler: Callable[[bytes, object], None],
+        port: str = PEER_PORT,
     ) -> bool:
         """Send bytes over a connection: in order and intact, or not at all. Returns whether they
         are in flight; the sender is not told."""
@@ -120,9 +159,18 @@ class Network:
             world.counts["connections_broken"] += 1
             return False
         link = (source, target.address)
-        held = self._held_back(link) if self.clogged else 0
-        arrival = world.now + held + self._delay() + len(data) // 50
-        arrival = max(arrival, self._stream_end.get(link, 0))
-        self._stream_end[link] = arrival
-        world.push(arrival - world.now, target, handler, data, None)
+        is_limited = self._is_limited(*link)
+        # Without a limit, nothing waits for long, and all ports share one order.
+        stream = (*link, port if is_limited else PEER_PORT)
+
+        def on_passed(after_us: int) -> None:
+            held = self._held_back(link) if self.clogged else 0
+            arrival = world.now + held + self._delay() + after_us
+            arrival = self._stream_end[stream] = max(arrival, self._stream_end.get(stream, 0))
+            world.push(arrival - world.now, target, handler, data, None)
+
+        if is_limited:
+            self.bandwidth.connection(*stream).write(len(data), on_passed)
+        else:
+            on_passed(len(data) * 1_000_000 // FAST_BYTES_PER_S)
         return True

@@ -14,6 +14,10 @@ TICK_US = 10_000
 """A nominal tick. Each node's own differs by its clock skew."""
 LARGE_SHARE = 0.3
 """The share of large commands in the worlds of :func:`draw_parts`, and in no others."""
+SLOW_FACTOR = 8
+"""How many times slower the link of a slow voter is."""
+LIMITED_SHARE = 0.25
+"""The share of worlds whose links have a limited bandwidth."""
 
 FAULTS = (
     "crash",
@@ -67,6 +71,11 @@ class Options(msgspec.Struct, frozen=True):
     corruption: float = 0.0
     stream_loss: float = 0.0
     connection_failure: float = 0.0
+    link_bytes_per_s: int = 0
+    """The rate of each voter's uplink to the other voters; 0: no limit."""
+    link_queue_bytes: int = 0
+    slow_voter: int = 0
+    """A voter whose link is slower than that; 0: none."""
     mtu: int = 0
     """From ``mtu_from_us`` on, datagrams that need a larger IPv6 packet are lost, even after the
     faults have ended; 0: never. With ``mtu_one_way``, only on their way to a higher address."""
@@ -184,9 +193,22 @@ def draw(seed: int, events: int = 2_000) -> Options:
         holds_records=rng.choice((False, False, True, True)),
         told_ended=rng.choice((0.0, 0.5, 1.0)),
     )
+    options = _with_bandwidth(options, seed)
     if not options.small_limits:  # an era would begin too late to be seen
         return options
     return msgspec.structs.replace(options, change_every_us=rng.choice((0, 100_000, 250_000)))
+
+
+def _with_bandwidth(options: Options, seed: int) -> Options:
+    rng = Random(f"links {seed}")
+    if rng.random() >= LIMITED_SHARE:
+        return options
+    return msgspec.structs.replace(
+        options,
+        link_bytes_per_s=rng.choice((300_000, 1_000_000, 3_000_000)),
+        link_queue_bytes=rng.choice((4_000, 16_000, 64_000)),
+        slow_voter=rng.choice((0, 0, rng.randint(1, options.voters))),
+    )
 
 
 def draw_spares(seed: int, events: int = 2_000) -> Options:
@@ -219,6 +241,7 @@ SWITCHES = (
     "corruption",
     "stream_loss",
     "connection_failure",
+    "link_bytes_per_s",
     "holds_records",
     "told_ended",
     "boundary_crash",

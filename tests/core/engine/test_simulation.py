@@ -18,6 +18,7 @@ FAULTS = (
     "start from records that are not durable",
     "message cut off",
     "message lost",
+    "message waits for a link",
     "message repeated",
     "message damaged",
     "message misdirected",

@@ -46,6 +46,7 @@ class Host:
     def crash(self, moments: int, *, cuts_power: bool) -> None:
         self.engine = None
         self.waiting = {}
+        self._world.network.bandwidth.reset(self.voter)
         self.sleeps_until = self._world.now + moments
         if cuts_power:
             self.disk.cut_power()
@@ -110,7 +111,8 @@ class Host:
 
     def _do_chores(self) -> None:
         chores, self._chores = self._chores, []
-        self._world.random.shuffle(chores)
+        if not self._world.options.keeps_order:
+            self._world.random.shuffle(chores)
         for chore in chores:
             if self._feels_like_it():
                 chore()

@@ -1,10 +1,11 @@
 """A network that loses, repeats, delays and reorders. Its addresses are the ids of voters, so a
-message also reaches later starts and disks."""
+message also reaches later starts and disks. Some seeds limit its ``bandwidth``."""
 
 import zlib
 from collections import Counter, defaultdict
 from random import Random
 
+from tests.core.engine.simulation.bandwidth import Bandwidth
 from tests.core.engine.simulation.options import Options
 from trex_paxos.engine import MESSAGE_BYTES_MAX
 
@@ -17,6 +18,7 @@ class Network:
         self.cuts: set[tuple[int, int]] = set()
         self.checksum = 0
         """Of all messages, to compare two runs."""
+        self.bandwidth = Bandwidth(options.link_bytes_per_s, options.slow_voter, seen)
         self._options = options
         self._random = random
         self._seen = seen
@@ -29,6 +31,12 @@ class Network:
         assert len(data) <= MESSAGE_BYTES_MAX, f"a message has {len(data)} bytes"
         self._seen["message near the limit"] += len(data) > 1 << 20
         self.checksum = zlib.adler32(data[:200], self.checksum)
+        if self._options.link_bytes_per_s and not self.is_healed:
+            self.bandwidth.send(sender, to, data)
+        else:
+            self._transmit(sender, to, data)
+
+    def _transmit(self, sender: int, to: int, data: bytes) -> None:
         options, random = self._options, self._random
         if self.is_healed:
             self._fly(to, data, 1)
@@ -59,6 +67,8 @@ class Network:
 
     def advance(self) -> list[tuple[int, bytes]]:
         """Let a moment pass, and return the messages that arrive."""
+        for sender, to, data in self.bandwidth.advance():
+            self._transmit(sender, to, data)
         self._now += 1
         return self._flying.pop(self._now, [])
 

@@ -6,6 +6,7 @@ from random import Random
 from unittest.mock import patch
 
 MOMENTS_PER_TICK = 2
+MOMENTS_PER_S = 100
 LOW_LIMITS = {
     "engine.log.PART_BYTES": (200, 1000),
     "engine.log.ENTRIES_MAX": (100, 4096),
@@ -51,12 +52,21 @@ class Options:
         self.disk_speed = choice((0.9, 0.6, 0.3))
         self.diligence = choice((1, 0.9, 0.6))
         """The chance that a caller does a piece of work now, and not later."""
+        self.keeps_order = False
+        """Whether a caller sends and receives the messages of one moment in their order."""
         self.crash_rate = choice((0, 0.004, 0.015))
         self.write_crash_rate = choice((0, 0.005, 0.03))
         self.blackout_rate = choice((0, 0.001, 0.004))
         self.absence_rate = choice((0, 0, 0, 0.01))
         self.pause_rate = choice((0, 0.003, 0.008))
         self.buffers_in_pause = choice((True, False, False))
+
+        links = Random(f"links {seed}")
+        self.link_bytes_per_s = links.choice((0, 0, 0, 0, links.choice((30_000, 100_000))))
+        """The rate of each voter's uplink; 0: no limit."""
+        if self.is_large:
+            self.link_bytes_per_s *= 200
+        self.slow_voter = links.choice((0, 0, links.randint(1, self.voters)))
 
         self.is_moving = seed % 10 == 4
         """The cluster moves to new voters, while one is absent. Few other faults hold that up."""

@@ -23,10 +23,10 @@ PROGRESS_TICKS = 800
 
 
 class World:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
         self.random = Random(seed)
-        self.options = Options(seed, self.random)
+        self.options = options or Options(seed, self.random)
         self.seen: Counter[str] = Counter()
         """How often each fault and each kind of answer has occurred."""
         self.now = 0
