@@ -231,8 +231,13 @@ class Outbox:
         """Remove all messages, and return them in envelopes with the founding ``mark`` and the
         ``notice`` for their receiver."""
         waiting, self._waiting = self._waiting, {}
-        return [
-            (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
-            for to, messages in waiting.items()
-            for body in bodies(messages, notice(to))
-        ]
+        envelopes: list[tuple[int, bytes]] = []
+        before, encoded = None, list[bytes]()
+        for to, messages in waiting.items():
+            if (contents := (notice(to), messages)) != before:  # most often, followers get the same
+                before, encoded = contents, list(bodies(messages, contents[0]))
+            envelopes += [
+                (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
+                for body in encoded
+            ]
+        return envelopes

@@ -36,9 +36,9 @@ from trex_paxos.core.snapshot import HEADER_BYTES, SnapshotError
 from trex_paxos.core.snapshot import read_header as read_snapshot_header
 from trex_paxos.core.wire.frames import FrameError, Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, RUN_SLOTS_MAX
+from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.storage.segments import (
-    SECTOR_BYTES,
     Batch,
     Entry,
     SegmentHeader,

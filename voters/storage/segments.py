@@ -83,9 +83,9 @@ from trex_paxos.core.wire.frames import (
     unframe,
 )
 from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
+from trex_paxos.runtime.durable import SECTOR_BYTES, has_zero_sector
 
 SEGMENT_SUFFIX: Final = ".journal"
-SECTOR_BYTES: Final = 512
 """The unit that a disk writes atomically, in bytes."""
 
 _GUARD_BYTES: Final = 4
@@ -368,13 +368,7 @@ def _is_torn(data: bytes, at: int, end: int | None) -> bool:
         end = at + HEADER_BYTES + _OVERHEAD_BYTES
     if end > len(data):
         return at > 0  # a segment's header always fits: the file was filled before
-    start = at
-    while start < end:
-        sector_end = (start // SECTOR_BYTES + 1) * SECTOR_BYTES
-        if _is_zero(data, start, sector_end):
-            return True
-        start = sector_end
-    return False
+    return has_zero_sector(data, at, end)
 
 
 def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int | None:

@@ -1,7 +1,8 @@
 """Paxos as a library, with your own storage and network. docs/guides/engine.md is the guide.
 
 :class:`Engine` is one voter without I/O, which your program drives. :func:`open_engine` drives one
-in an event loop, with an :class:`EngineStorage` and an :class:`EngineNetwork`.
+in an event loop, and :func:`open_engine_blocking` in a thread. They take an :class:`EngineStorage`
+and an :class:`EngineNetwork`, such as :class:`FileStorage` and :class:`TcpNetwork`.
 """
 
 from typing import TYPE_CHECKING
@@ -32,14 +33,18 @@ from trex_paxos.engine.storage import EngineStorage, first_records, format_stora
 from trex_paxos.lazy import lazily
 
 if TYPE_CHECKING:
+    from trex_paxos.engine.blocking import BlockingEngineVoter, open_engine_blocking
+    from trex_paxos.engine.file import FileStorage
     from trex_paxos.engine.network import EngineNetwork, MemoryNetwork
     from trex_paxos.engine.recovery import salvage
     from trex_paxos.engine.sqlite import SqliteStorage
+    from trex_paxos.engine.tcp import TcpNetwork
     from trex_paxos.engine.voter import EngineVoter, open_engine
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
     "RECORD_BYTES_MAX",
+    "BlockingEngineVoter",
     "Compacted",
     "Engine",
     "EngineAnswer",
@@ -52,12 +57,14 @@ __all__ = [
     "EngineWork",
     "EngineWrite",
     "Failed",
+    "FileStorage",
     "Machine",
     "MemoryNetwork",
     "NoQuorum",
     "OutcomeUnknown",
     "Rejected",
     "SqliteStorage",
+    "TcpNetwork",
     "TooLarge",
     "TooOld",
     "TrexError",
@@ -65,10 +72,11 @@ __all__ = [
     "first_records",
     "format_storage",
     "open_engine",
+    "open_engine_blocking",
     "salvage",
 ]
 
 if not TYPE_CHECKING:  # else a type checker would accept any name as part of this package
-    __getattr__ = lazily(
-        __name__, __all__, ("engine.network", "engine.voter", "engine.sqlite", "engine.recovery")
-    )
+    # Last comes the one that needs more libraries than 0.7.0's engine did.
+    _MODULES = ("network", "voter", "blocking", "file", "recovery", "sqlite", "tcp")
+    __getattr__ = lazily(__name__, __all__, [f"engine.{name}" for name in _MODULES])

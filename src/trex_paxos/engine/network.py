@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Protocol
 
 import anyio
@@ -21,11 +21,18 @@ SEND_S_MAX: Final = 10.0
 AFTER_ERROR_S: Final = 0.05
 """The pause after a receive has raised."""
 RECEIVES_PER_PASS: Final = 64
+CAUSES_MAX: Final = 4
+"""Maximum number of log entries for one outage of one voter."""
 
 
 class EngineNetwork(Protocol):
     """One voter's way to the others. It must authenticate and encrypt, since the engine does
-    neither. It may lose, repeat, delay and reorder messages. Its exceptions are logged."""
+    neither. It may lose, repeat, delay and reorder messages. Its exceptions are logged.
+
+    Two optional methods save a task and a queue for each message. ``send_now(voter, data)`` sends
+    without waiting, or returns False to leave the message to ``send``. ``deliver_to(deliver)`` is
+    called at the start, and the network may then call ``deliver(data)`` in the event loop.
+    """
 
     async def send(self, voter: int, data: bytes) -> None:
         """Send one message to ``voter``. For each voter, one call runs at a time. A call is
@@ -35,6 +42,13 @@ class EngineNetwork(Protocol):
         """Wait for the next message from any voter, and return it whole."""
 
 
+class OwnPort(AbstractAsyncContextManager[object]):
+    """A shipped network, which ``open_engine`` opens and closes. A user's network is never entered,
+    since its owner may do that."""
+
+    voter: int
+
+
 class Mailbox:
     """A bounded queue of messages. It keeps a repeated message only once."""
 
@@ -42,6 +56,8 @@ class Mailbox:
         self._messages: dict[bytes, None] = {}
         self._bytes = 0
         self._filled = asyncio.Event()
+        self.is_idle = False
+        """True while the queue is empty and its reader waits, so a message may pass it by."""
 
     def put(self, data: bytes) -> None:
         """Add a message, and drop the oldest ones if there are too many."""
@@ -51,11 +67,13 @@ class Mailbox:
         self._bytes += len(data)
         while len(self._messages) > QUEUED_MAX or self._bytes > QUEUED_BYTES_MAX:
             self._pop()
+        self.is_idle = False
         self._filled.set()
 
     async def get(self) -> bytes:
         """Wait for a message, and remove the oldest."""
         while not self._messages:
+            self.is_idle = True
             self._filled.clear()
             await self._filled.wait()
         return self._pop()
@@ -68,10 +86,10 @@ class Mailbox:
 
 
 class MemoryNetwork:
-    """A network between the engines of one event loop, for a first try and for tests."""
+    """A network between the engines of one process, for a first try and for tests."""
 
     def __init__(self) -> None:
-        self._mailboxes: defaultdict[int, Mailbox] = defaultdict(Mailbox)
+        self._mailboxes: dict[int, tuple[asyncio.AbstractEventLoop, Mailbox]] = {}
 
     def endpoint(self, voter: int) -> EngineNetwork:
         """The network to pass to :func:`open_engine` for ``voter``."""
@@ -79,33 +97,45 @@ class MemoryNetwork:
 
 
 class _Endpoint:
-    def __init__(self, mailboxes: defaultdict[int, Mailbox], voter: int) -> None:
+    def __init__(
+        self, mailboxes: dict[int, tuple[asyncio.AbstractEventLoop, Mailbox]], voter: int
+    ) -> None:
         self._mailboxes = mailboxes
         self._voter = voter
 
     async def send(self, voter: int, data: bytes) -> None:
-        self._mailboxes[voter].put(data)
+        here = asyncio.get_running_loop()
+        loop, mailbox = self._mailboxes.setdefault(voter, (here, Mailbox()))
+        if loop is here:
+            mailbox.put(data)
+            return
+        with suppress(RuntimeError):  # that voter's loop has ended
+            loop.call_soon_threadsafe(mailbox.put, data)
 
     async def receive(self) -> bytes:
-        return await self._mailboxes[self._voter].get()
+        here = asyncio.get_running_loop()
+        if self._voter not in self._mailboxes or self._mailboxes[self._voter][0] is not here:
+            self._mailboxes[self._voter] = here, Mailbox()
+        return await self._mailboxes[self._voter][1].get()
 
 
 async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None:
     """Send the messages of ``mailbox`` to ``voter``, until cancelled. A failed one is lost."""
-    is_failing = False
+    logged: set[str] = set()
+    """The causes since the last success. One may give way to another, such as a wrong key."""
     while True:
         data = await mailbox.get()
         try:
             async with asyncio.timeout(SEND_S_MAX):
                 await network.send(voter, data)
-            is_failing = False
+            logged.clear()
         except (Exception, asyncio.CancelledError) as error:
             if _is_cancelled(error):
                 raise
-            if not is_failing:
+            if repr(error) not in logged and len(logged) < CAUSES_MAX:
+                logged.add(repr(error))
                 fields = {"to": voter, "why": repr(error)}
                 log_event(LOG, logging.WARNING, "engine.send.failed", fields)
-            is_failing = True
             await anyio.lowlevel.checkpoint()
 
 

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import os
 import sqlite3
-import struct
 import weakref
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -16,8 +12,7 @@ from typing import Final, Self
 
 from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
-from trex_paxos.engine.storage import ShortenedError
-from trex_paxos.runtime.aio.forks import keep_from_children, why_not_here
+from trex_paxos.engine.lock_file import FULL, IN_USE, LockFile, advice_for, shortened
 
 _SET_UP: Final = """
     -- Not locking_mode = EXCLUSIVE: the exit of a forked child would then delete the WAL.
@@ -30,9 +25,6 @@ _SET_UP: Final = """
     CREATE TABLE IF NOT EXISTS trex_writes (id INTEGER NOT NULL, count INTEGER NOT NULL);
     INSERT INTO trex_writes SELECT random(), 0 WHERE NOT EXISTS (SELECT * FROM trex_writes);
 """
-_WRITES: Final = struct.Struct(">qQ")
-"""The row of ``trex_writes``. After each sync it is copied to the lock file, with a checksum.
-SQLite silently drops all that follows a damaged page of its WAL, and only the copy shows that."""
 _FULL: Final = ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "SQLITE_IOERR_WRITE")
 _INSERT: Final = "INSERT INTO trex_records (data) VALUES (?)"
 
@@ -53,16 +45,18 @@ class SqliteStorage:
             )
         self._path = Path(path).resolve()
         self._wal = Path(f"{self._path}-wal")
-        self._process = os.getpid()
         try:
             with ExitStack() as stack:
-                self._lock = stack.enter_context(_locked(f"{self._path}-lock"))
+                # SQLite's own lock ends when any other code of this process closes the database.
+                self._lock = LockFile(self._path)
+                stack.callback(self._lock.close)
                 self._db = sqlite3.connect(self._path, timeout=0, check_same_thread=False)
                 stack.callback(self._db.close)
                 self._db.executescript(_SET_UP)
                 self._empty_wal()
                 self._id, self._count = self._db.execute("SELECT * FROM trex_writes").fetchone()
-                self._lost_writes = max(0, self._copied_count() - self._count)
+                # SQLite silently drops all that follows a damaged page of its WAL.
+                self._lost_writes = self._lock.lost_writes(self._id, self._count)
                 self._wal_inode = self._wal.stat().st_ino
                 self._close = weakref.finalize(self, stack.pop_all().close)
         except (sqlite3.Error, OSError) as error:
@@ -72,19 +66,18 @@ class SqliteStorage:
     def load(self) -> list[bytes]:
         """Return all records, in order. Raises :class:`EngineStorageError` if the newest writes
         were lost."""
-        self._check_process()
+        self._lock.check_process()
         try:
             rows = self._db.execute("SELECT data FROM trex_records ORDER BY position").fetchall()
         except sqlite3.Error as error:
             raise self._refusal(error) from error
         records = [data for (data,) in rows]
         if self._lost_writes:
-            shortened = ShortenedError(
+            why = (
                 f"{self._path} lacks its last {self._lost_writes:,} writes. Its -wal file was "
-                f"damaged or deleted, or the file was restored from a backup. {REPLACE_IT}"
+                "damaged or deleted, or the file was restored from a backup"
             )
-            shortened.records = records
-            raise shortened
+            raise shortened(why, records)
         return records
 
     def append(self, records: Sequence[bytes]) -> None:
@@ -110,7 +103,7 @@ class SqliteStorage:
 
     @contextmanager
     def _write(self) -> Iterator[None]:
-        self._check_process()
+        self._lock.check_process()
         if self._lost_writes:
             self.load()  # raises, since a write would hide the loss
         with self._db:
@@ -118,22 +111,7 @@ class SqliteStorage:
             self._db.execute("UPDATE trex_writes SET count = count + 1")
         self._check_wal()
         self._count += 1
-        row = _WRITES.pack(self._id, self._count)
-        with suppress(OSError):  # an old copy is only a weaker check
-            os.pwrite(self._lock, row + zlib.crc32(row).to_bytes(4), 0)
-
-    def _copied_count(self) -> int:
-        """The writes that this database is known to have had; 0 without an intact copy."""
-        data = os.pread(self._lock, _WRITES.size + 4, 0)
-        row, checksum = data[: _WRITES.size], data[_WRITES.size :]
-        if checksum != zlib.crc32(row).to_bytes(4):
-            return 0
-        database, count = _WRITES.unpack(row)
-        return count if database == self._id else 0
-
-    def _check_process(self) -> None:
-        if why := why_not_here("storage", self._process):
-            raise EngineStorageError(f"{why} A storage serves one engine at a time")
+        self._lock.note(self._id, self._count)
 
     def _empty_wal(self) -> None:
         """After a failed sync, the end of the WAL may be readable but not durable. A power failure
@@ -151,27 +129,11 @@ class SqliteStorage:
 
     def _refusal(self, error: sqlite3.Error | OSError) -> EngineStorageError:
         name = getattr(error, "sqlite_errorname", "")
-        if isinstance(error, BlockingIOError) or name.startswith("SQLITE_BUSY"):
-            advice = (
-                "A storage serves one engine at a time. Stop the other one, or close its storage"
-            )
+        advice = advice_for(error)
+        if name.startswith("SQLITE_BUSY"):
+            advice = IN_USE
         elif name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             advice = f"The path is wrong, or the file is damaged. {REPLACE_IT}"
-        elif name in _FULL or getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT):
-            advice = "The disk is probably full. Free some space, and start again"
-        else:
-            advice = "The storage must be open, and its folder must exist and be writable"
+        elif name in _FULL:
+            advice = FULL
         return EngineStorageError(f"Cannot use {self._path}: {error}. {advice}")
-
-
-@contextmanager
-def _locked(path: str) -> Iterator[int]:
-    """Lock the file ``path``. SQLite's own lock is not enough: it ends as soon as any other code of
-    this process opens and closes the database."""
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        keep_from_children(descriptor)
-        yield descriptor
-    finally:
-        os.close(descriptor)

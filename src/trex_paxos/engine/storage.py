@@ -126,8 +126,9 @@ def format_storage(
 def write_to(storage: EngineStorage, records: list[bytes], *, replaces: bool) -> None:
     """Make ``records`` durable."""
     write: Callable[[list[bytes]], object] = storage.replace if replaces else storage.append
-    result = finished(write(records))
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+    if (result := write(records)) is None:
+        return
+    if inspect.isgenerator(finished(result)) or inspect.isasyncgen(result):
         raise TypeError("A method of the storage is a generator, so it has written nothing")
 
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
+import time
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, TypeVar
 
 import anyio
 import msgspec
@@ -23,7 +25,7 @@ from trex_paxos.core.engine.values import (
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
 from trex_paxos.engine.logs import LOG
-from trex_paxos.engine.network import EngineNetwork, Mailbox, receive_all, send_all
+from trex_paxos.engine.network import EngineNetwork, Mailbox, OwnPort, receive_all, send_all
 from trex_paxos.engine.storage import EngineStorage, finished, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -33,13 +35,18 @@ from trex_paxos.runtime.logs import log_event
 LAST_WRITE_S: Final = 30.0
 """How long a closing voter waits for the storage's current call."""
 REPORT_TICKS: Final = 50
+QUICK_APPEND_S: Final = 0.005
+"""After a slower append, the next one runs in the storage's thread even with ``append_in_loop``."""
 
 _in_use: Final[dict[int, object]] = {}
 """The ids of the storages that serve an engine. A storage's own lock cannot see that one object is
 passed twice."""
 
 
-class _Waiter(NamedTuple):
+_T = TypeVar("_T")
+
+
+class _Waiter(msgspec.Struct):
     answer: asyncio.Future[bytes]
     until_s: float
 
@@ -54,13 +61,20 @@ class _Runner:
         thread: Workers,
         network: EngineNetwork,
         tasks: TaskGroup,
+        *,
+        append_in_loop: bool,
     ) -> None:
         self.failure: EngineFailedError | None = None
         self._engine = engine
         self._storage = storage
         self._thread = thread
         self._network = network
+        self._send_now = getattr(network, "send_now", lambda _voter, _data: False)
+        self._append_in_loop = append_in_loop
+        self._append_s = 0.0
+        """How long the last append has taken."""
         self._tasks = tasks
+        self._thread_id = threading.get_ident()
         self._loop = asyncio.get_running_loop()
         self._mailboxes: dict[int, Mailbox] = {}
         self._waiters: dict[int, _Waiter] = {}
@@ -73,21 +87,17 @@ class _Runner:
     def engine(self) -> Engine:
         if not self._is_running:
             raise Unavailable("The voter has stopped. Open it again") from self.failure
-        try:
-            loop = asyncio.get_running_loop()
-        except RuntimeError:
-            loop = None
-        if loop is not self._loop:
+        if threading.get_ident() != self._thread_id:
             raise RuntimeError(
                 "Use the voter in the event loop that has opened it. From another thread, call it "
                 "through asyncio.run_coroutine_threadsafe"
             )
         return self._engine
 
-    async def ask(self, make: Callable[[Engine], int], deadline_s: float) -> bytes:
+    async def ask(self, make: Callable[[Engine, _T], int], what: _T, deadline_s: float) -> bytes:
         if not deadline_s >= 0:
             raise ValueError(f"deadline_s must be 0 or more, not {deadline_s!r}")
-        request = make(self.engine)
+        request = make(self.engine, what)
         answer = self._loop.create_future()
         self._waiters[request] = _Waiter(answer, self._loop.time() + deadline_s)
         self._schedule()
@@ -173,7 +183,7 @@ class _Runner:
         self._is_scheduled = False
         work = self._engine.take_work()
         for voter, data in work.messages:
-            self._mailbox(voter).put(data)
+            self._send(voter, data)
         for answer in work.answers:
             waiting = self._waiters.pop(answer.request).answer
             if waiting.cancelled():
@@ -183,20 +193,40 @@ class _Runner:
             else:
                 waiting.set_exception(answer.error)
         for write in work.writes:
-            self._thread.submit(partial(self._write, write))
+            is_quick = self._append_s < QUICK_APPEND_S and not write.replaces
+            if not (self._append_in_loop and is_quick) or self._is_checking_lock:
+                self._thread.submit(partial(self._write_aside, write))
+            elif self._write(write):
+                # Later, so that the commands of the callers that were just answered go along.
+                self._input(self._engine.stored, write.number)
 
-    def _mailbox(self, voter: int) -> Mailbox:
-        if voter not in self._mailboxes:
-            allow_anyio_in_callback()
-            self._mailboxes[voter] = Mailbox()
-            self._tasks.start_soon(send_all, self._network, voter, self._mailboxes[voter])
+    def _send(self, voter: int, data: bytes) -> None:
+        mailbox = self._mailboxes.get(voter) or self._new_mailbox(voter)
+        with suppress(Exception):  # ``send`` tries it too, and its failure is logged
+            if mailbox.is_idle and self._send_now(voter, data):
+                return
+        mailbox.put(data)
+
+    def _new_mailbox(self, voter: int) -> Mailbox:
+        allow_anyio_in_callback()
+        self._mailboxes[voter] = Mailbox()
+        self._tasks.start_soon(send_all, self._network, voter, self._mailboxes[voter])
         return self._mailboxes[voter]
 
-    def _write(self, write: EngineWrite) -> None:
-        """Runs in the storage's thread. A failed write is never repeated: after a failed sync,
-        a second one may succeed without the data."""
-        if self._succeeds(partial(write_to, self._storage, write.records, replaces=write.replaces)):
+    def _write_aside(self, write: EngineWrite) -> None:
+        """Runs in the storage's thread."""
+        if self._write(write):
             tell(self._loop, partial(self._input, self._engine.stored, write.number))
+
+    def _write(self, write: EngineWrite) -> bool:
+        """Returns True if ``write`` is durable. A failed write is never repeated: after a failed
+        sync, a second one may succeed without the data."""
+        began_s = time.monotonic()
+        store = partial(write_to, self._storage, write.records, replaces=write.replaces)
+        is_stored = self._succeeds(store)
+        if not write.replaces:
+            self._append_s = time.monotonic() - began_s
+        return is_stored
 
     def _check_lock(self, check: Callable[[], object]) -> None:
         """Runs in the storage's thread."""
@@ -226,25 +256,27 @@ class EngineVoter:
     async def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
         """Have every machine apply ``command``, at most once, and return the result. Raises
         :class:`Failed` if ``apply`` has raised."""
-        return await self._runner.ask(lambda engine: engine.submit(command), deadline_s)
+        return await self._runner.ask(Engine.submit, command, deadline_s)
 
     async def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
         """Return the result of a linearizable query. See :meth:`Engine.query`."""
-        return await self._runner.ask(lambda engine: engine.query(query), deadline_s)
+        return await self._runner.ask(Engine.query, query, deadline_s)
 
     async def save_state(self, deadline_s: float = 60.0) -> bytes:
         """Return a backup. See :meth:`Engine.save_state`."""
-        return await self._runner.ask(Engine.save_state, deadline_s)
+        return await self._runner.ask(lambda engine, _: engine.save_state(), None, deadline_s)
 
     async def change_voters(
         self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
     ) -> None:
         """Add, replace or remove voters. See :meth:`Engine.change_voters`."""
-        await self._runner.ask(partial(Engine.change_voters, add=add, remove=remove), deadline_s)
+        await self._runner.ask(
+            lambda engine, _: engine.change_voters(add=add, remove=remove), None, deadline_s
+        )
 
     async def hand_over(self, to: int | None = None, deadline_s: float = 5.0) -> None:
         """Make the voter ``to`` the leader, or by default any voter but this one."""
-        await self._runner.ask(lambda engine: engine.hand_over(to), deadline_s)
+        await self._runner.ask(Engine.hand_over, to, deadline_s)
 
     @property
     def leader(self) -> int | None:
@@ -264,26 +296,37 @@ async def open_engine(
     *,
     voter: int | None = None,
     tick_s: float = 0.02,
+    append_in_loop: bool = False,
 ) -> AsyncIterator[EngineVoter]:
     """Run an engine for the new ``machine`` in this event loop, during an ``async with`` block.
 
     Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged, in use, or not that
     of ``voter``. If the storage or the engine fails later, the block is cancelled and raises
-    :class:`EngineFailedError`. The caller closes the storage and the network.
+    :class:`EngineFailedError`. The caller closes the storage, and any network but a
+    :class:`TcpNetwork`.
 
     A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
     trip, a sync or a call of the machine can take 20 ticks.
+
+    With ``append_in_loop``, the event loop itself waits for each append, as long as those take
+    under 5 ms. That is much faster on a local disk, but a disk that hangs then stops the loop.
     """
     if not tick_s > 0:
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
     if not (hasattr(network, "send") and hasattr(network, "receive")):
         raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
-    async with _thread_for(storage) as thread:
+    async with _thread_for(storage) as thread, AsyncExitStack() as opened:
+        if isinstance(network, OwnPort):
+            voter = network.voter if voter is None else voter
         records = await thread.run(_load, storage, abandon_on_cancel=True)
         engine = Engine(machine, records, voter=voter)
         del records
+        if isinstance(network, OwnPort):
+            await opened.enter_async_context(network)
         async with anyio.create_task_group() as tasks:
-            runner = _Runner(engine, storage, thread, network, tasks)
+            runner = _Runner(engine, storage, thread, network, tasks, append_in_loop=append_in_loop)
+            if hasattr(network, "deliver_to"):
+                network.deliver_to(runner.receive)
             tasks.start_soon(runner.keep_time, tick_s)
             tasks.start_soon(receive_all, network, runner.receive)
             try:

@@ -16,10 +16,23 @@ from typing import Final
 
 from trex_paxos.runtime.portable import sync_file
 
+SECTOR_BYTES: Final = 512
+"""A disk writes this much wholly or not at all."""
 DRAFT_SUFFIX: Final = ".writing"
 _NAME_CHARACTERS: Final = 50
 """How much of a file's name is used in the temporary file's name, which must fit into 255 bytes
 too."""
+
+
+def has_zero_sector(data: bytes, start: int, end: int) -> bool:
+    """True if a sector that a write from ``start`` to ``end`` touches is zero from there on. In a
+    file that was filled with zeros, that tells a torn write from damage."""
+    while start < end:
+        sector_end = (start // SECTOR_BYTES + 1) * SECTOR_BYTES
+        if not data[start:sector_end].strip(b"\0"):
+            return True
+        start = sector_end
+    return False
 
 
 def write_whole(

@@ -38,6 +38,7 @@ from trex_paxos.core.paxos.state import (
 )
 from trex_paxos.core.wire.frames import HEADER_BYTES, Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Genesis
+from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import (
     QUICK_SYNCS,
@@ -47,7 +48,6 @@ from trex_paxos.voters.storage.journal import (
     verify,
 )
 from trex_paxos.voters.storage.segments import (
-    SECTOR_BYTES,
     Batch,
     JournalError,
     Stop,

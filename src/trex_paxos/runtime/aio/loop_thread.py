@@ -54,6 +54,10 @@ class LoopEndedError(RuntimeError, BaseTrexError):
         self.begun = begun
 
 
+class LoopStuckError(BaseTrexError):
+    """A call has not ended in the time that its caller allowed."""
+
+
 class Closable(ABC):
     """A blocking object that is closed at the end of a ``with`` statement."""
 
@@ -134,11 +138,12 @@ class LoopThread(Generic[T_co]):
                 raise raised_again(self._failure)
             raise self._error(f"This {self._what} is closed. Open a new one.")
 
-    def run(self, work: Callable[[], Awaitable[R]]) -> R:
+    def run(self, work: Callable[[], Awaitable[R]], limit_s: float = math.inf) -> R:
         """Run ``work`` on the loop and wait for the result. Raises the exception of ``work``, the
         exception that ended the loop, or :class:`LoopEndedError` if the loop is closed or this
         process is a fork. Raises ``RuntimeError`` if called from the loop's own thread.
-        Interrupting the wait cancels the work."""
+        Interrupting the wait cancels the work, and so does :class:`LoopStuckError` after
+        ``limit_s`` seconds."""
         self.check()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
@@ -161,8 +166,11 @@ class LoopThread(Generic[T_co]):
                     self._loop.call_soon_threadsafe(begin)
                 wait_s = SIGNAL_S
                 while not call.done():
+                    if limit_s <= 0:
+                        raise LoopStuckError
                     with suppress(TimeoutError):
-                        call.exception(wait_s)
+                        call.exception(min(wait_s, limit_s))
+                    limit_s -= wait_s
                     wait_s = LONG_WAIT_S
             except BaseException as interrupt:
                 with suppress(RuntimeError, TimeoutError):

@@ -1,0 +1,182 @@
+"""One connection of a ``TcpNetwork``.
+
+Inside TLS, each *frame* is a length of 4 bytes, big endian, and that many bytes. The first frame in
+each direction is the greeting: "TxNet", the version (1), and the ids of its sender and of the voter
+that it is meant for (0: whichever has dialled), with 2 bytes each. All others are messages.
+
+TLS runs on memory buffers here, because the event loops' own TLS takes several times as long for
+a small message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, cast
+
+from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.runtime.aio.forks import keep_socket_from_children
+from trex_paxos.runtime.net.keepalive import keep_alive
+
+GREETING_S: Final = 5.0
+"""A connection that has not proved its key and greeted by then is closed."""
+GONE_S: Final = 10.0
+"""A connection is closed if the other machine acknowledges nothing for this long."""
+BUFFERED_BYTES_MAX: Final = 2 << 20
+"""Above this many unsent bytes, further messages wait."""
+_GREETING: Final = struct.Struct(">6sHH")
+_MAGIC: Final = b"TxNet\x01"
+_RECORD_BYTES: Final = 16 << 10
+
+
+class Frames:
+    """Cuts a stream of bytes into frames."""
+
+    def __init__(self) -> None:
+        self._held = bytearray()
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """The frames that ``data`` completes. Raises ``ConnectionError`` if one is too long."""
+        held = self._held
+        if not held and len(data) == 4 + int.from_bytes(data[:4]):  # most reads
+            return [data[4:]]
+        held += data
+        frames = []
+        while len(held) >= 4:
+            end = 4 + int.from_bytes(held[:4])
+            if end > 4 + MESSAGE_BYTES_MAX:
+                raise ConnectionError("it has sent a message that is too long")
+            if len(held) < end:
+                break
+            frames.append(bytes(held[4:end]))
+            del held[:end]
+        return frames
+
+
+class Connection(asyncio.Protocol):
+    """A connection of the voter ``me``: to ``peer``, or from any voter if ``peer`` is 0.
+
+    ``on_change`` is called when the connection is made, when it is ready, and when it has ended.
+    """
+
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        me: int,
+        peer: int,
+        on_change: Callable[[Connection], None],
+        on_message: Callable[[Connection, bytes], None],
+    ) -> None:
+        self.peer = peer
+        self.is_dialled: Final = peer != 0
+        self.is_ready = self.is_writable = False
+        self.why_closed = ""
+        self.changed: Final = asyncio.Event()
+        """Set whenever the connection becomes writable, or ends."""
+        self._me = me
+        self._on_change = on_change
+        self._on_message = on_message
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=not peer)
+        self._is_encrypted = False
+        self._frames = Frames()
+
+    def send(self, data: bytes) -> None:
+        """Send one frame."""
+        self._tls.write(len(data).to_bytes(4) + data)
+        self._transport.write(self._outgoing.read())
+
+    def close(self, why: str) -> None:
+        """End the connection at once."""
+        if not self.why_closed:
+            self.why_closed, self.is_ready, self.is_writable = why, False, False
+            self._timer.cancel()
+            self._transport.abort()
+            self.changed.set()
+            self._on_change(self)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Begin the handshake."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(BUFFERED_BYTES_MAX)
+        keep_alive(transport, GONE_S)
+        keep_socket_from_children(transport.get_extra_info("socket"))
+        why = (
+            f"it has not answered within {GREETING_S:g} s. Check the address, and the voter's load"
+        )
+        self._timer = asyncio.get_running_loop().call_later(GREETING_S, self.close, why)
+        self._on_change(self)
+        self.data_received(b"")
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Note the end."""
+        why = str(exc or "it has closed the connection")
+        self.close(why if self.is_ready else f"{why}. Check the address and the keys")
+
+    def eof_received(self) -> None:
+        """Note the end now, since a transport that is closing takes no more data."""
+        self.connection_lost(None)
+
+    def pause_writing(self) -> None:
+        """Let messages wait."""
+        self.is_writable = False
+
+    def resume_writing(self) -> None:
+        """Let messages go on."""
+        self.is_writable = self.is_ready
+        self.changed.set()
+
+    def data_received(self, data: bytes) -> None:
+        """Decrypt, and pass on the messages."""
+        incoming = self._incoming
+        incoming.write(data)
+        try:
+            if not (self._is_encrypted or self.why_closed):
+                self._shake_hands()
+            while incoming.pending and not self.why_closed:
+                plain = self._tls.read(_RECORD_BYTES)
+                if not plain:
+                    self.connection_lost(None)
+                for frame in self._frames.feed(plain):
+                    if self.is_ready:
+                        self._on_message(self, frame)
+                    elif not self.why_closed:
+                        self._greet(frame)
+        except ssl.SSLWantReadError:
+            pass
+        except OSError as error:
+            self.close(_cause(error))
+
+    def _shake_hands(self) -> None:
+        try:
+            self._tls.do_handshake()
+        finally:  # also an alert, which tells the other end why
+            self._transport.write(self._outgoing.read())
+        self._is_encrypted = True
+        self.send(_GREETING.pack(_MAGIC, self._me, self.peer))
+
+    def _greet(self, frame: bytes) -> None:
+        magic = sender = receiver = None
+        with suppress(struct.error):
+            magic, sender, receiver = _GREETING.unpack_from(frame)
+        if magic != _MAGIC or not sender:
+            raise ConnectionError("its version of the protocol is unknown. Upgrade this voter")
+        if self.peer not in (0, sender) or receiver not in (0, self._me) or sender == self._me:
+            raise ConnectionError(f"voter {sender} has this address. Correct the addresses")
+        self.peer, self.is_ready, self.is_writable = sender, True, True
+        self._timer.cancel()
+        self.changed.set()
+        self._on_change(self)
+
+
+def _cause(error: OSError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return "it has another key, or is no voter. Give all voters the same key"
+    if not isinstance(error, ssl.SSLError):
+        return str(error)
+    if "UNKNOWN_CA" in str(error.reason):
+        return "it does not know this voter's first key. Add a key everywhere before it goes first"
+    return f"it does not speak the voters' TLS ({error.reason}). Check the address"

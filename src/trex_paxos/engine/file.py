@@ -1,0 +1,147 @@
+"""An engine's storage in an append-only file (``file_format``)."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import weakref
+from collections.abc import Sequence
+from contextlib import ExitStack
+from itertools import chain
+from pathlib import Path
+from typing import Final, Self
+
+from trex_paxos.core.engine.records import REPLACE_IT
+from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.engine import file_format
+from trex_paxos.engine.lock_file import LockFile, advice_for, shortened
+from trex_paxos.runtime.durable import write_whole
+from trex_paxos.runtime.portable import sync_data
+
+GROWTH_BYTES: Final = 1 << 20
+"""The file grows by this many zeros at a time. A write over them changes no metadata of the file
+system, which makes its sync much quicker."""
+_PAGE: Final = bytes(4096)
+"""Zeros are written by the page. After a larger write, each sync writes more than it needs to."""
+_NO_ZERO_BYTE: Final = 0x0101_0101_0101_0101
+
+
+class FileStorage:
+    """An :class:`EngineStorage` in the file ``path``, with one sync for each append.
+
+    The storage is locked until :meth:`close`, or the end of a ``with`` block, by the file
+    ``PATH-lock``. Every method raises :class:`EngineStorageError` if the file is in use, damaged or
+    not writable. Open the storage in the process that uses it: it refuses to work after a fork.
+    """
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        self._path = Path(path).resolve()
+        self._id = self._writes = self._end = self._size = 0
+        self._descriptor: int | None = None
+        """The file, once this object has written it whole. What was there before may be torn, or
+        readable but not durable."""
+        self._opened = ExitStack()
+        try:
+            self._lock = LockFile(self._path)
+        except OSError as error:
+            raise self._refusal(error) from error
+        stack = ExitStack()
+        stack.callback(self._lock.close)
+        stack.push(self._opened)
+        self._close = weakref.finalize(self, stack.close)
+        self._close.atexit = False  # an engine in another thread may still write
+
+    def load(self) -> list[bytes]:
+        """Return all records, in order. The rest of a write that a crash has torn is left out."""
+        self._check_open()
+        try:
+            data = self._path.read_bytes() if self._path.exists() else b""
+            if not data:
+                self._id, self._writes = secrets.randbits(63) | _NO_ZERO_BYTE, 0
+                return []
+            content = file_format.read(data)
+            lost = self._lock.lost_writes(content.storage_id, content.writes)
+        except OSError as error:
+            raise self._refusal(error) from error
+        except ValueError as error:
+            raise EngineStorageError(f"Cannot use {self._path}. {error}. {REPLACE_IT}") from None
+        if content.damage or lost:
+            why = content.damage or f"lacks its last {lost:,} writes. It was damaged or restored"
+            raise shortened(f"{self._path} {why}", content.records)
+        self._id, self._writes = content.storage_id, content.writes
+        return content.records
+
+    def append(self, records: Sequence[bytes]) -> None:
+        """Add ``records`` at the end, and sync."""
+        self._check_open()
+        descriptor = self._descriptor
+        if descriptor is None:
+            self.replace([*self.load(), *records])
+            return
+        data = file_format.entry(self._id, records)
+        try:
+            if self._end + len(data) + file_format.ENTRY_HEAD_BYTES > self._size:
+                self._grow(descriptor, self._end + len(data) + GROWTH_BYTES)
+            _write(descriptor, data, self._end)
+            sync_data(descriptor)
+            is_deleted = not os.fstat(descriptor).st_nlink
+        except OSError as error:
+            self.close()  # after a failed sync, a later one proves nothing
+            raise self._refusal(error) from error
+        if is_deleted:  # no later start would find the records
+            raise EngineStorageError(f"{self._path} was deleted while in use. {REPLACE_IT}")
+        self._end += len(data)
+        self._count_write()
+
+    def replace(self, records: Sequence[bytes]) -> None:
+        """Replace all records by renaming a new file, and sync."""
+        self._check_open()
+        if not self._id:
+            self.load()  # never write over damage, or over a file of something else
+        pieces = chain(file_format.new_file(self._id, self._writes + 1, records), [_PAGE])
+        try:
+            self._size = write_whole(self._path, pieces, only_writer=True)
+            self._opened.close()
+            self._descriptor = os.open(self._path, os.O_WRONLY)
+        except OSError as error:
+            self.close()
+            raise self._refusal(error) from error
+        self._opened.callback(os.close, self._descriptor)
+        self._end = self._size - len(_PAGE)
+        self._count_write()
+
+    def close(self) -> None:
+        """Close and unlock the file."""
+        self._close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _grow(self, descriptor: int, size: int) -> None:
+        while self._size < size:
+            page = _PAGE[self._size % len(_PAGE) :]
+            _write(descriptor, page, self._size)
+            self._size += len(page)
+        sync_data(descriptor)
+
+    def _count_write(self) -> None:
+        self._writes += 1
+        self._lock.note(self._id, self._writes)
+
+    def _check_open(self) -> None:
+        self._lock.check_process()
+        if not self._close.alive:
+            raise EngineStorageError(
+                f"{self._path} is closed, or a write has failed. Open it again"
+            )
+
+    def _refusal(self, error: OSError) -> EngineStorageError:
+        return EngineStorageError(f"Cannot use {self._path}: {error}. {advice_for(error)}")
+
+
+def _write(descriptor: int, data: bytes, at: int) -> None:
+    while (written := os.pwrite(descriptor, data, at)) < len(data):
+        data, at = data[written:], at + written  # the next call raises the reason

@@ -1,0 +1,83 @@
+"""The lock file beside a shipped storage, and the errors that such storages share.
+
+The file also has a copy of the storage's id and of its number of writes, made after each sync. A
+storage with that id and fewer writes has lost its end, or was restored from a backup. The copy is
+not synced: after a power failure it may be old, which only makes the check weaker.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.core.engine.records import REPLACE_IT
+from trex_paxos.core.engine.values import EngineStorageError
+from trex_paxos.engine.storage import ShortenedError
+from trex_paxos.runtime.aio.forks import keep_from_children, why_not_here
+
+IN_USE: Final = "A storage serves one engine at a time. Stop the other one, or close its storage"
+FULL: Final = "The disk is probably full. Free some space, and start again"
+_COPY: Final = struct.Struct(">qQ")
+
+
+class LockFile:
+    """Locks the storage at ``path`` for this process. Raises ``OSError``."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._process = os.getpid()
+        self._descriptor = os.open(f"{path}-lock", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            self.close()
+            raise
+        keep_from_children(self._descriptor)
+
+    def close(self) -> None:
+        """Unlock the storage."""
+        os.close(self._descriptor)
+
+    def check_process(self) -> None:
+        """Raise :class:`EngineStorageError` in a forked process, where two engines would write."""
+        if why := why_not_here("storage", self._process):
+            raise EngineStorageError(f"{why} A storage serves one engine at a time")
+
+    def note(self, storage_id: int, writes: int) -> None:
+        """Record that the storage has synced so many writes."""
+        copy = _COPY.pack(storage_id, writes)
+        with suppress(OSError):  # an old copy is only a weaker check
+            os.pwrite(self._descriptor, copy + zlib.crc32(copy).to_bytes(4), 0)
+
+    def lost_writes(self, storage_id: int, writes: int) -> int:
+        """How many more than ``writes`` the storage is known to have had."""
+        data = os.pread(self._descriptor, _COPY.size + 4, 0)
+        copy, checksum = data[: _COPY.size], data[_COPY.size :]
+        if checksum != zlib.crc32(copy).to_bytes(4):
+            return 0
+        noted_id, noted_writes = _COPY.unpack(copy)
+        return max(0, noted_writes - writes) if noted_id == storage_id else 0
+
+
+def shortened(why: str, records: list[bytes]) -> ShortenedError:
+    """The error for a storage of which only ``records`` are left."""
+    error = ShortenedError(f"{why}. {REPLACE_IT}")
+    error.records = records
+    return error
+
+
+def advice_for(error: Exception) -> str:
+    """What to do about an error of the operating system."""
+    if isinstance(error, BlockingIOError):
+        return IN_USE
+    if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT):
+        return FULL
+    if getattr(error, "errno", None) == errno.EIO:
+        return "The disk has failed. Check it, and start again"
+    return "The storage must be open, and its folder must exist and be writable"

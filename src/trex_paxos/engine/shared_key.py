@@ -1,0 +1,68 @@
+"""TLS 1.3 from a shared key. Each key gives one self-signed certificate, the same at all voters,
+and both ends of a connection must prove that they have its private key."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import ssl
+import tempfile
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.x509.oid import NameOID
+
+KEY_BYTES_MIN: Final = 32
+"""Whoever connects sees the public key, and could try to guess a short key at leisure."""
+
+
+def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """The contexts for dialling and for accepting. They use the first key, and trust all."""
+    if not keys:
+        raise ValueError("Give at least one key")
+    derived = [_derived(key) for key in keys]
+    private, certificate = derived[0]
+    password = secrets.token_hex().encode()  # ssl reads only files, so the file is encrypted
+    pem = private.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(password),
+    )
+    client, server = map(ssl.SSLContext, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(pem + certificate.encode())
+        for context in (client, server):
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_cert_chain(file.name, password=password)
+            context.load_verify_locations(cadata="".join(each for _, each in derived))
+    server.num_tickets = 0
+    return client, server
+
+
+def _derived(key: object) -> tuple[Ed25519PrivateKey, str]:
+    """The private key and the certificate of ``key``."""
+    data = key.strip().encode() if isinstance(key, str) else key
+    if not isinstance(data, bytes):
+        raise TypeError(f"A key must be str or bytes, not {type(key).__name__}")
+    if len(data) < KEY_BYTES_MIN:
+        raise ValueError(
+            f"A key needs at least {KEY_BYTES_MIN} random characters, and this one has "
+            f"{len(data)}. Make one with secrets.token_hex()"
+        )
+    seed = hashlib.blake2b(data, digest_size=32, person=b"trex engine tls").digest()
+    private = Ed25519PrivateKey.from_private_bytes(seed)
+    public = private.public_key()
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, public.public_bytes_raw().hex())])
+    certificate = (
+        x509.CertificateBuilder(name, name, public, serial_number=1)
+        .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))  # no clock can lock a voter out
+        .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
+        .sign(private, None)
+    )
+    return private, certificate.public_bytes(serialization.Encoding.PEM).decode()

@@ -1,0 +1,210 @@
+"""A network between engines over TCP, with TLS from a shared key.
+
+Two voters use one connection for both directions, so TCP's acknowledgements travel with the
+replies. A voter dials when it has something to send and no connection. If there are two, the voter
+with the lower id uses the newer one, and the other voter follows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, Self
+
+from trex_paxos.core.addresses import kept, split_port, with_port
+from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.core.engine.records import voter_ids
+from trex_paxos.engine.connection import GREETING_S, Connection
+from trex_paxos.engine.network import Mailbox, OwnPort
+from trex_paxos.engine.shared_key import contexts
+from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
+from trex_paxos.runtime.net.resolver import address_to_bind, resolved
+from trex_paxos.runtime.net.sockets import server_socket
+
+UNPROVED_MAX: Final = 64
+"""Maximum number of accepted connections that have not proved their key. The oldest gives way."""
+ACCEPT_S: Final = 0.005
+"""The pause after each accepted connection, which bounds the time that handshakes take."""
+REDIAL_S_MIN: Final = 0.05
+REDIAL_S_MAX: Final = 1.0
+
+_Address = tuple[str, int]
+
+
+def _address(text: object) -> _Address:
+    found = split_port(text.strip()) if isinstance(text, str) else None
+    if found is None or "/" in found[0]:
+        raise ValueError(f'An address is "HOST:PORT" or "[IPv6]:PORT", not {text!r}')
+    return kept(found[0]), found[1]
+
+
+class _Acceptor(Acceptor):
+    async def pause(self) -> None:
+        await asyncio.sleep(ACCEPT_S)
+
+
+class TcpNetwork(OwnPort):
+    """The :class:`EngineNetwork` of ``voter``. ``addresses`` has each voter's ``"HOST:PORT"``, and
+    the voter listens at its own, or at ``listen``. :func:`open_engine` opens and closes the port,
+    and raises ``OSError`` if it is taken. Without that, use the network in an ``async with`` block.
+
+    All traffic is TLS 1.3. ``key`` is a secret of at least 32 random characters, with which anyone
+    can act as any voter. Of a list of keys, the first is used and all are accepted.
+    """
+
+    def __init__(
+        self,
+        voter: int,
+        addresses: Mapping[int, str],
+        key: str | bytes | Sequence[str | bytes],
+        *,
+        listen: str | None = None,
+    ) -> None:
+        self.voter = voter_ids([voter])[0]
+        """This voter's id. :func:`open_engine` refuses the storage of another."""
+        self._addresses: dict[int, _Address] = {}
+        for each, address in addresses.items():
+            self.set_address(each, address)
+        if listen is None and voter not in addresses:
+            raise ValueError(f"The addresses lack that of voter {voter} itself")
+        self._listen = self._addresses[voter] if listen is None else _address(listen)
+        self._client, self._server = contexts([key] if isinstance(key, str | bytes) else key)
+        self._acceptor: Acceptor | None = None
+        self._connections: dict[Connection, None] = {}
+        """The oldest first."""
+        self._links: dict[int, Connection] = {}
+        """The connection that each voter's messages take."""
+        self._failures: dict[int, tuple[str, float, float]] = {}
+        """By voter: why dialling has failed, the pause after that, and the pause's end."""
+        self._entered = 0
+
+    def set_address(self, voter: int, address: str) -> None:
+        """Add or change a voter's address, from any thread. The next connection uses it."""
+        self._addresses[voter_ids([voter])[0]] = _address(address)
+
+    async def __aenter__(self) -> Self:
+        if not self._entered:
+            host, port = self._listen
+            try:
+                listening = server_socket(address_to_bind(await resolved(host)), port, 1024)
+            except OSError as error:
+                raise OSError(
+                    error.errno,
+                    f"Voter {self.voter} cannot listen at {with_port(host, port)}: "
+                    f"{error.strerror or error}. The address must be this machine's, and no other "
+                    "program may use the port",
+                ) from None
+            self._mailbox = Mailbox()
+            self._deliver: Callable[[bytes], None] = self._mailbox.put
+            self._acceptor = _Acceptor(listening, partial(self._connection, 0))
+        self._entered += 1
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._entered -= 1
+        if not self._entered and self._acceptor is not None:
+            acceptor, self._acceptor = self._acceptor, None
+            for connection in list(self._connections):
+                connection.close("the network is closed")
+            await acceptor.aclose()
+
+    def deliver_to(self, deliver: Callable[[bytes], None]) -> None:
+        """From now on, pass messages to ``deliver``, and not to :meth:`receive`."""
+        self._deliver = deliver
+
+    async def receive(self) -> bytes:
+        """Wait for the next message from any voter."""
+        self._check_open()
+        return await self._mailbox.get()
+
+    def send_now(self, voter: int, data: bytes) -> bool:
+        """Send a message if that needs no wait, and else return False."""
+        if len(data) > MESSAGE_BYTES_MAX:
+            raise ValueError(f"A message has at most {MESSAGE_BYTES_MAX:,} bytes")
+        link = self._links.get(voter)
+        if link is None or not link.is_writable:
+            return False
+        link.send(data)
+        return True
+
+    async def send(self, voter: int, data: bytes) -> None:
+        """Send a message. Raises ``ConnectionError``, with the cause, if that fails."""
+        self._check_open()
+        if voter not in self._links:
+            await self._dial(voter)
+        while not self.send_now(voter, data):
+            if (link := self._links.get(voter)) is None:
+                raise ConnectionError(f"The connection to voter {voter} has ended")
+            link.changed.clear()
+            await link.changed.wait()
+
+    def _check_open(self) -> None:
+        if self._acceptor is None:
+            raise RuntimeError("The network is not open. Use it in open_engine, or `async with`")
+
+    async def _dial(self, voter: int) -> None:
+        if voter not in self._addresses:
+            raise ConnectionError(f"The address of voter {voter} is unknown. Call set_address")
+        now_s = asyncio.get_running_loop().time
+        why, pause_s, until_s = self._failures.get(voter, ("", 0.0, -math.inf))
+        if now_s() >= until_s:
+            host, port = self._addresses[voter]
+            if not (cause := await self._connect(voter, host, port)) or voter in self._links:
+                return
+            why = f"Voter {voter} is not reached at {with_port(host, port)}: {cause}"
+            pause_s = min(max(2 * pause_s, REDIAL_S_MIN), REDIAL_S_MAX)
+            self._failures[voter] = why, pause_s, now_s() + pause_s
+        raise ConnectionError(why)
+
+    async def _connect(self, voter: int, host: str, port: int) -> str:
+        """Make a connection. Returns why that has failed, or ""."""
+
+        async def connect(address: str) -> Connection:
+            loop, factory = asyncio.get_running_loop(), partial(self._connection, voter)
+            return (await loop.create_connection(factory, address, port))[1]
+
+        try:
+            async with asyncio.timeout(GREETING_S):
+                connection = await connect_to_any(host, connect, lambda each: each.close("unused"))
+        except ConnectionRefusedError:
+            return "nothing listens there. Start that voter, or correct the address"
+        except TimeoutError:
+            return str(unknown_name(host) or "nothing answers. Check the address and the firewall")
+        except OSError as error:
+            return str(error)
+        await connection.changed.wait()
+        return connection.why_closed
+
+    def _connection(self, peer: int) -> Connection:
+        context = self._client if peer else self._server
+        return Connection(context, self.voter, peer, self._on_change, self._on_message)
+
+    def _on_message(self, connection: Connection, data: bytes) -> None:
+        if connection.peer < self.voter:
+            self._links[connection.peer] = connection
+        self._deliver(data)
+
+    def _on_change(self, connection: Connection) -> None:
+        peer, connections = connection.peer, self._connections
+        others = [it for it in connections if it.peer == peer and it is not connection]
+        if connection.why_closed:
+            connections.pop(connection, None)
+            if self._links.get(peer) is connection:
+                del self._links[peer]
+                if other := next((it for it in others if it.is_ready), None):
+                    self._links[peer] = other
+        elif connection.is_ready:
+            self._links[peer] = connection
+            self._failures.pop(peer, None)
+            for other in others:
+                if other.is_dialled == connection.is_dialled:
+                    other.close("a newer connection has replaced it")
+        elif self._acceptor is None:
+            connection.close("the network is closed")
+        else:
+            connections[connection] = None
+            if not peer and len(others) >= UNPROVED_MAX:
+                others[0].close("too many connections have not proved their key")
