@@ -327,8 +327,8 @@ MUTANTS = (
         "generator-snapshot-is-read-later",
         "a snapshot is of the moment of its capture",
         "trex_core/replica.py",
-        "if isinstance(chunks, Iterator | list):",
-        "if isinstance(chunks, list):",
+        "isinstance(chunks, Iterator | list |",
+        "isinstance(chunks, list |",
         "core/test_replica.py::test_a_snapshot_that_is_an_iterator_does_not_see_later_commands",
     ),
     one(

@@ -50,8 +50,8 @@ MUTANTS = (
         "engine-seeds-install-not-stored",
         "P2: another voter's snapshot replaces the records",
         ENGINE + "store.py",
-        "chain)\n        self._draft = None\n        self._must_replace = True",
-        "chain)\n        self._draft = None",
+        "snapshot)\n        self._draft = None\n        self._must_replace = True",
+        "snapshot)\n        self._draft = None",
         SEEDS,
     ),
     one(
@@ -74,8 +74,8 @@ MUTANTS = (
         "engine-seeds-session-of-earlier-start",
         "P3: a start uses only its own session",
         ENGINE + "commands.py",
-        "each.owner == self._owner",
-        "each.owner[:-8] == self._owner[:-8]",
+        "if owner == self._me]",
+        "if owner[:2] == self._me[:2]]",
         SEEDS,
     ),
     one(

@@ -327,8 +327,8 @@ MUTANTS = (
         "no-gap-after-a-backup",
         "a restored cluster leaves a gap for the slots that followed the backup",
         SEED,
-        "(self.last_slot + LIFE_SLOTS // 2) //",
-        "self.last_slot //",
+        "(last_slot + LIFE_SLOTS // 2) //",
+        "last_slot //",
         "core/test_seed.py::test_a_new_life_begins_above_every_slot_that_was_known",
     ),
     one(
