@@ -7,6 +7,7 @@ import argparse
 import asyncio
 import json
 import os
+from pathlib import Path
 from uuid import UUID
 
 import httpx
@@ -26,6 +27,7 @@ from trex_paxos.engine import (
     TrexError,
     format_storage,
     open_engine,
+    salvage,
 )
 
 URLS = dict(enumerate(map(httpx.URL, os.environ["KV_URLS"].split()), start=1))
@@ -102,6 +104,9 @@ def application(voter: EngineVoter, network: HttpNetwork) -> Starlette:
     async def leader(_request: Request) -> Response:
         return JSONResponse(voter.leader, 200 if voter.leader else 503)
 
+    async def backup(_request: Request) -> Response:
+        return Response(await voter.save_state())
+
     async def add_voter(request: Request) -> Response:
         if request.path_params["id"] not in URLS:
             return Response("This voter is not in KV_URLS", 404)
@@ -115,36 +120,46 @@ def application(voter: EngineVoter, network: HttpNetwork) -> Starlette:
         Route("/keys/{key}", put, methods=["PUT"]),
         Route("/keys/{key}", get),
         Route("/leader", leader),
+        Route("/backup", backup),
         Route("/voters/{id:int}", add_voter, methods=["PUT"]),
         Route("/paxos", network.on_post, methods=["POST"]),
     ]
     return Starlette(routes=routes, exception_handlers={TrexError: on_error})
 
 
-async def serve(storage: SqliteStorage, url: httpx.URL) -> None:
+async def serve(storage: SqliteStorage, me: int) -> None:
     async with httpx.AsyncClient(trust_env=False) as client:
         network = HttpNetwork(client)
-        async with open_engine(KeyValues(), storage, network) as voter:
+        async with open_engine(KeyValues(), storage, network, voter=me) as voter:
             app = application(voter, network)
-            config = uvicorn.Config(app, url.host, url.port, log_level="warning")
+            config = uvicorn.Config(app, URLS[me].host, URLS[me].port, log_level="warning")
             await uvicorn.Server(config).serve()
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("action", choices=["format", "serve"])
+    parser.add_argument("action", choices=["format", "serve", "salvage"])
     parser.add_argument("id", type=int, choices=URLS)
     parser.add_argument("--joining", action="store_true", help="format for a cluster that exists")
+    parser.add_argument("--state", type=Path, help="the file that salvage writes, and format reads")
     options = parser.parse_args()
+    if options.action == "salvage" and options.state is None:
+        parser.error("salvage needs --state")
 
     with SqliteStorage(f"voter-{options.id}.db") as storage:
         if options.action == "format":
-            cluster_id = UUID(os.environ["KV_CLUSTER"])
             format_storage(
-                storage, cluster_id, voter=options.id, voters=list(URLS), joining=options.joining
+                storage,
+                UUID(os.environ["KV_CLUSTER"]),
+                voter=options.id,
+                voters=list(URLS),
+                joining=options.joining,
+                state=options.state and options.state.read_bytes(),
             )
+        elif options.action == "salvage":
+            options.state.write_bytes(salvage(KeyValues(), storage))
         else:
-            asyncio.run(serve(storage, URLS[options.id]))
+            asyncio.run(serve(storage, options.id))
 
 
 if __name__ == "__main__":

@@ -36,8 +36,8 @@ class Tape:
         self.data = bytes(data)
 
 
-def opened(to, data):
-    header, _, messages = open_envelope(data, Identity(CLUSTER.bytes, to))
+def opened(to, data, cluster=CLUSTER):
+    header, _, messages = open_envelope(data, Identity(cluster.bytes, to))
     return header, messages
 
 
@@ -51,7 +51,8 @@ class Group:
     """All work is done at once, but for the disks in ``slow`` and the messages that ``hold`` names.
     The engines in ``paused`` get neither ticks nor messages."""
 
-    def __init__(self, count=3, machine=Tape):
+    def __init__(self, count=3, machine=Tape, cluster=CLUSTER):
+        self.cluster = cluster
         self.founders = tuple(range(1, count + 1))
         self.machine = machine
         self.engines, self.machines, self.disks = {}, {}, {}
@@ -70,7 +71,7 @@ class Group:
 
     def format(self, voter, voters=(), *, joining=False):
         self.incarnation += 1  # not drawn, because it seeds the elections
-        me = Identity(CLUSTER.bytes, voter, self.incarnation)
+        me = Identity(self.cluster.bytes, voter, self.incarnation)
         self.disks[voter] = formatted(me, voters or self.founders, is_joining=joining)
         self.start(voter)
 
@@ -111,7 +112,7 @@ class Group:
 
     def _send(self, voter, to, data):
         self.wire.append((to, data))
-        _, messages = opened(to, data)
+        _, messages = opened(to, data, self.cluster)
         for message in messages:
             self.sent[type(message)].append((voter, to, message))
         if self._to in (None, to) and any(isinstance(each, self._kinds) for each in messages):
