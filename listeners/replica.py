@@ -216,7 +216,13 @@ class ListenerReplica:
         a quiet stream.
         """
         self.catching_up: Final = CatchingUp(
-            self.network, self._learning, self.machine_check, workers, self._may_skip, self.now_ms
+            self.network,
+            self._learning,
+            self.machine_check,
+            workers,
+            self._may_skip,
+            self.now_ms,
+            lambda: self._replica.genesis,
         )
         self._slots = SlotWaiters()
         self.barrier: Final = ReadBarrier(self.network.conversation, self._reach, self.counters)

@@ -36,6 +36,7 @@ from trex_paxos.core.wire.messages import (
     VOTER_ID_MAX,
     AskOther,
     CatchupEntries,
+    Genesis,
     SnapshotOffer,
 )
 from trex_paxos.listeners.changes import difference
@@ -99,7 +100,8 @@ def jump_to(
 
 class CatchingUp:
     """Asks for slots and confirmations, and knows why that fails. ``may_skip`` returns True if a
-    snapshot may replace slots that could be fetched."""
+    snapshot may replace slots that could be fetched. ``genesis`` returns the replica's first
+    slot, if it has that."""
 
     def __init__(
         self,
@@ -109,6 +111,7 @@ class CatchingUp:
         workers: Workers,
         may_skip: Callable[[], bool],
         now_ms: Callable[[], int],
+        genesis: Callable[[], Genesis | None],
     ) -> None:
         self.detours: Final = Detours(network)
         self.arrived: Final[deque[LearnerEvent | Jump]] = deque()
@@ -120,6 +123,7 @@ class CatchingUp:
         self._workers = workers
         self._may_skip = may_skip
         self._now_ms = now_ms
+        self._genesis = genesis
         self._answered_without_age = asyncio.Event()
         self._wanted: CatchupFrom | None = None
         self._wanted_event = asyncio.Event()
@@ -203,10 +207,12 @@ class CatchingUp:
         self, helper: int, offer: SnapshotOffer, data: bytes, *, skips: bool
     ) -> Jump:
         """Decode a snapshot in a thread, so that the main loop only has to swap the state. Raises
-        :class:`SnapshotError` if ``data`` is damaged or does not match ``offer``."""
+        :class:`SnapshotError` if ``data`` is damaged, does not match ``offer``, or is of another
+        history."""
         snapshot, machine = await self._workers.run(decode_snapshot, data), self._machine
         if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
             raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")
+        snapshot.require_history(self._genesis())
         decode = partial(jump_to, helper=helper, skips=skips)
         jump = await self._workers.run(decode, snapshot, machine.current().state, machine.followed)
         if machine.service is not None:

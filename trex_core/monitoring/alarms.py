@@ -128,7 +128,7 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
         return (
             "This is harmless if `snapshot` can give different bytes for equal states, as pickle "
             "and sets do: make it write one form. Otherwise the states differ, because `apply` is "
-            f"not deterministic. {_PAGE}"
+            f"not deterministic, or because the voters' machines began with different data. {_PAGE}"
         )
     causes = "Likely causes are damaged memory or a defect in TRex."
     if machine != METADATA:

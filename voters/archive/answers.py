@@ -196,7 +196,10 @@ class Archive:
             return CatchupEntries(first, tip_chain, (), tip, tip), cursor
         far_behind = not request.past and tip_slot - first >= self._far_behind_slots
         if request.state or far_behind:
-            offer = await self._offer(max(first, tip_slot - self._far_behind_slots))
+            # A new disk takes even an old snapshot: the log lacks what a machine began with.
+            is_new = request.state and first == 1
+            near_tip = max(first, tip_slot - self._far_behind_slots)
+            offer = await self._offer(first if is_new else near_tip)
             if offer is not None:
                 return offer, None
         if cursor is None or cursor.next_slot != first:

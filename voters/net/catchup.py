@@ -18,13 +18,14 @@ from trex_paxos.core.access import Holder, why_not_voter
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.paxos.state import CatchupFailed, Event, Learn
-from trex_paxos.core.snapshot import Snapshot, SnapshotError
+from trex_paxos.core.snapshot import OtherHistoryError, Snapshot, SnapshotError
 from trex_paxos.core.wire.frames import FrameError, Identity, decode_catchup
 from trex_paxos.core.wire.messages import (
     AskOther,
     CatchupEntries,
     CatchupMessage,
     CatchupRequest,
+    Genesis,
     SnapshotChunk,
     SnapshotOffer,
     SnapshotRequest,
@@ -50,7 +51,7 @@ async def _ask(link: CatchupLink, request: CatchupMessage) -> CatchupMessage:
 
 class VoterCatchup:
     """Runs the catch-up requests of ``paxos``, and passes the results to ``learn`` and
-    ``install``."""
+    ``install``. ``genesis`` returns the voter's first slot, if it has that."""
 
     def __init__(
         self,
@@ -60,6 +61,7 @@ class VoterCatchup:
         snapshots: Snapshots,
         learn: Callable[[Event], None],
         install: Callable[[Snapshot], None],
+        genesis: Callable[[], Genesis | None] = lambda: None,
     ) -> None:
         self._seats = seats
         self._identity = identity
@@ -67,6 +69,9 @@ class VoterCatchup:
         self._snapshots = snapshots
         self._learn = learn
         self._install = install
+        self._genesis = genesis
+        self._refused: tuple[bytes, str] | None = None
+        """The hash chain of the last snapshot of another history, and why it was refused."""
         self._wanted: tuple[int, int] | None = None
         self._asked = asyncio.Event()
         self._link: CatchupLink | None = None
@@ -206,6 +211,8 @@ class VoterCatchup:
         the snapshot once the file is verified and durable. Raises ``SnapshotError`` if the archive
         no longer has the snapshot, or sends other data than offered.
         """
+        if self._refused is not None and self._refused[0] == offer.chain:
+            raise OtherHistoryError(self._refused[1])  # without another download
         download = self._download
         if download is None or download.offer != offer:
             if download is not None:
@@ -230,4 +237,8 @@ class VoterCatchup:
                 self._download = None
                 raise
         self._download = None
-        return await call_in_pool(download.finish)
+        try:
+            return await call_in_pool(download.finish, self._genesis())
+        except OtherHistoryError as error:
+            self._refused = offer.chain, str(error)
+            raise

@@ -219,7 +219,13 @@ class Voter(OwnClients):
         self._ports = AsyncExitStack()
         """Closes the ports that :meth:`bind` has opened, even if binding a later port failed."""
         self._catchup = VoterCatchup(
-            self._seats, self.identity, credentials, snapshots, self.inject, self.install
+            self._seats,
+            self.identity,
+            credentials,
+            snapshots,
+            self.inject,
+            self.install,
+            lambda: self.state.genesis,
         )
         self._transport = self._make_transport()
         self._gate = VoteGate(config, state, self._transport.is_sending)

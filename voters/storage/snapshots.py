@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, decode_snapshot
-from trex_paxos.core.wire.messages import SnapshotOffer
+from trex_paxos.core.wire.messages import Genesis, SnapshotOffer
 from trex_paxos.runtime.durable import DRAFT_SUFFIX
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 
@@ -171,9 +171,10 @@ class Download:
         self._writing.add(data)
         self._digest.update(data)
 
-    def finish(self) -> Snapshot:
+    def finish(self, genesis: Genesis | None = None) -> Snapshot:
         """Verify the download, make the file durable under the final name, and return the snapshot.
-        If the download does not match the offer, delete the file and raise :class:`SnapshotError`.
+        If the download does not match the offer, or the voter's ``genesis``, delete the file and
+        raise :class:`SnapshotError`.
         """
         try:
             if self._digest.digest() != self.offer.digest:
@@ -181,6 +182,7 @@ class Download:
             snapshot = decode_snapshot(self._disk.read(self._path))
             if (snapshot.slot, snapshot.chain) != (self.offer.slot, self.offer.chain):
                 raise SnapshotError("it is of another slot or chain than was offered")
+            snapshot.require_history(genesis)  # now, because a start loads any published file
             self._writing.publish(self._snapshots.directory / snapshot_name(snapshot.slot))
         finally:
             self.abort()

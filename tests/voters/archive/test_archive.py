@@ -458,6 +458,20 @@ def test_the_accepted_slot_is_found_in_this_segment_and_in_the_next(tmp_path: Pa
     play(story())
 
 
+def test_a_new_disk_gets_a_snapshot_however_old(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with scene(tmp_path, far_behind_slots=10) as stage:
+            voter, follower = stage.voter, await stage.follower()
+            voter.fix(40)
+            voter.snapshot(5)
+            answer = await follower.ask(CatchupRequest("test", 1, state=True))
+            assert isinstance(answer, SnapshotOffer) and answer.slot == 5
+            answer = await follower.ask(CatchupRequest("test", 2, state=True))
+            assert isinstance(answer, CatchupEntries)
+
+    play(story())
+
+
 def test_a_snapshot_is_offered_only_if_it_reaches_what_is_asked_for(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path, far_behind_slots=500) as stage:

@@ -29,6 +29,7 @@ from trex_paxos.voters.client import connect
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server.sliced import state_hasher
 from trex_paxos.voters.server.startup import format_voter
+from trex_paxos.voters.storage.snapshots import snapshot_name
 
 pytestmark = pytest.mark.anyio
 
@@ -347,6 +348,7 @@ class Lazy:
 async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp_path):
     async with running(tmp_path, Own, 1) as (here, driver):
         voter = here.running[1]
+        await here.until(lambda: voter.status().snapshot_slot == 1)
         for snapshot, said in (
             (lambda: Lazy(KeyError("gone")), "KeyError: 'gone'"),
             (lambda: Lazy(SystemExit("\ud800" * 5000)), r"SystemExit: \ud800"),
@@ -361,7 +363,7 @@ async def test_whatever_the_chunks_of_an_own_machine_raise_the_voter_goes_on(tmp
             assert voter._applying.hasher.start() or voter._applying.hasher._task
             await here.until(lambda: voter._applying.hasher._task is None)
         await submit(driver, bytes(600_000), 3)  # the undo wants a new base
-        assert not list((here.path(1) / "snapshots").iterdir())
+        assert [file.name for file in (here.path(1) / "snapshots").iterdir()] == [snapshot_name(1)]
 
 
 async def test_a_busy_voter_hashes_its_state_at_the_end_of_a_span_and_then_rests(
@@ -373,10 +375,10 @@ async def test_a_busy_voter_hashes_its_state_at_the_end_of_a_span_and_then_rests
     async with running(tmp_path, Own, 1) as (here, driver):
         await submit(driver, b"x")
         hashes = here.running[1].replica.hashes
-        await here.until(lambda: hashes.states)
+        await here.until(lambda: len(hashes.states) > 1)
         await submit(driver, b"x")
         await here.until(lambda: here.running[1]._applying.hasher._task is None)
-        assert list(hashes.states) == [CHAIN_CHECK_SLOTS] and len(hashes.results) == 2
+        assert sorted(hashes.states) == [1, CHAIN_CHECK_SLOTS] and len(hashes.results) == 2
 
 
 async def test_a_long_quiet_ends_the_rest_once_for_each_new_state(tmp_path, monkeypatch):

@@ -8,8 +8,10 @@ from collections.abc import Callable
 
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.paxos.state import Config, State
+from trex_paxos.core.replica import name_of
 from trex_paxos.core.snapshot import Snapshot
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, ChainReport, decode_value
 from trex_paxos.runtime.logs import command_id
@@ -49,6 +51,7 @@ class Applying:
         send_to_all: Callable[[ChainReport], None],
     ) -> None:
         self._me = config.voter
+        self._incarnation = config.incarnation
         self._replica = replica
         self._wake = wake
         self.fixed: list[FixedRun] = []
@@ -89,6 +92,8 @@ class Applying:
             due = may_be_due and schedule.due(slot, len(value))
             if due:
                 self.writer.add(self._replica, due)
+            if slot == 1:
+                self._save_first_state()
             if not slot % CHAIN_CHECK_SLOTS:
                 self.divergence.tell(state)
                 if not due:  # a snapshot is hashed anyway
@@ -98,6 +103,18 @@ class Applying:
         if had_backlog and not applier.runs:
             self._wake()  # for the commands that have waited
         return runs
+
+    def _save_first_state(self) -> None:
+        """Write a snapshot at the first slot, if this is a founder with a user's own machine.
+
+        That machine may have begun with data, which no log holds. A restart and a new disk get the
+        data from this snapshot, and the founders compare its hash. A voter that joined later has
+        no say: its machine may be empty.
+        """
+        replica, genesis = self._replica, self._replica.genesis
+        is_founder = genesis is not None and self._incarnation in genesis.incarnations
+        if is_founder and name_of(replica.machine) == OWN_MACHINE:
+            self.writer.add_now(replica, [lambda *_: None])  # a request is written without pauses
 
     def _trace(self, slot: int, data: bytes) -> None:
         """Log that the command in ``slot`` is applied here."""

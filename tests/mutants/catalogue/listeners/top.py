@@ -232,4 +232,12 @@ MUTANTS = (
         "changes = machine.changes",
         "listeners/test_listener.py::test_a_slot_without_a_command_repeats_no_change",
     ),
+    one(
+        "other-history-at-a-listener",
+        "a listener takes no snapshot of another history",
+        REPLICA,
+        "lambda: self._replica.genesis,",
+        "lambda: None,",
+        "listeners/test_listener.py::test_a_snapshot_of_another_history_is_refused",
+    ),
 )

@@ -112,4 +112,12 @@ MUTANTS = (
         "        if datagrams:\n",
         "voters/archive/test_stream_relay.py::test_what_an_archive_passes_on_goes_to_the_voter_and_no_further",
     ),
+    one(
+        "first-state-is-too-old-to-offer",
+        "a new disk gets a snapshot, however old",
+        ANSWERS,
+        "first if is_new else near_tip",
+        "near_tip",
+        "voters/archive/test_archive.py::test_a_new_disk_gets_a_snapshot_however_old",
+    ),
 )

@@ -141,4 +141,12 @@ MUTANTS = (
         "    return False\n",
         "voters/net/test_clients.py::test_large_commands_of_a_closed_connection_are_not_proposed",
     ),
+    one(
+        "other-history-is-downloaded-again",
+        "a refused snapshot is not downloaded again",
+        CATCHUP,
+        "            self._refused = offer.chain, str(error)\n",
+        "",
+        "voters/server/test_mistakes.py::test_no_voter_takes_a_snapshot_from_before_the_cluster_was_formatted_again",
+    ),
 )

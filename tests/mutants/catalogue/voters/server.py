@@ -551,4 +551,21 @@ MUTANTS = (
         "> 1 << 40:",
         "voters/server/test_publisher.py::test_large_values_are_left_to_catch_up_while_the_stream_is_far_behind",
     ),
+    one(
+        "first-state-is-not-saved",
+        "a founder saves the data that its machine began with",
+        APPLYING,
+        "            if slot == 1:\n",
+        "            if slot == 0:\n",
+        "voters/server/test_mistakes.py::test_a_new_disk_gets_the_data_that_the_founders_began_with",
+        dies_of="TimeoutError",
+    ),
+    one(
+        "first-state-of-a-joiner",
+        "only a founder saves the first state",
+        APPLYING,
+        "if is_founder and name_of",
+        "if name_of",
+        "voters/server/test_mistakes.py::test_a_voter_that_joins_does_not_offer_its_own_machine_as_the_first_state",
+    ),
 )

@@ -316,4 +316,12 @@ MUTANTS = (
         "    if snapshot.slot < 0:\n",
         "voters/storage/test_snapshots.py::test_a_damaged_one_is_renamed_and_the_one_before_is_taken",
     ),
+    one(
+        "other-history-is-stored",
+        "a voter stores no snapshot of another history",
+        SNAPSHOTS,
+        "snapshot.require_history(genesis)",
+        "snapshot.require_history(None)",
+        "voters/server/test_mistakes.py::test_no_voter_takes_a_snapshot_from_before_the_cluster_was_formatted_again",
+    ),
 )
