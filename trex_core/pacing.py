@@ -57,7 +57,10 @@ class Window:
     such as a heartbeat, waits for about HORIZON_TICKS or behind one value.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, hops: int = 1) -> None:
+        """``hops`` counts the windows that data passes before its answer can come."""
+        self._horizon_ticks = hops * HORIZON_TICKS
+        self._bytes_min = hops * WINDOW_BYTES_MIN
         self.flying = 0
         """The bytes that were sent, and have neither arrived nor been given up."""
         self._arrivals: deque[list[int]] = deque()
@@ -85,7 +88,7 @@ class Window:
     def room(self, tick: int) -> int:
         """The bytes that may be sent now. A small rest counts as 0, so that batches stay large."""
         self._forget(tick)
-        left = max(WINDOW_BYTES_MIN, self._arrived) - self.flying
+        left = max(self._bytes_min, self._arrived) - self.flying
         return left if 2 * left >= WINDOW_BYTES_MIN else 0
 
     def batch(self, tick: int) -> int:
@@ -99,6 +102,6 @@ class Window:
         return 2 * self.flying <= WINDOW_BYTES_MIN or size <= self.room(tick)
 
     def _forget(self, tick: int) -> None:
-        oldest = tick - HORIZON_TICKS - min(self._round_trip or 0, HORIZON_TICKS)
+        oldest = tick - self._horizon_ticks - min(self._round_trip or 0, HORIZON_TICKS)
         while self._arrivals and self._arrivals[0][0] < oldest:
             self._arrived -= self._arrivals.popleft()[1]

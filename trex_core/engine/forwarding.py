@@ -27,7 +27,7 @@ class Forwarding:
     """The commands that are on their way to one leader, and the wait for their results."""
 
     def __init__(self, tick: int) -> None:
-        self.window: Final = Window()
+        self.window: Final = Window(hops=2)
         self._batches: deque[_Batch] = deque()
         self._backoff = Backoff(RETRY_TICKS, WAIT_TICKS_MAX)
         self._repeats = 0

@@ -9,7 +9,14 @@ from typing import TypeAlias
 
 import msgspec
 
-from trex_paxos.core.pacing import SMALL_BYTES, STEADY_REPEATS, WINDOW_BYTES_MIN, Backoff, Window
+from trex_paxos.core.pacing import (
+    ANSWERS_KEPT,
+    SMALL_BYTES,
+    STEADY_REPEATS,
+    WINDOW_BYTES_MIN,
+    Backoff,
+    Window,
+)
 from trex_paxos.core.paxos.algorithm import clip
 from trex_paxos.core.paxos.state import Config, Send
 from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, Accept, Heartbeat, HeartbeatAck, Tip
@@ -66,8 +73,8 @@ class Feed:
         self._beat = 0
         self._timed: tuple[int, int] | None = None
         """The heartbeat whose round trip is being measured, and when it was sent."""
-        self._round_trip = 0
-        """The latest such measurement. Unlike the quickest vote, it shows a queue on the link."""
+        self._round_trips = deque([0], maxlen=ANSWERS_KEPT)
+        """Recent such measurements. No loss can lengthen one, so the slowest shows a queue."""
         self._owed: Heartbeat | None = None
         """The newest heartbeat, if the follower got it with an older tip."""
 
@@ -180,7 +187,8 @@ class Feed:
     def on_ack(self, ack: HeartbeatAck, fixed: int, tick: int, out: list[Send]) -> None:
         """S2: the follower has answered a heartbeat, so what was sent before is not on its way."""
         if self._timed is not None and ack.beat >= self._timed[0]:
-            self._round_trip = tick - self._timed[1] if ack.beat == self._timed[0] else 0
+            if ack.beat == self._timed[0]:
+                self._round_trips.append(tick - self._timed[1])
             self._timed = None
         self._await_link(fixed, tick)
         for entry in self._sent:
@@ -249,7 +257,7 @@ class Feed:
     def _is_overdue(self, entry: _Open, tick: int) -> bool:
         wait = self._backoff.wait(entry.repeats)
         if entry.fate is not _Fate.MISSED:
-            wait = max(wait, min(2 * self._round_trip, self._patience_ticks))
+            wait = max(wait, min(2 * max(self._round_trips), self._patience_ticks))
         return tick - entry.since_tick >= wait
 
     def _drop_queued(self, last: int) -> None:

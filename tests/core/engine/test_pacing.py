@@ -41,7 +41,7 @@ def test_a_burst_is_forwarded_a_window_at_a_time_and_at_most_4_mib():
     for _ in range(100):
         group[2].submit(LARGE)
     group.settle()
-    assert forwarded(group) == 1
+    assert forwarded(group) == 2
     group.tick(60)
     assert forwarded(group) == 84
 

@@ -17,7 +17,7 @@ MUTANTS = (
         "pacing-queue-is-not-seen",
         "S2: the wait follows the round trip of heartbeats",
         FEED,
-        "2 * self._round_trip",
+        "2 * max(self._round_trips)",
         "0",
         _VOTER + "a_queue_that_delays_heartbeats_delays_repeats",
     ),
