@@ -1,26 +1,37 @@
-"""The engine beside PySyncObj and five ordinary voters, as JSON lines.
+"""The engine beside PySyncObj and the engine of 0.7.0, as JSON lines.
 
-    just bench-engine [--seconds 2] [--rounds 3]     # the three systems in turns, and their ratios
-    just bench-engine --only engine --rounds 1       # one system
+    just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
+    just bench-engine --only engine --callers 64     # one system at one load
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
+    just bench-engine --only arrivals                # independent callers, at half of the capacity
     just bench-engine --only growth [--commands 1000000]
     just bench-engine --only catch-up [--state-mib 100]
 
-The files go to the temporary directory. Set TMPDIR if that is not on a real disk.
+`engine` has TcpNetwork, FileStorage and append_in_loop, and `default` lacks the last. `0.7.0` has
+SqliteStorage and plain TCP. The files go to the temporary directory. Set TMPDIR if that is not on a
+real disk.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import sys
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 from benchmarks.engine import size, syncobj, voter
-from benchmarks.engine.speed import Figures, turn_of_library, turn_of_voters
+from benchmarks.engine.group import Program
+from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
+from benchmarks.engine.work import CALLERS
+from tests.releases import EIGHTH, check_out
 
-SYSTEMS = ("engine", "pysyncobj", "voters")
+SYSTEMS = (*voter.SETTINGS, "pysyncobj")
+Turn = Callable[[Program], Figures]
 
 
 def report(what: str, found: Mapping[str, object]) -> None:
@@ -28,44 +39,62 @@ def report(what: str, found: Mapping[str, object]) -> None:
     print(json.dumps({"what": what, **found}), flush=True)
 
 
-def turn_of_syncobj(setting: str, seconds: float) -> Figures:
-    """A turn of PySyncObj with the setting of this name."""
-    return turn_of_library(partial(syncobj.run, syncobj.SETTINGS[setting]), seconds)
+def turn_of_engine(setting: str, turn: Turn, old_code: Path) -> Figures:
+    """A turn of an engine. Its processes take their search path from this one."""
+    path = [str(old_code / "src")] if setting == "0.7.0" else []
+    with patch.object(sys, "path", path + sys.path):
+        return turn(partial(voter.run, setting=setting))
 
 
-def best_setting(settings: list[str], seconds: float) -> str:
-    """The setting with which PySyncObj commits most."""
+def best_setting(settings: list[str], callers: int, seconds: float) -> str:
+    """The setting with which PySyncObj commits most for so many callers."""
     if len(settings) == 1:
         return settings[0]
     rates = {}
     for setting in settings:
-        found = turn_of_syncobj(setting, seconds)
-        report("pysyncobj trial", {"setting": setting} | found)
+        found = turn_of_library(partial(syncobj.run, syncobj.SETTINGS[setting]), callers, seconds)
+        report("pysyncobj trial", {"setting": setting, "callers": callers} | found)
         rates[setting] = found["commits_per_s"]
     return max(settings, key=lambda setting: rates[setting])
 
 
-def compare(asked: argparse.Namespace) -> None:
-    """Let the systems take turns. A ratio is the median of those of the rounds."""
-    turns: dict[str, Callable[[float], Figures]] = {}
-    if "engine" in asked.only:
-        turns["engine"] = partial(turn_of_library, voter.run)
-    if "pysyncobj" in asked.only:
-        setting = best_setting(asked.settings, asked.seconds / 2)
-        turns[f"pysyncobj {setting}"] = partial(turn_of_syncobj, setting)
-    if "voters" in asked.only:
-        turns["voters"] = turn_of_voters
-
-    rates: dict[str, list[float]] = {name: [] for name in turns}
-    for _ in range(asked.rounds):
+def take_turns(
+    turns: dict[str, Callable[[], Figures]], load: Figures, rounds: int, figure: str
+) -> None:
+    """Report each turn, the medians, and the ratios of ``figure`` to that of the last system."""
+    found: dict[str, list[Figures]] = {name: [] for name in turns}
+    for _ in range(rounds):
         for name, turn in turns.items():
-            found = turn(asked.seconds)
-            report(name, found)
-            rates[name].append(found["commits_per_s"])
-    if ours := rates.pop("engine", None):
-        for name, theirs in rates.items():
-            ratios = [round(our / their, 2) for our, their in zip(ours, theirs, strict=True)]
-            report(f"engine / {name}", {"ratio": round(median(ratios), 2), "rounds": ratios})
+            found[name].append(turn())
+            report(name, load | found[name][-1])
+    last = list(turns)[-1]
+    for name, each in found.items():
+        medians = {key: median(figures[key] for figures in each) for key in each[0]}
+        pairs = zip(each, found[last], strict=True)
+        ratios = [round(ours[figure] / theirs[figure], 2) for ours, theirs in pairs]
+        report(f"{name} / {last}", load | medians | {"ratio": median(ratios), "rounds": ratios})
+
+
+def compare(asked: argparse.Namespace, callers: int, old_code: Path) -> None:
+    """Let the systems take turns with so many callers."""
+    turn = partial(turn_of_library, callers=callers, seconds=asked.seconds)
+    engines = [name for name in voter.SETTINGS if name in asked.only]
+    turns = {name: partial(turn_of_engine, name, turn, old_code) for name in engines}
+    if "pysyncobj" in asked.only:
+        setting = best_setting(asked.settings, callers, asked.seconds / 2)
+        program = partial(syncobj.run, syncobj.SETTINGS[setting])
+        turns[f"pysyncobj {setting}"] = partial(turn, program)
+    if turns:
+        take_turns(turns, {"callers": callers}, asked.rounds, "commits_per_s")
+
+
+def compare_arrivals(asked: argparse.Namespace, old_code: Path) -> None:
+    """Compare the p99 of independent callers, at half of what 0.7.0 commits for CALLERS."""
+    full = partial(turn_of_library, callers=CALLERS, seconds=asked.seconds)
+    per_s = round(turn_of_engine("0.7.0", full, old_code)["commits_per_s"] / 2)
+    turn = partial(turn_of_arrivals, per_s=per_s, seconds=asked.seconds)
+    turns = {name: partial(turn_of_engine, name, turn, old_code) for name in voter.SETTINGS}
+    take_turns(turns, {"arrivals_per_s": per_s}, asked.rounds, "p99_ms")
 
 
 def main() -> None:
@@ -73,18 +102,25 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parts = [*SYSTEMS, "growth", "catch-up"]
+    parts = [*SYSTEMS, "arrivals", "growth", "catch-up"]
     settings = list(syncobj.SETTINGS)
     parser.add_argument("--only", nargs="+", choices=parts, default=SYSTEMS)
+    parser.add_argument("--callers", nargs="+", type=int, default=[1, CALLERS, 512])
     parser.add_argument("--seconds", type=float, default=2.0, help="of full load in a turn")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--settings", nargs="+", choices=settings, default=settings)
     parser.add_argument("--commands", type=int, default=1_000_000)
     parser.add_argument("--state-mib", type=int, default=100)
     asked = parser.parse_args()
-    if min(asked.seconds, asked.rounds, asked.commands, asked.state_mib) <= 0:
-        parser.error("--seconds, --rounds, --commands and --state-mib must be greater than 0")
-    compare(asked)
+    if min(asked.seconds, asked.rounds, asked.commands, asked.state_mib, *asked.callers) <= 0:
+        parser.error("All numbers must be greater than 0")
+    with TemporaryDirectory() as old_code:
+        if {"0.7.0", "arrivals"} & {*asked.only}:
+            check_out(EIGHTH, Path(old_code))
+        for callers in asked.callers:
+            compare(asked, callers, Path(old_code))
+        if "arrivals" in asked.only:
+            compare_arrivals(asked, Path(old_code))
     if "growth" in asked.only:
         for found in size.growth(asked.commands):
             report("growth", found)

@@ -1,4 +1,6 @@
-"""An ``EngineNetwork`` on plain TCP. It does not authenticate, so it is only for measuring."""
+"""An ``EngineNetwork`` on plain TCP. It does not authenticate, so it is only for measuring
+0.7.0.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ LENGTH_BYTES = 4
 WAITING_MAX = 256
 
 
-class TcpNetwork:
+class PlainNetwork:
     """One connection to each other voter. A message follows its length."""
 
     def __init__(self, ports: dict[int, int]) -> None:

@@ -1,18 +1,21 @@
-"""One process with ``open_engine``, ``SqliteStorage`` and its share of the callers."""
+"""One process with ``open_engine`` and its share of the callers."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
+import random
 import time
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from functools import partial
 from multiprocessing.connection import Connection
 
 import msgspec
 import uvloop
 
-from benchmarks.engine.network import TcpNetwork
+from benchmarks.engine.network import PlainNetwork
 from benchmarks.engine.work import (
     CALLERS,
     DEADLINE_S,
@@ -23,7 +26,8 @@ from benchmarks.engine.work import (
     Layout,
     command_of,
 )
-from trex_paxos.engine import EngineVoter, SqliteStorage, format_storage, open_engine
+from trex_paxos import engine
+from trex_paxos.engine import EngineStorage, EngineVoter, format_storage, open_engine
 
 LARGE_VALUE = b"x" * (64 << 10)
 
@@ -85,6 +89,27 @@ class Controls:
             commits.append((began_s, time.monotonic()))
         return commits
 
+    async def start_arrivals(self, per_s: float) -> None:
+        """Start commands at random times, whether or not earlier ones were answered."""
+        self._calling = True
+        self._callers = [asyncio.create_task(self._arrive(per_s))]
+
+    async def _arrive(self, per_s: float) -> list[Commit]:
+        commits: list[Commit] = []
+
+        async def call(began_s: float) -> None:
+            await self._voter.submit(command_of(0, len(commits)), deadline_s=DEADLINE_S)
+            commits.append((began_s, time.monotonic()))
+
+        due_s = time.monotonic()
+        async with asyncio.TaskGroup() as calls:
+            while self._calling:
+                while due_s <= time.monotonic():
+                    calls.create_task(call(due_s))
+                    due_s += random.expovariate(per_s)
+                await asyncio.sleep(0.001)
+        return commits
+
     async def stop_callers(self) -> list[Commit]:
         """Stop the callers, and return their commits."""
         self._calling = False
@@ -109,36 +134,64 @@ class Controls:
         await asyncio.gather(*(call() for _ in range(CALLERS // len(VOTERS))))
 
 
-async def _serve(number: int, layout: Layout, storage: SqliteStorage, pipe: Connection) -> None:
-    network = TcpNetwork(layout.ports)
+@asynccontextmanager
+async def _open_shipped(
+    number: int, layout: Layout, *, append_in_loop: bool
+) -> AsyncIterator[EngineVoter]:
+    addresses = {voter: f"{HOST}:{port}" for voter, port in layout.ports.items()}
+    network = engine.TcpNetwork(number, addresses, layout.cluster_id.hex)
+    with engine.FileStorage(layout.folder(number) / "engine") as storage:
+        _format_if_new(storage, number, layout)
+        async with open_engine(Values(), storage, network, append_in_loop=append_in_loop) as voter:
+            yield voter
+
+
+@asynccontextmanager
+async def _open_old(number: int, layout: Layout) -> AsyncIterator[EngineVoter]:
+    network = PlainNetwork(layout.ports)
     server = await asyncio.start_server(  # noqa: TID251 - it closes only as the process ends
         network.accept, HOST, layout.ports[number]
     )
-    with closing(server):
+    with closing(server), engine.SqliteStorage(layout.folder(number) / "engine") as storage:
+        _format_if_new(storage, number, layout)
         async with open_engine(Values(), storage, network) as voter:
-            controls = Controls(voter)
-            called = asyncio.Queue[tuple[str, tuple[object, ...]] | None]()
-
-            def read_call() -> None:
-                try:
-                    called.put_nowait(pipe.recv())
-                except (EOFError, ConnectionError):  # the benchmark was killed
-                    called.put_nowait(None)
-
-            asyncio.get_running_loop().add_reader(pipe.fileno(), read_call)
-            os.set_blocking(pipe.fileno(), True)  # uvloop has changed it, and answers can be large
-            pipe.send(None)
-            while call := await called.get():
-                method, arguments = call
-                pipe.send(await getattr(controls, method)(*arguments))
+            yield voter
 
 
-def run(number: int, layout: Layout, pipe: Connection) -> None:
+SETTINGS = {
+    "engine": partial(_open_shipped, append_in_loop=True),
+    "default": partial(_open_shipped, append_in_loop=False),
+    "0.7.0": _open_old,
+}
+"""The last one runs with that release's code, which has neither a network nor ``FileStorage``."""
+
+
+def _format_if_new(storage: EngineStorage, number: int, layout: Layout) -> None:
+    if not storage.load():
+        format_storage(storage, layout.cluster_id, voter=number, voters=VOTERS)
+
+
+async def _serve(setting: str, number: int, layout: Layout, pipe: Connection) -> None:
+    async with SETTINGS[setting](number, layout) as voter:
+        controls = Controls(voter)
+        called = asyncio.Queue[tuple[str, tuple[object, ...]] | None]()
+
+        def read_call() -> None:
+            try:
+                called.put_nowait(pipe.recv())
+            except (EOFError, ConnectionError):  # the benchmark was killed
+                called.put_nowait(None)
+
+        asyncio.get_running_loop().add_reader(pipe.fileno(), read_call)
+        os.set_blocking(pipe.fileno(), True)  # uvloop has changed it, and answers can be large
+        pipe.send(None)
+        while call := await called.get():
+            method, arguments = call
+            pipe.send(await getattr(controls, method)(*arguments))
+
+
+def run(number: int, layout: Layout, pipe: Connection, setting: str = "engine") -> None:
     """Be voter ``number`` until the benchmark ends."""
-    folder = layout.folder(number)
-    is_new = not folder.exists()
-    folder.mkdir(exist_ok=True)
-    with SqliteStorage(folder / "engine.sqlite") as storage:
-        if is_new:
-            format_storage(storage, layout.cluster_id, voter=number, voters=VOTERS)
-        uvloop.run(_serve(number, layout, storage, pipe))
+    logging.disable(logging.WARNING)  # the others start, and end, at other times
+    layout.folder(number).mkdir(exist_ok=True)
+    uvloop.run(_serve(setting, number, layout, pipe))
