@@ -187,9 +187,8 @@ class GuardedMachine:
             return OutcomeStatus.FAILED, failure.encode("utf-8", "replace")
         self._since.append((slot, command))
         self._since_bytes += len(command)
-        if len(self._since) - self._tried >= self._commands_max or self._since_bytes >= max(
-            UNDO_BYTES_MIN, 2 * len(self._base)
-        ):
+        is_long = len(self._since) - self._tried >= self._commands_max
+        if is_long or self._since_bytes >= self._bytes_max:
             self._rebase()
         return OutcomeStatus.APPLIED, result
 
@@ -224,7 +223,7 @@ class GuardedMachine:
             self._tried, self._since_bytes = len(self._since), 0
 
     def _renew(self, base: bytes) -> None:
-        self._base = base
+        self._base, self._bytes_max = base, max(UNDO_BYTES_MIN, 2 * len(base))
         self._since = []
         self._since_bytes = self._tried = 0
         if self._rare_bases:

@@ -131,32 +131,39 @@ class Commands:
 
     def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""
-        self._is_current = self.start_slot is not None and self.start_slot <= applied
         if leader != self._ballot:
             self._ballot, self._forwarding = leader, Forwarding(self._tick)
             self._cursor, self._must_open = 1, True
-        if self._must_open and not self.session:
-            self._outbox.send(leader.voter, OpenSession(leader))
-        if self._must_open and self.start_slot is None:
-            self._outbox.send(leader.voter, AskRead(leader, 0))
-        self._must_open = False
-        if self._unsent and not self._sent and self._may_send_more():
+        if self._must_open:
+            self._open(leader)
+        if not self._is_current:
+            self._is_current = self.start_slot is not None and self.start_slot <= applied
+        if not (self.session and self._is_current and (self._unsent or self._cursor < self._next)):
+            return
+        if not self._sent:
             self._forwarding.begin_wait(self._tick)
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
         before, is_local = window.flying, leader.voter == self._me[0]
-        limit = before + window.batch(self._tick)
-        while (size := self._size_of(end)) is not None:
-            if not (is_local or (window.flying < limit and window.fits(self._tick, size))):
+        limit = before + (SENT_BYTES_MAX if is_local else window.batch(self._tick))
+        while window.flying < limit and (size := self._size_of(end)) is not None:
+            if not (is_local or window.fits(self._tick, size)):
                 break
             if end == self._next:
                 self._number_next()
             window.flying += size
             end += 1
+        self._cursor = end
         if end > first:
-            self._cursor = end
             self._forwarding.sent(self._tick, end - 1, window.flying - before)
             self._forward(first, end)
+
+    def _open(self, leader: Ballot) -> None:
+        self._must_open = False
+        if not self.session:
+            self._outbox.send(leader.voter, OpenSession(leader))
+        if self.start_slot is None:
+            self._outbox.send(leader.voter, AskRead(leader, 0))
 
     @property
     def _unanswered(self) -> int:
@@ -167,7 +174,7 @@ class Commands:
         """The bytes of the command that has or would get ``sequence``; None if there is none."""
         if sequence < self._next:
             return len(self._sent[sequence].command or b"")
-        if self._unsent and self._may_send_more():
+        if self._unsent and len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX:
             return len(next(iter(self._unsent.values())))
         return None
 
@@ -184,10 +191,6 @@ class Commands:
             forward = Forward(leader, self.session, self._unanswered, first, batch)
             self._outbox.send(leader.voter, forward)
             first += len(batch)
-
-    def _may_send_more(self) -> bool:
-        has_room = len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX
-        return has_room and self.session != 0 and self._is_current
 
     def applied(self, value: Value, outcome: Delivered, cause: Exception | None) -> None:
         """Take the ``outcome`` of a command of this session. ``cause`` is what ``apply`` raised."""

@@ -78,7 +78,7 @@ class Leading:
         self._awaited: deque[int] = deque()
         """The last slots of the proposals of whose commit a follower waits to hear."""
         self._fixed = self._stalled_ticks = 0
-        self._was_full = False
+        self._was_full = self._may_have_values = False
 
     @property
     def is_stalled(self) -> bool:
@@ -108,6 +108,7 @@ class Leading:
                     self._inboxes[voter] = _Inbox(session)
                 if self._inboxes[voter].session == session:  # else it is of an earlier start
                     self._inboxes[voter].add(message)
+                    self._may_have_values = True
             case AskRead(request=request):
                 if len(self._reads) < READS_MAX:
                     self._reads.append((read_index(state, role, self._recovered), sender, request))
@@ -155,11 +156,15 @@ class Leading:
         return None
 
     def _proposal(self, state: State, role: Leader) -> Propose | None:
-        if len(role.flights) >= PROPOSALS_MAX and not self._was_full:
+        if state.eras is None or (len(role.flights) >= PROPOSALS_MAX and not self._was_full):
+            return None
+        is_first = role.next_slot == state.eras.now.first
+        if not (self._may_have_values or self._others or is_first):
+            self._was_full = False
             return None
         slots, size = window_left(state)
         size = min(size, self._sender.room(state))  # S1
-        if not size or state.eras is None:
+        if not size:
             return None
         values: list[bytes] = []
         is_awaited = False
@@ -172,7 +177,7 @@ class Leading:
         self._was_full = size <= 0
         if is_awaited:
             self._awaited.append(role.next_slot + len(values) - 1)
-        if not values and role.next_slot == state.eras.now.first:
+        if not values and is_first:
             # A change of the voters is answered once the new ones have committed a slot.
             values.append(encode_value(Value(Kind.NOOP, self.ballot)))
         return Propose(tuple(values)) if values else None
@@ -186,3 +191,4 @@ class Leading:
             while inbox.next in inbox.values:
                 inbox.next += 1
                 yield voter, inbox.values.pop(inbox.next - 1)
+        self._may_have_values = False

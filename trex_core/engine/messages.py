@@ -5,7 +5,7 @@ The frame's ``counter`` is the receiver's id, and its ``salt`` the sender's *fou
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 import msgspec
@@ -36,6 +36,8 @@ RETRY_TICKS: Final = 10
 """A request to another engine is repeated after at least this many ticks without progress."""
 PROBE_TICKS: Final = 4
 """The interval of the probes that find out whether a large message was lost."""
+FEW_ITEMS: Final = 4
+"""So many items nearly always fit one array, so they are tried at once."""
 FOUNDED: Final = 0
 """The founding mark of an engine that has the cluster's first slot."""
 JOINING: Final = 1
@@ -175,19 +177,22 @@ def founding_mark(voters: tuple[int, ...]) -> int:
     return max(JOINING + 1, zlib.crc32(encode_body(voters)))
 
 
-def bodies(items: Iterable[object], *head: object) -> Iterator[bytes]:
+def bodies(items: Sequence[object], *head: object) -> list[bytes]:
     """``items`` as few encoded arrays, each of which begins with ``head``. Only an array of one
     item exceeds RUN_BYTES_MAX by much."""
-    batch: list[object] = [*head]
+    if not (items or head):
+        return []
+    if len(items) <= FEW_ITEMS and len(whole := encode_body([*head, *items])) <= RUN_BYTES_MAX:
+        return [whole]
+    batches: list[list[object]] = [[*head]]
     size = 0
     for data in map(encode_body, items):
         if size and size + len(data) > RUN_BYTES_MAX:
-            yield encode_body(batch)
-            batch, size = [*head], 0
-        batch.append(msgspec.Raw(data))
+            batches.append([*head])
+            size = 0
+        batches[-1].append(msgspec.Raw(data))
         size += len(data)
-    if batch:
-        yield encode_body(batch)
+    return list(map(encode_body, batches))
 
 
 def open_envelope(data: bytes, me: Identity) -> tuple[Frame, ReadSlot | None, tuple[Message, ...]]:
@@ -206,38 +211,30 @@ class Outbox:
 
     def __init__(self, me: Identity) -> None:
         self._me = me
-        self._waiting: dict[int, list[Message]] = {}
+        self.waiting: Final[dict[int, list[Message]]] = {}
+        """By receiver."""
 
     def send(self, to: int, message: Message) -> None:
         """Queue ``message`` for the voter ``to``."""
-        self._waiting.setdefault(to, []).append(message)
+        self.waiting.setdefault(to, []).append(message)
 
     def open(self, to: int) -> None:
         """Make sure that an envelope goes to the voter ``to``, if only with its notice."""
-        self._waiting.setdefault(to, [])
-
-    @property
-    def has_own(self) -> bool:
-        """True if a message to this engine itself waits."""
-        return self._me.sender in self._waiting
-
-    def take_own(self) -> list[Message]:
-        """Remove and return the messages to this engine itself."""
-        return self._waiting.pop(self._me.sender, [])
+        self.waiting.setdefault(to, [])
 
     def take_envelopes(
         self, mark: int, notice: Callable[[int], ReadSlot]
     ) -> list[tuple[int, bytes]]:
         """Remove all messages, and return them in envelopes with the founding ``mark`` and the
         ``notice`` for their receiver."""
-        waiting, self._waiting = self._waiting, {}
         envelopes: list[tuple[int, bytes]] = []
         before, encoded = None, list[bytes]()
-        for to, messages in waiting.items():
+        for to, messages in self.waiting.items():
             if (contents := (notice(to), messages)) != before:  # most often, followers get the same
-                before, encoded = contents, list(bodies(messages, contents[0]))
+                before, encoded = contents, bodies(messages, contents[0])
             envelopes += [
                 (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
                 for body in encoded
             ]
+        self.waiting.clear()
         return envelopes

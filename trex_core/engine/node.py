@@ -219,20 +219,16 @@ class Node:
             return
         self._peers.hear(state, header)
         is_founded = header.salt == FOUNDED
-        if is_founded and self.leader() == NO_BALLOT:
-            self._ask_if_unknown(header.sender)
+        is_unknown = header.sender not in voters_now(self._gate.config, state)
+        if is_founded and is_unknown and self.leader() == NO_BALLOT:
+            # E7: all voters that this one knows may have been replaced while it was away.
+            self._catching_up.ask_unknown(state, header.sender)
         may_vote = self._peers.may_vote_with(state, header.salt)
         for message in messages:
             if type(message) is SnapshotPart and not is_founded:
                 continue  # P8: only a cluster's state is copied, not what one machine began with
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
-
-    def _ask_if_unknown(self, sender: int) -> None:
-        """E7: all voters that this one knows may have been replaced while it was away."""
-        state = self._gate.state
-        if sender not in voters_now(self._gate.config, state):
-            self._catching_up.ask_unknown(state, sender)
 
     def stored(self, number: int) -> None:
         """Take the end of a write."""
@@ -371,22 +367,24 @@ class Node:
             self._settle()
         self._queries.answer()
         state = self._gate.state
-        notice = partial(self._standings.notice, state)
-        messages = self._outbox.take_envelopes(self._peers.mark(state), notice)
+        messages = []
+        if self._outbox.waiting:
+            notice = partial(self._standings.notice, state)
+            messages = self._outbox.take_envelopes(self._peers.mark(state), notice)
         return EngineWork(messages, self.requests.take_answers(), self.store.take_writes())
 
     def _settle(self) -> None:
         """Deliver the messages to this voter itself, and lead, until nothing is left to do."""
-        is_busy = True
+        is_busy, waiting, me = True, self._outbox.waiting, self._me.sender
         while is_busy:
-            while messages := self._outbox.take_own():
+            while messages := waiting.pop(me, None):
                 for message in messages:
                     self._dispatch(self._life, message)
             state, event = self._gate.state, None
             if self._leading is not None and isinstance(state.role, Leader):
                 event = self._leading.next_event(state, state.role)
                 self._step(event)
-            is_busy = event is not None or self._outbox.has_own
+            is_busy = event is not None or me in waiting
 
     def leader(self) -> Ballot:
         """The ballot of the leader that would serve this engine's requests, or NO_BALLOT."""

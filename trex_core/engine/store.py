@@ -166,7 +166,7 @@ class Store:
     def _replace(self) -> None:
         state = self._gate.state
         accepted = [AcceptRecord(run.ballot, run.first, run.values) for run in state.accepted]
-        rest = list(bodies([PromiseRecord(state.promised), *self.log.records(), *accepted]))
+        rest = bodies([PromiseRecord(state.promised), *self.log.records(), *accepted])
         self._generation += 1
         self._position = 0
         self._add_write(replacement(self._founding, self.log.snapshot.parts, rest), replaces=True)

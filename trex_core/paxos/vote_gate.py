@@ -16,7 +16,16 @@ from trex_paxos.core.paxos.algorithm import CHASE_PATIENCE_TICKS, step
 from trex_paxos.core.paxos.feed import IsSending
 from trex_paxos.core.paxos.invariants import check_step
 from trex_paxos.core.paxos.sending import Sender
-from trex_paxos.core.paxos.state import Config, Effects, Event, FixedRecord, Record, Send, State
+from trex_paxos.core.paxos.state import (
+    Config,
+    Effects,
+    Event,
+    FixedRecord,
+    Receive,
+    Record,
+    Send,
+    State,
+)
 from trex_paxos.core.wire.messages import VOTES, Accepted
 
 _NEVER_TICK: Final = 1 << 63
@@ -31,6 +40,13 @@ when a voter that missed the slots asks. Other records wait one tick.
 
 class HaltedError(BaseTrexError):
     """The algorithm requires this voter to stop permanently (``State.halted``)."""
+
+
+def _is_late_vote(state: State, event: Receive) -> bool:
+    """True for a vote for committed slots, from a sender that was admitted before. The algorithm
+    does nothing with it, and half of all votes are such."""
+    vote, sender = event.message, (event.sender, event.incarnation, event.boot)
+    return type(vote) is Accepted and vote.last <= state.fixed and sender in state.boots
 
 
 class VoteGate:
@@ -58,6 +74,8 @@ class VoteGate:
         :class:`HaltedError` if this voter must stop. Such a step has no effect.
         """
         before = self.state
+        if type(event) is Receive and _is_late_vote(before, event):
+            return Effects(sends=tuple(self.sender.pace(before, event, [])))
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
         if after.halted:

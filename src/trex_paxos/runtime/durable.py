@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
+import zlib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -54,7 +55,10 @@ def write_whole(
     """
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
-    token = "" if only_writer else f".{os.urandom(4).hex()}"
+    token = f".{os.urandom(4).hex()}"
+    if only_writer:  # two long names may begin alike
+        is_cut = len(path.name) > _NAME_CHARACTERS
+        token = f".{zlib.crc32(os.fsencode(path.name)):08x}" if is_cut else ""
     draft = path.with_name(f".{path.name[:_NAME_CHARACTERS]}{token}{DRAFT_SUFFIX}")
     try:
         if only_writer:

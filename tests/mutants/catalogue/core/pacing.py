@@ -225,8 +225,8 @@ MUTANTS = (
         "pacing-engine-forwards-all-at-once",
         "S1: forwarded commands have a window",
         COMMANDS,
-        "if not (is_local or (window.flying < limit and window.fits(self._tick, size))):",
-        "if False:",
+        "leader.voter == self._me[0]",
+        "True",
         _ENGINE + "a_burst_is_forwarded_a_window_at_a_time_and_at_most_4_mib",
     ),
     one(
