@@ -2,10 +2,12 @@
 
 from collections import Counter
 
+from tests.core.engine.simulation.mixed import MixedWorld
 from tests.core.engine.simulation.world import simulate
 
 SEEDS = range(100)
 """One range for all mutants, because any change of the engine changes what a single seed does."""
+MIXED_SEEDS = range(100, 115)
 FAULTS = (
     "crash",
     "crash of all",
@@ -28,6 +30,8 @@ FAULTS = (
 )
 EVENTS = (
     *(f"cluster of {voters}" for voters in range(1, 6)),
+    "founding: import",
+    "founding: backup",
     "voter added",
     "voter removed",
     "voter swapped",
@@ -36,6 +40,16 @@ EVENTS = (
     "snapshot of many messages",
     "message near the limit",
     "record near the limit",
+)
+MIXTURES = (
+    "0.7.0 follows today's",
+    "today's follows 0.7.0",
+    "0.7.0 opens a storage of today's",
+    "today's opens a storage of 0.7.0",
+    "founding: import",
+    "founding: backup",
+    "disk replaced",
+    "message for an earlier start",
 )
 OUTCOMES = {
     "command": (
@@ -48,6 +62,7 @@ OUTCOMES = {
         "Compacted",
     ),
     "query": ("done", "Failed", "NoQuorum", "TooLarge", "Unavailable"),
+    "save": ("done", "NoQuorum"),
     "change": ("done", "NoQuorum", "OutcomeUnknown"),
     "hand-over": ("done", "NoQuorum", "OutcomeUnknown", "Rejected"),
 }
@@ -59,6 +74,11 @@ def test_engines_keep_their_promises():
     missing = [name for name in (*FAULTS, *EVENTS, *answers) if not seen[name]]
     if missing:  # not an assertion, which would count as the kill of a mutant
         raise LookupError(f"no seed has shown {missing}")
+
+
+def test_engines_of_the_first_release_and_of_today_work_together():
+    seen = sum((simulate(seed, MixedWorld).seen for seed in MIXED_SEEDS), Counter())
+    assert [name for name in MIXTURES if not seen[name]] == []
 
 
 def test_a_seed_always_gives_the_same_run():

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from tests.core.engine.simulation.disk import Disk
 from tests.core.engine.simulation.judge import Request
-from tests.core.engine.simulation.ledger import Ledger
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK
 from trex_paxos.engine import RECORD_BYTES_MAX, Engine, EngineAnswer, EngineWrite
 
@@ -21,6 +20,7 @@ class Host:
     def __init__(self, world: World, voter: int, records: list[bytes]) -> None:
         self.voter = voter
         self.disk = Disk(records, world.random, world.seen)
+        self.judge = world.judge
         self.may_be_removed = False
         self.sleeps_until = 0
         """The end of a pause, or the time of the next start."""
@@ -29,21 +29,22 @@ class Host:
         self._start()
 
     def _start(self) -> None:
-        world, options = self._world, self._world.options
-        self.machine = Ledger(world.judge.witness, options.state_bytes, undo=options.undo)
-        self.engine: Engine | None = Engine(self.machine, self.disk.load())
+        self.machine = self._world.new_machine(self)
+        self.engine: Engine | None = self._world.new_engine(self)
         self.waiting: dict[int, Request] = {}
         self._chores: list[Callable[[], None]] = []
         self._writes: deque[Iterator[bool]] = deque()
         self._has_stored = False
         self._has_news = True
-        self._bad_messages = 0
+        self.bad_messages = 0
 
     @property
     def is_awake(self) -> bool:
         return self.engine is not None and self._world.now >= self.sleeps_until
 
     def crash(self, moments: int, *, cuts_power: bool) -> None:
+        if self.engine is not None:  # else the crash could hide a halt
+            self._world.check_alarms(self, self.engine.status())
         self.engine = None
         self.waiting = {}
         self._world.network.bandwidth.reset(self.voter)
@@ -67,7 +68,7 @@ class Host:
             self._chores.append(partial(self._receive, data))
 
     def deliver_bad(self, data: bytes) -> None:
-        self._bad_messages += 1
+        self.bad_messages += 1
         self.engine.receive(data)
 
     def run(self) -> None:
@@ -95,8 +96,7 @@ class Host:
         status = self.engine.status()
         assert status.waiting == len(self.waiting), f"a request has ended unanswered: {status}"
         assert not any(each.is_given_up for each in self.waiting.values()), "give_up has no answer"
-        assert not status.differs_from and not status.snapshot_error, f"a false alarm: {status}"
-        assert sum(status.dropped.values()) == self._bad_messages, f"a wrong count: {status}"
+        self._world.check_alarms(self, status)
         assert status.leader == self.engine.leader, status
         assert (status.leader is None) == bool(status.why_no_leader), status
 
@@ -144,7 +144,7 @@ class Host:
         request.answer = answer
         outcome = type(answer.error).__name__ if answer.error else "done"
         self._world.seen[f"{request.kind}: {outcome}"] += 1
-        self._world.judge.answered(request, self.machine.state, may_be_removed=self.may_be_removed)
+        self.judge.answered(request, self.machine.state, may_be_removed=self.may_be_removed)
 
     def _write(self, write: EngineWrite) -> Iterator[bool]:
         assert write.replaces or self._has_stored, "a start builds on what may not be durable"

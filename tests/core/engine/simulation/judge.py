@@ -7,7 +7,8 @@ must see a state that was the newest at some time since its call. Together, that
 
 from dataclasses import dataclass
 
-from tests.core.engine.simulation.ledger import EMPTY, FAILS, NAME_BYTES, after
+from tests.core.engine.simulation.ledger import FAILS, NAME_BYTES, after
+from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 from trex_paxos.engine import EngineAnswer, Failed, NoQuorum, OutcomeUnknown, TooLarge
 
@@ -30,13 +31,20 @@ class Applied:
     after: bytes
 
 
+def is_a(error: Exception | None, kind: type) -> bool:
+    """Like ``isinstance``, but by name, since an earlier release has classes of its own."""
+    return any(each.__name__ == kind.__name__ for each in type(error).__mro__)
+
+
 class Judge:
-    def __init__(self, *, undo: bool) -> None:
-        self.state = EMPTY
+    def __init__(self, state: bytes, slot: int, *, undo: bool) -> None:
+        """The history begins with ``state``, and above ``slot``."""
+        self.state = state
         self.applied: dict[bytes, Applied] = {}
         self._undo = undo
-        self._slot = 0
-        self._positions = {EMPTY: 0}
+        self._slot = slot
+        self._positions = {state: 0}
+        self._state_slots: dict[bytes, int] = {}
         self._may_run: dict[bytes, int] = {}
         """The size of each command that was submitted, unless an error says that it never runs."""
         self._seen: list[tuple[int, bytes, bytes]] = []
@@ -58,6 +66,7 @@ class Judge:
             if not (self._undo and name.startswith(FAILS)):
                 self.state = after(before, command)
                 self._positions[self.state] = len(self._positions)
+                self._state_slots[self.state] = slot
             self.applied[name] = Applied(slot, before, self.state)
         self._seen.clear()
 
@@ -70,15 +79,17 @@ class Judge:
     def answered(self, request: Request, local_state: bytes, *, may_be_removed: bool) -> None:
         self.check_history()
         error = request.answer.error
-        assert isinstance(error, TooLarge) == (request.size > COMMAND_BYTES_MAX), request
-        if isinstance(error, NoQuorum):
+        assert is_a(error, TooLarge) == (request.size > COMMAND_BYTES_MAX), request
+        if is_a(error, NoQuorum):
             assert request.is_given_up, f"the engine gave up by itself: {request}"
-        if error is None or isinstance(error, Failed):
+        if error is None or is_a(error, Failed):
             assert request.name.startswith(FAILS) == (error is not None), request
         if request.kind == "query":
             self._check_query(request)
+        elif request.kind == "save":
+            self._check_save(request, local_state)
         elif request.kind == "command":
-            if isinstance(error, OutcomeUnknown):
+            if is_a(error, OutcomeUnknown):
                 assert request.is_given_up or may_be_removed, f"needless doubt: {request}"
             else:
                 self._check_command(request, local_state)
@@ -90,7 +101,17 @@ class Judge:
             position = self._positions.get(result[NAME_BYTES:], -1)
             assert position >= request.newest, f"a stale read, of state {position}: {request}"
         else:
-            assert error.ran is isinstance(error, Failed), request
+            assert error.ran is is_a(error, Failed), request
+
+    def _check_save(self, request: Request, local_state: bytes) -> None:
+        if error := request.answer.error:
+            assert error.ran is False, request
+            return
+        saved = decode_snapshot(request.answer.result)
+        state = saved.machine[: len(local_state)]
+        position = self._positions.get(state, -1)
+        assert position >= request.newest, f"a stale read, of state {position}, is saved"
+        assert saved.slot >= self._state_slots.get(state, 0), "a saved state has too low a slot"
 
     def _check_command(self, request: Request, local_state: bytes) -> None:
         result, error = request.answer.result, request.answer.error
@@ -104,6 +125,6 @@ class Judge:
         assert position >= self._positions[applied.after], f"not applied locally: {request}"
         if error is None:
             assert result == request.name + applied.after, f"a wrong result: {request}"
-        elif isinstance(error, Failed):
+        elif is_a(error, Failed):
             told = error.detail, error.slot, error.undone
             assert told == ("LookupError", applied.slot, self._undo), f"{told}: {request}"

@@ -68,6 +68,10 @@ class Options:
             self.link_bytes_per_s *= 200
         self.slow_voter = links.choice((0, 0, links.randint(1, self.voters)))
 
+        data = Random(f"data {seed}")
+        self.founding = data.choice(("empty", "empty", "empty", "import", "backup"))
+        """What the founders get as ``state=``."""
+
         self.is_moving = seed % 10 == 4
         """The cluster moves to new voters, while one is absent. Few other faults hold that up."""
         if self.is_moving:

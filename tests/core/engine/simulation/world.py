@@ -9,17 +9,23 @@ from uuid import UUID
 
 from tests.core.engine.simulation.admin import IDS, Admin
 from tests.core.engine.simulation.host import Host
-from tests.core.engine.simulation.judge import Judge, Request
-from tests.core.engine.simulation.ledger import FAILS, NAME_BYTES
+from tests.core.engine.simulation.judge import Judge, Request, is_a
+from tests.core.engine.simulation.ledger import EMPTY, FAILS, NAME_BYTES, Ledger
 from tests.core.engine.simulation.network import Network
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
 from trex_paxos.core import sessions
 from trex_paxos.core.engine import node, store
+from trex_paxos.core.engine.saved import saved_state
+from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
-from trex_paxos.engine import EngineFailedError, EngineStorageError, first_records
+from trex_paxos.engine import Engine, EngineStatus, first_records
 
 PROGRESS_TICKS = 800
 """The time that engines get after the faults. It is below the core's own wait for a catch-up."""
+CLUSTER = UUID(int=1)
+IMPORTED = b"imported"
+BACKUP_SLOT = 5 << 32
+SAVE_MOMENTS = 97
 
 
 class World:
@@ -31,7 +37,7 @@ class World:
         """How often each fault and each kind of answer has occurred."""
         self.now = 0
         self.is_healed = False
-        self.judge = Judge(undo=self.options.undo)
+        self.judge = self.new_judge()
         self.network = Network(self.options, self.random, self.seen)
         self.hosts: dict[int, Host] = {}
         self.absent: Host | None = None
@@ -44,12 +50,45 @@ class World:
 
     def install(self, voter: int, voters: Iterable[int], *, joining: bool) -> None:
         with patch("secrets.randbits", self.random.getrandbits):
-            records = first_records(UUID(int=1), voter=voter, voters=voters, joining=joining)
+            records = self.new_records(voter, voters, joining=joining)
         self.hosts[voter] = Host(self, voter, records)
+
+    def new_judge(self) -> Judge:
+        founding = self.options.founding
+        state = EMPTY if founding == "empty" else IMPORTED
+        return Judge(state, BACKUP_SLOT if founding == "backup" else 0, undo=self.options.undo)
+
+    def new_records(self, voter: int, voters: Iterable[int], *, joining: bool) -> list[bytes]:
+        state = None if joining else self.founding_state(IMPORTED)
+        return first_records(CLUSTER, voter=voter, voters=voters, joining=joining, state=state)
+
+    def founding_state(self, state: bytes) -> bytes | None:
+        """What the founders pass as ``state=``, so that their machines begin with ``state``."""
+        if self.options.founding == "empty":
+            return None
+        machine = Ledger(self.judge.witness, self.options.state_bytes, undo=False)
+        machine.state = state
+        if self.options.founding == "import":
+            return b"".join(machine.snapshot())
+        return saved_state(UUID(int=2).bytes, BACKUP_SLOT, machine.snapshot())
+
+    def new_machine(self, host: Host) -> Ledger:
+        return Ledger(host.judge.witness, self.options.state_bytes, undo=self.options.undo)
+
+    def new_engine(self, host: Host) -> Engine:
+        return Engine(host.machine, host.disk.load(), voter=host.voter)
+
+    def check_alarms(self, host: Host, status: EngineStatus) -> None:
+        assert "has halted" not in status.why_no_leader, f"a healthy voter halts: {status}"
+        warnings = getattr(status, "warnings", ())  # 0.7.0 has none
+        alarms = status.differs_from, status.snapshot_error, warnings
+        assert not any(alarms), f"a false alarm: {status}"
+        assert sum(status.dropped.values()) == host.bad_messages, f"a wrong count: {status}"
 
     def run(self) -> None:
         founders = range(1, self.options.voters + 1)
         self.seen[f"cluster of {len(founders)}"] += 1
+        self.seen[f"founding: {self.options.founding}"] += 1
         for voter in founders:
             self.install(voter, founders, joining=False)
         self.admin = Admin(self)
@@ -89,6 +128,8 @@ class World:
         if self.chance(options.request_rate):
             kind = random.choice(("command", "query"))
             self._request(host, kind, self._any_size(), fails=self.chance(0.05))
+        if self.now % SAVE_MOMENTS == 0 and hasattr(host.engine, "save_state"):  # not in 0.7.0
+            host.expect(host.engine.save_state(), host.judge.called("save", b""))
         if self.chance(0.002):
             for _ in range(1200 if options.is_large else 30):
                 self._request(host, "command")
@@ -108,7 +149,7 @@ class World:
     def _request(self, host: Host, kind: str, size: int = 0, *, fails: bool = False) -> Request:
         mark = FAILS if fails else b"#"
         data = (mark + b"%07d" % next(self._names)).ljust(size)
-        request = self.judge.called(kind, data)
+        request = host.judge.called(kind, data)
         call = host.engine.submit if kind == "command" else host.engine.query
         return host.expect(call(data), request)
 
@@ -221,12 +262,14 @@ class World:
             assert host.disk.size <= bound, f"a storage has {host.disk.size} bytes, over {bound}"
 
 
-def simulate(seed: int) -> World:
+def simulate(seed: int, kind: type[World] = World) -> World:
     """Run one seed. Raises ``AssertionError`` if an engine breaks a promise."""
-    world = World(seed)
+    world = kind(seed)
     try:
         with world.options.limits_in_force():
             world.run()
-    except (AssertionError, EngineFailedError, EngineStorageError) as error:
+    except Exception as error:
+        if not (isinstance(error, AssertionError) or is_a(error, BaseTrexError)):
+            raise
         raise AssertionError(f"seed {seed}, moment {world.now}: {error}") from error
     return world
