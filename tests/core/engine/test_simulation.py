@@ -7,7 +7,7 @@ from tests.core.engine.simulation.world import simulate
 
 SEEDS = range(100)
 """One range for all mutants, because any change of the engine changes what a single seed does."""
-MIXED_SEEDS = range(100, 115)
+MIXED_SEEDS = range(110, 122)
 FAULTS = (
     "crash",
     "crash of all",

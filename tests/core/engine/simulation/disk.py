@@ -19,6 +19,10 @@ class Disk:
         return sum(map(len, self._versions[-1]))
 
     @property
+    def durable(self) -> list[bytes]:
+        return self._versions[0]
+
+    @property
     def unsynced(self) -> int:
         """The number of appended records and replacements that are readable, but not durable."""
         return len(self._versions) - 1

@@ -133,10 +133,13 @@ class Host:
         self._has_news = False
         for to, data in work.messages:
             assert self._has_stored, "a message leaves before the first write is stored"
-            self._chores.append(partial(self._world.network.send, self.voter, to, data))
+            self._chores.append(partial(self._send, to, data))
         for answer in work.answers:  # at once, since that is the hardest for the engine
             self._take_answer(answer)
         self._writes.extend(map(self._write, work.writes))
+
+    def _send(self, to: int, data: bytes) -> None:
+        self._world.network.send(self.voter, to, data)
 
     def _take_answer(self, answer: EngineAnswer) -> None:
         assert answer.request in self.waiting, f"a second answer: {answer}"

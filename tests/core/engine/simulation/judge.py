@@ -39,7 +39,7 @@ def is_a(error: Exception | None, kind: type) -> bool:
 class Judge:
     def __init__(self, state: bytes, slot: int, *, undo: bool) -> None:
         """The history begins with ``state``, and above ``slot``."""
-        self.state = state
+        self.first_state = self.state = state
         self.applied: dict[bytes, Applied] = {}
         self._undo = undo
         self._slot = slot

@@ -29,6 +29,8 @@ SAVE_MOMENTS = 97
 
 
 class World:
+    host_kind = Host
+
     def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
         self.random = Random(seed)
@@ -51,7 +53,7 @@ class World:
     def install(self, voter: int, voters: Iterable[int], *, joining: bool) -> None:
         with patch("secrets.randbits", self.random.getrandbits):
             records = self.new_records(voter, voters, joining=joining)
-        self.hosts[voter] = Host(self, voter, records)
+        self.hosts[voter] = self.host_kind(self, voter, records)
 
     def new_judge(self) -> Judge:
         founding = self.options.founding
@@ -229,17 +231,20 @@ class World:
             self._pass_moment()
             if is_reached():
                 return
-        views = "\n".join(str(host.engine.status()) for host in self.hosts.values())
+        views = "\n".join(str(host.engine and host.engine.status()) for host in self.hosts.values())
         raise AssertionError(f"no progress to {what}, with {self.admin.change}:\n{views}")
 
     def _wait_for_answers(self) -> None:
         self._wait_for("all answers", lambda: not any(host.waiting for host in self._voters()))
 
-    def _check_progress(self) -> None:
+    def _heal(self) -> None:
         self.is_healed = self.network.is_healed = True
         self.absent = None
         for host in self.hosts.values():
             host.sleeps_until = 0
+
+    def _check_progress(self) -> None:
+        self._heal()
         self._wait_for("the new voters", lambda: self.admin.change is None)
         self._wait_for_answers()
         # The query goes first, so that a voter which was removed and added again has heard of it.
