@@ -45,7 +45,9 @@ class BackInTime(CarelessWorld):
         records = self.earlier_records(host.disk)
         if records is None:
             return False
-        host.crash(self._any_time(), cuts_power=False)
+        is_outage = self.chance(0.3)  # then all forget what they were told
+        for each in self.hosts.values() if is_outage else [host]:
+            each.crash(self._any_time(), cuts_power=False)
         host.disk = Disk(records, self.random, self.seen)
         try:
             self._loaded = self._left = read_records(records).position
