@@ -119,7 +119,7 @@ bench *args:
 bench-peers *args:
     .venv/bin/python -m benchmarks.peers {{args}}
 
-# five engines, PySyncObj and five voters in turns: commits a second, and one caller's latency
+# five engines, those of 0.7.0 and PySyncObj in turns: commits a second at three loads
 bench-engine *args:
     .venv/bin/python -m benchmarks.engine {{args}}
 

@@ -1,4 +1,4 @@
-"""The programs and commands of the guide "Paxos with your own I/O"."""
+"""The programs and commands of the engine's guide."""
 
 import ast
 import inspect
@@ -55,8 +55,39 @@ async def test_a_voter_runs(tmp_path):
     with SqliteStorage(tmp_path / "voter") as storage:
         format_storage(storage, uuid4(), voter=1, voters=[1])
         given = {"machine": Tape(), "storage": storage, "network": MemoryNetwork().endpoint(1)}
-        code = snippet("open_engine").replace("deadline_s=5", "deadline_s=60")
+        code = snippet("append_in_loop").replace("deadline_s=5", "deadline_s=60")
         assert (await run(code, open_engine=open_engine, **given))["result"] == b"9"
+
+
+@pytest.mark.e2e
+def test_the_first_program_is_the_example_and_prints_what_the_guide_says(tmp_path):
+    program = (EXAMPLES / "counter.py").read_text()
+    assert program.strip().endswith(snippet("TcpNetwork"))
+    assert len([line for line in snippet("TcpNetwork").splitlines() if line]) <= 30
+    (script,) = blocks("sh", GUIDE)
+    script = f"""
+        exec 3< <(trap 'kill $(jobs -p)' EXIT; {script}
+        read -r <stop)
+        head -n 2 <&3; echo >stop
+    """
+    os.mkfifo(tmp_path / "stop")
+    with closing(PortBlock()) as block:
+        for voter in (1, 2, 3):
+            program = program.replace(f":700{voter}", f":{block.ports[voter]}")
+        (tmp_path / "counter.py").write_text(program)
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        output = run_block(script, tmp_path, PATH=path)
+    assert [line for line in output.splitlines() if line.isdigit()] == ["40", "42"], output
+
+
+def test_the_guide_is_short():
+    assert len(GUIDE.read_text().split()) <= 2000
+
+
+async def test_many_changes_are_one_command():
+    apply = (await run(snippet("self.change"), json=json))["apply"]
+    group = Group(machine=type("Batches", (Tape,), {"apply": apply, "change": staticmethod(abs)}))
+    assert group.submit(1, json.dumps([-1, 2]).encode()) == b"[1, 2]"
 
 
 async def test_each_kind_of_state_founds_a_cluster(tmp_path):
