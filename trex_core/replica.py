@@ -125,7 +125,7 @@ class _UserMachine:
 
     def snapshot(self) -> Iterable[bytes]:
         chunks = self._machine.snapshot()
-        if isinstance(chunks, Iterator | list | bytes | str):  # later, it could have changed
+        if isinstance(chunks, Iterator | list | bytes | bytearray | str):  # later, it may differ
             return tuple(map(_immutable, chunks))
         return chunks
 

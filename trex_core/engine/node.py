@@ -82,6 +82,11 @@ NO_LEVELS: Final = (
 )
 
 
+def _is_before(message: Message, state: State) -> bool:
+    """P8: true if a running cluster has not reached the slot at which this storage would begin."""
+    return type(message) is Heartbeat and message.tip.fixed < state.fixed
+
+
 class Node:
     """One start of the voter whose records are ``stored``. ``Engine`` describes the calls."""
 
@@ -227,6 +232,9 @@ class Node:
         for message in messages:
             if type(message) is SnapshotPart and not is_founded:
                 continue  # P8: only a cluster's state is copied, not what one machine began with
+            if state.genesis is None and is_founded and _is_before(message, state):
+                self._standings.mark_foreign(state, (header.sender, header.incarnation))
+                return
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
 

@@ -86,6 +86,10 @@ def _first_state(cluster_id: bytes, state: object) -> Capture:
     if not isinstance(state, bytes | bytearray | memoryview):
         raise TypeError(f"state must be bytes, not {type(state).__name__}")
     data, last_slot = bytes(state), 0
+    if not data:
+        raise ValueError(
+            "The state is empty, as after a failed backup. To begin empty, leave it out"
+        )
     if data.startswith(MAGIC):
         try:
             saved = decode_snapshot(data)

@@ -317,7 +317,9 @@ async def open_engine(
         raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
     async with _thread_for(storage) as thread, AsyncExitStack() as opened:
         if isinstance(network, OwnPort):
-            voter = network.voter if voter is None else voter
+            if voter not in (None, network.voter):
+                raise ValueError(f"The network is that of voter {network.voter}, not {voter}")
+            voter = network.voter
         records = await thread.run(_load, storage, abandon_on_cancel=True)
         engine = Engine(machine, records, voter=voter)
         del records
