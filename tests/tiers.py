@@ -37,6 +37,7 @@ TIME_LIMIT_FACTOR = 5
 ALWAYS_IN_GATE = (
     # A fault here loses data, gives a wrong answer, or breaks what was released.
     "tests/simulation/",
+    "tests/core/engine/test_simulation.py::",
     "tests/voters/server/test_voter.py::",
     "tests/voters/storage/test_journal",
     "tests/e2e/faults/test_linear.py::test_voters_that_come_and_go",

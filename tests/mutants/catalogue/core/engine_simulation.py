@@ -1,9 +1,10 @@
-"""Mutants of the engine's promises P1 to P6, which seeds of its simulation must notice."""
+"""Mutants of the engine's promises P1 to P9, which seeds of its simulation must notice."""
 
 from tests.mutants.tree import one
 
 ENGINE = "trex_core/engine/"
 SEEDS = "core/engine/test_simulation.py::test_engines_keep_their_promises"
+CARELESS = "core/engine/test_careless.py::test_a_mistake_has_its_usual_outcome"
 
 MUTANTS = (
     one(
@@ -173,5 +174,29 @@ MUTANTS = (
         "if able.issuperset(self._add) and 2 * len(able) > len(disks):",
         "if True:",
         SEEDS,
+    ),
+    one(
+        "engine-seeds-joiner-keeps-own-state",
+        "P8: a later voter copies the first state",
+        ENGINE + "catchup.py",
+        "return 0 if self.lacks_first_state and state.genesis is None else state.fixed + 1",
+        "return state.fixed + 1",
+        CARELESS + "[ImportInMachines]",
+    ),
+    one(
+        "engine-seeds-other-history-heard",
+        "P8: a storage of another history is ignored and reported",
+        ENGINE + "standings.py",
+        'from now on."""\n        self._foreign[disk] = state.tick',
+        'from now on."""',
+        CARELESS + "[OldDiskReturns]",
+    ),
+    one(
+        "engine-seeds-lost-end-runs-on",
+        "P9: a storage that has gone back in time halts",
+        ENGINE + "standings.py",
+        "if known > self._loaded and not is_of_this_start:",
+        "if False:",
+        CARELESS + "[LostEnd]",
     ),
 )

@@ -29,6 +29,7 @@ class ImportInMachines(CarelessWorld):
     def adjust(self, options: Options) -> None:
         options.founding, options.change_rate = "empty", 0.003
         options.voters = min(options.voters, 4)
+        options.limits["engine.store.SNAPSHOT_AFTER_BYTES"] = 1 << 20  # one would bring the data
 
     def new_judge(self) -> Judge:
         return Judge(IMPORTED, 0, undo=self.options.undo)

@@ -163,6 +163,8 @@ class CopyWithoutId(Copy):
             self._check_halt(host, status.why_no_leader)
 
     def _check_halt(self, host: Host, why: str) -> None:
+        if self.is_made and host.voter == self.culprit:  # by a message that has gone astray
+            raise Over("halts the voter at fault")
         is_original = self.is_made and host.voter == self.original
         assert is_original and "rolled back" in why, f"healthy {host.voter} stops: {why}"
         raise Over("HARM: the healthy original halts, since the copy has a higher boot number")
