@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final, TypeVar
 
-from trex_paxos.core.engine.values import EngineStatus
+from trex_paxos.core.engine.values import EngineFailedError, EngineStatus
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import OutcomeUnknown
 from trex_paxos.engine.network import EngineNetwork
@@ -17,6 +17,7 @@ from trex_paxos.runtime.aio.loop_thread import Closable, LoopStuckError, LoopThr
 
 STUCK_S: Final = 2.0
 """A call ends this long after its deadline even if the engine's thread hangs."""
+_HANGS: Final = "The engine's thread hangs, in a call of the storage or of the machine"
 
 _T = TypeVar("_T")
 
@@ -72,14 +73,15 @@ class BlockingEngineVoter(Closable):
     def close(self) -> None:
         """Stop the voter. The caller closes the storage."""
         self._thread.close()
+        if self._thread.running:
+            raise EngineFailedError(f"{_HANGS}. End this process before the storage is used again")
 
     def _call(self, work: Callable[[], Awaitable[_T]], deadline_s: float) -> _T:
         try:
             return self._thread.run(work, max(deadline_s, 0) + STUCK_S)
         except LoopStuckError:
-            why = "The engine's thread hangs, in a call of the storage or of the machine"
             raise OutcomeUnknown(
-                f"The request may have run, or may run later. {why}", None
+                f"The request may have run, or may run later. {_HANGS}", None
             ) from None
 
 

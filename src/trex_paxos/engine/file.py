@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import threading
 import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -41,6 +42,7 @@ class FileStorage:
         """The file, once this object has written it whole. What was there before may be torn, or
         readable but not durable."""
         self._opened = ExitStack()
+        self._writing = threading.RLock()
         try:
             self._lock = LockFile(self._path)
         except OSError as error:
@@ -73,6 +75,32 @@ class FileStorage:
 
     def append(self, records: Sequence[bytes]) -> None:
         """Add ``records`` at the end, and sync."""
+        self._lock.check_process()  # a forked child would wait for the parent's write for ever
+        with self._writing:
+            self._append(records)
+
+    def replace(self, records: Sequence[bytes]) -> None:
+        """Replace all records by renaming a new file, and sync."""
+        self._lock.check_process()
+        with self._writing:
+            self._replace(records)
+
+    def close(self) -> None:
+        """Close and unlock the file, unless a write hangs in another thread. That write would go
+        on with descriptors that belong to other files by then."""
+        if self._writing.acquire(blocking=False):
+            try:
+                self._close()
+            finally:
+                self._writing.release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _append(self, records: Sequence[bytes]) -> None:
         self._check_open()
         descriptor = self._descriptor
         if descriptor is None:
@@ -93,8 +121,7 @@ class FileStorage:
         self._end += len(data)
         self._count_write()
 
-    def replace(self, records: Sequence[bytes]) -> None:
-        """Replace all records by renaming a new file, and sync."""
+    def _replace(self, records: Sequence[bytes]) -> None:
         self._check_open()
         if not self._id:
             self.load()  # never write over damage, or over a file of something else
@@ -109,16 +136,6 @@ class FileStorage:
         self._opened.callback(os.close, self._descriptor)
         self._end = self._size - len(_PAGE)
         self._count_write()
-
-    def close(self) -> None:
-        """Close and unlock the file."""
-        self._close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def _grow(self, descriptor: int, size: int) -> None:
         while self._size < size:
