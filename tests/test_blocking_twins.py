@@ -12,6 +12,7 @@ import trex_paxos
 from tests.readme import README
 
 TWINS = {
+    "engine:BlockingEngineVoter": "engine:EngineVoter",
     "listeners.blocking:BlockingListener": "listeners:Listener",
     "listeners:BlockingReplica": "listeners:ReadReplica",
     "node.blocking:BlockingGateway": "node.gateway:Gateway",

@@ -6,6 +6,7 @@ ADMIN = "trex_core/engine/admin.py"
 CATCHUP = "trex_core/engine/catchup.py"
 ENGINE = "trex_core/engine/engine.py"
 LEADING = "trex_core/engine/leading.py"
+LOCK_FILE = "src/trex_paxos/engine/lock_file.py"
 MESSAGES = "trex_core/engine/messages.py"
 NETWORK = "src/trex_paxos/engine/network.py"
 NODE = "trex_core/engine/node.py"
@@ -245,7 +246,7 @@ MUTANTS = (
     one(
         "engine-sqlite-is-shared",
         "SqliteStorage refuses a second engine",
-        SQLITE,
+        LOCK_FILE,
         "fcntl.LOCK_EX",
         "fcntl.LOCK_SH",
         "engine/test_sqlite.py::test_a_second_engine_is_refused_here_and_in_another_process",
