@@ -104,7 +104,7 @@ class FileStorage:
         self._check_open()
         descriptor = self._descriptor
         if descriptor is None:
-            self.replace([*self.load(), *records])
+            self._replace([*self.load(), *records])
             return
         data = file_format.entry(self._id, records)
         try:
