@@ -1,0 +1,58 @@
+"""The guide's line that installs only what the engine needs, and its first program there."""
+
+import re
+import secrets
+import tomllib
+import venv
+from contextlib import ExitStack, closing
+from uuid import uuid4
+
+import pytest
+
+from tests.conftest import ROOT
+from tests.readme import run_block
+from tests.waiting import SOON_S
+from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.dashboard.local import Child
+
+GUIDE = ROOT / "docs" / "guides" / "engine.md"
+
+
+def install_line():
+    found = re.search(
+        r"# Install only the engine\n.*?```bash\n(.*?)```", GUIDE.read_text(), re.DOTALL
+    )
+    return found[1]
+
+
+def test_the_line_has_the_lower_bounds_of_the_whole_install():
+    whole = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    named = re.findall(r"[\w-]+>=[\d.]+", install_line())
+    assert [each.partition(">")[0] for each in named] == ["anyio", "msgspec", "cryptography"]
+    assert set(named) <= set(whole)
+
+
+@pytest.mark.e2e
+@pytest.mark.full
+def test_three_processes_count_with_only_the_engine_installed(tmp_path, monkeypatch):
+    """The line clones the repository, so this tests the last commit."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    venv.create("small", with_pip=True)
+    run_block(f". small/bin/activate\n{install_line()}", tmp_path, URL=ROOT.as_uri())
+    assert "duckdb" not in run_block("small/bin/pip list", tmp_path)
+
+    python = tmp_path / "small" / "bin" / "python"
+    environment = {"CLUSTER_ID": str(uuid4()), "CLUSTER_KEY": secrets.token_hex(32)}
+    program = (ROOT / "examples" / "engine" / "counter.py").read_text()
+    with closing(PortBlock()) as block, ExitStack() as running:
+        program = re.sub(r":700(\d)", lambda port: f":{block.ports[int(port[1])]}", program)
+        (tmp_path / "counter.py").write_text(program)
+        children = []
+        for voter in "123":
+            run_block(f"{python} counter.py {voter} --format", tmp_path, **environment)
+            command = [python, "counter.py", voter, "1"]
+            children.append(Child(voter, command, tmp_path / f"{voter}.log", environment))
+            running.callback(children[-1].kill)
+        totals = [child.wait_for_line(r"^\d+$", SOON_S)[0] for child in children]
+    assert sorted(totals) == ["1", "2", "3"]
