@@ -75,7 +75,7 @@ class Connection(asyncio.Protocol):
         self.is_ready = self.is_writable = False
         self.why_closed = ""
         self.changed: Final = asyncio.Event()
-        """Set whenever the connection becomes writable, or ends."""
+        """Set whenever the connection becomes writable, is replaced, or ends."""
         self._me = me
         self._on_change = on_change
         self._on_message = on_message
@@ -85,7 +85,10 @@ class Connection(asyncio.Protocol):
         self._frames = Frames()
 
     def send(self, data: bytes) -> None:
-        """Send one frame."""
+        """Send one frame. It is lost if the connection has just ended."""
+        if self._transport.is_closing():  # a write would raise with uvloop, and else be logged
+            self.connection_lost(None)
+            return
         self._tls.write(len(data).to_bytes(4) + data)
         self._transport.write(self._outgoing.read())
 

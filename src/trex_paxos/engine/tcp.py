@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, Self
 
-from trex_paxos.core.addresses import kept, split_port, with_port
+from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.engine.records import voter_ids
 from trex_paxos.engine.connection import GREETING_S, Connection
@@ -28,6 +28,9 @@ UNPROVED_MAX: Final = 64
 """Maximum number of accepted connections that have not proved their key. The oldest gives way."""
 ACCEPT_S: Final = 0.005
 """The pause after each accepted connection, which bounds the time that handshakes take."""
+BACKLOG: Final = 128
+"""Connections that may wait to be accepted. Behind many more, a voter's dial would always end
+before its turn, so whoever keeps the queue full would lock it out."""
 REDIAL_S_MIN: Final = 0.05
 REDIAL_S_MAX: Final = 1.0
 
@@ -38,7 +41,9 @@ def _address(text: object) -> _Address:
     found = split_port(text.strip()) if isinstance(text, str) else None
     if found is None or "/" in found[0]:
         raise ValueError(f'An address is "HOST:PORT" or "[IPv6]:PORT", not {text!r}')
-    return kept(found[0]), found[1]
+    if why := why_no_host(found[0]):
+        raise ValueError(f"The host in {text!r} {why}")
+    return found
 
 
 class _Acceptor(Acceptor):
@@ -89,14 +94,14 @@ class TcpNetwork(OwnPort):
         if not self._entered:
             host, port = self._listen
             try:
-                listening = server_socket(address_to_bind(await resolved(host)), port, 1024)
+                listening = server_socket(address_to_bind(await resolved(host)), port, BACKLOG)
             except OSError as error:
-                raise OSError(
-                    error.errno,
+                why = (
                     f"Voter {self.voter} cannot listen at {with_port(host, port)}: "
                     f"{error.strerror or error}. The address must be this machine's, and no other "
-                    "program may use the port",
-                ) from None
+                    "program may use the port"
+                )
+                raise (OSError(error.errno, why) if error.errno else OSError(why)) from None
             self._mailbox = Mailbox()
             self._deliver: Callable[[bytes], None] = self._mailbox.put
             self._acceptor = _Acceptor(listening, partial(self._connection, 0))
@@ -200,6 +205,7 @@ class TcpNetwork(OwnPort):
             self._links[peer] = connection
             self._failures.pop(peer, None)
             for other in others:
+                other.changed.set()  # a send that waits for a dead connection takes this one
                 if other.is_dialled == connection.is_dialled:
                     other.close("a newer connection has replaced it")
         elif self._acceptor is None:
