@@ -1,4 +1,4 @@
-"""The network of the engines. Both versions get the same one, so only the engines differ."""
+"""The network of the engines: ``TcpNetwork``, or plain TCP for a release that has none."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 
-from trex_paxos.engine import EngineNetwork
+from trex_paxos import engine
 
 PORT = 7000
+KEY = "the benchmark has a network of its own"
 LENGTH_BYTES = 4
 WAITING_MAX = 256
 UNACKNOWLEDGED_MS_MAX = 5000
@@ -50,8 +51,12 @@ class PlainTcp:
 
 
 @asynccontextmanager
-async def open_network(voter: int, hosts: dict[int, str]) -> AsyncIterator[EngineNetwork]:
+async def open_network(voter: int, hosts: dict[int, str]) -> AsyncIterator[engine.EngineNetwork]:
     """The network of ``voter``."""
+    if hasattr(engine, "TcpNetwork"):
+        addresses = {number: f"{host}:{PORT}" for number, host in hosts.items()}
+        yield engine.TcpNetwork(voter, addresses, KEY)
+        return
     network = PlainTcp(hosts)
     server = await asyncio.start_server(  # noqa: TID251 - it closes only as the process ends
         network.accept, hosts[voter], PORT

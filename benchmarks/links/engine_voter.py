@@ -18,7 +18,8 @@ import msgspec
 import uvloop
 
 from benchmarks.links.engine_network import open_network
-from trex_paxos.engine import EngineVoter, SqliteStorage, TrexError, format_storage, open_engine
+from trex_paxos import engine
+from trex_paxos.engine import EngineStorage, EngineVoter, TrexError, format_storage, open_engine
 
 SOCKET = "calls"
 
@@ -78,7 +79,7 @@ async def answer_calls(
         writer.close()
 
 
-async def serve(number: int, hosts: dict[int, str], storage: SqliteStorage) -> None:
+async def serve(number: int, hosts: dict[int, str], storage: EngineStorage) -> None:
     """Be a voter until the process is killed."""
     async with (
         open_network(number, hosts) as network,
@@ -93,9 +94,10 @@ async def serve(number: int, hosts: dict[int, str], storage: SqliteStorage) -> N
 def main() -> None:
     """The arguments are this voter's id, and the addresses of all voters."""
     number, hosts = int(sys.argv[1]), dict(enumerate(sys.argv[2:], start=1))
-    file = Path("engine.sqlite")
+    file = Path("storage")
     is_new = not file.exists()
-    with SqliteStorage(file) as storage:
+    open_storage = getattr(engine, "FileStorage", engine.SqliteStorage)  # 0.7.0 has only SQLite
+    with open_storage(file) as storage:
         if is_new:
             format_storage(storage, UUID(int=1), voter=number, voters=list(hosts))
         uvloop.run(serve(number, hosts, storage))
