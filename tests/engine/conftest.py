@@ -1,0 +1,25 @@
+"""The fixture for the tests of ``TcpNetwork``."""
+
+import asyncio
+from contextlib import AsyncExitStack, closing
+
+import pytest
+
+from tests.engine.tcp_site import Site, open_sockets
+from tests.waiting import until_async
+from trex_paxos.dashboard.admin.ports import PortBlock
+
+
+@pytest.fixture
+async def site(tmp_path):
+    """It also fails a test that leaves a socket open, or in which a callback has raised."""
+    loop, raised = asyncio.get_running_loop(), []
+    handler = loop.get_exception_handler()
+    loop.set_exception_handler(lambda _, context: raised.append(context))
+    before = open_sockets()
+    with closing(PortBlock()) as block:
+        async with AsyncExitStack() as opened:
+            yield Site(tmp_path, block.ports, opened)
+    await until_async(lambda: open_sockets() <= before, 20)
+    loop.set_exception_handler(handler)
+    assert not raised
