@@ -42,6 +42,8 @@ RETRANSMITS_MAX: Final = 2
 """With more unacknowledged TCP retransmissions than this, the other end counts as gone. The third
 retransmission comes after 1.4 s or later.
 """
+NUDGES_MAX: Final = 8
+"""Maximum number of nudges without progress. After those, TCP's own timeout is due."""
 
 Address = tuple[str, int]
 OnFrame = Callable[[Frame, str], bool]
@@ -158,6 +160,7 @@ class PeerLink(asyncio.Protocol):
         self._writable = False
         self._has_written = False
         """True if frames were written since the connection was last seen idle."""
+        self._acknowledged_bytes = self._nudges = 0
 
     def send(self, data: bytes) -> None:
         """Queue a frame. If the queue is full, the oldest frames are dropped."""
@@ -173,8 +176,20 @@ class PeerLink(asyncio.Protocol):
         transport = self._transport
         if not self._has_written or transport is None:
             return False
-        self._has_written = bool(self._queue) or _unacknowledged(transport) > 0
+        self._has_written = bool(self._queue) or _send_queue(transport)[0] > 0
         return self._has_written and not _unanswered(transport)
+
+    def nudge(self, data: bytes) -> None:
+        """Send the small frame ``data`` if no bytes were acknowledged since the last call, although
+        some wait. TCP notices at once that packets are lost if a later one arrives. Without that,
+        the loss of a message's last packets costs a timeout of 200 ms."""
+        if self._transport is None or not self.is_sending():
+            self._nudges = 0
+            return
+        before, self._acknowledged_bytes = self._acknowledged_bytes, _send_queue(self._transport)[1]
+        self._nudges = self._nudges + 1 if before == self._acknowledged_bytes else 0
+        if 0 < self._nudges <= NUDGES_MAX:
+            self.send(data)
 
     def greet(self) -> None:
         """Send the greeting again, ahead of the queue. The greeting is a link's first frame, which
@@ -458,15 +473,16 @@ class Links:
         await self._server.aclose()
 
 
-def _unacknowledged(transport: asyncio.Transport) -> int:
-    """The bytes that were written to this connection, and have not reached the peer's machine."""
+def _send_queue(transport: asyncio.Transport) -> tuple[int, int]:
+    """The bytes that have not reached the peer's machine yet, and those that have."""
     sock = transport.get_extra_info("socket")
     if sock is None:
-        return 0
+        return 0, 0
     try:
-        return transport.get_write_buffer_size() + send_queue(sock)[0]
+        waiting, acknowledged = send_queue(sock)
     except (OSError, ValueError):  # the socket has just closed
-        return 0
+        return 0, 0
+    return transport.get_write_buffer_size() + waiting, acknowledged
 
 
 def _unanswered(transport: asyncio.Transport) -> bool:

@@ -170,6 +170,7 @@ class Transport:
         self._last_receiver = 0
         self._last_datagrams: list[bytes] | None = None
         self._last_frame = b""
+        self._harmless = frame(identity, Channel.PEER, encode_body(Poll(0, 0)))
         self._opened = ExitStack()
         """Closes the UDP socket."""
         self._tls = Links(
@@ -322,6 +323,11 @@ class Transport:
         """True while large messages to voter ``to`` are being transmitted."""
         link = self._links.get(to)
         return link is not None and link.is_sending()
+
+    def tick(self) -> None:
+        """Nudge the links that stand still. Call this at each tick."""
+        for link in self._links.values():
+            link.nudge(self._harmless)
 
     def _encode(self, message: PeerMessage, receiver: int) -> None:
         body = encode_body(message)

@@ -571,6 +571,7 @@ class Voter(OwnClients):
             turns.is_tick_due = False
             self._report.age.before_tick(self.state, self._publisher.tip_slot, clock_ms())
             self._events.append(Tick(self._batcher.is_busy(now_s)))
+            self._transport.tick()
             self._batcher.flush()
             self._publisher.expire(now_s)
             oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending

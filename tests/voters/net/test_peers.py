@@ -9,6 +9,7 @@ import subprocess
 from collections import Counter
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -866,6 +867,11 @@ async def test_the_old_link_to_a_voter_that_lost_its_power_is_left_when_it_is_ba
                 machine.ip("link set v1 down")
                 peer.transport.send(2, accept(20_000))
                 assert peer.transport.is_sending(2)
+                link, sent = peer.transport._links[2], []
+                with patch.object(link, "send", sent.append):
+                    for _ in range(20):
+                        peer.transport.tick()
+                assert len(sent) == tls_links.NUDGES_MAX
                 while not tls_links._unanswered(peer.transport._links[2]._transport):
                     await asyncio.sleep(0.05)
                 assert not peer.transport.is_sending(2), "a link that is stuck is not at work"
