@@ -66,6 +66,7 @@ from trex_paxos.core.wire.messages import (
     HeartbeatAck,
     Kind,
     PeerMessage,
+    Poll,
 )
 
 ELECTION_TICKS_MIN: Final = 50
@@ -84,6 +85,8 @@ NO_LEVELS: Final = (
 
 def _is_before(message: Message, state: State) -> bool:
     """P8: true if a running cluster has not reached the slot at which this storage would begin."""
+    if type(message) is Poll:
+        return message.fixed < state.fixed
     return type(message) is Heartbeat and message.tip.fixed < state.fixed
 
 

@@ -19,10 +19,6 @@ _STRAY: Final = {
     "cluster": "Messages with another cluster id arrive here. Check the addresses, and that all "
     "voters were formatted with the same id",
 }
-_WITHOUT_MAJORITY: Final = (
-    "If the storages of a majority are lost for good, found a new cluster with salvage() or a "
-    "backup"
-)
 
 
 def named(voters: Iterable[int]) -> str:
@@ -102,15 +98,15 @@ class Peers:
         if not self.is_voting(state):
             return (
                 "This voter's storage was not added to the cluster yet, or was removed. To add it, "
-                f"call change_voters(add=[{self._config.voter}]). That needs a majority of the old "
-                f"voters. {_WITHOUT_MAJORITY}"
+                f"call change_voters(add=[{self._config.voter}]). That cannot succeed without a "
+                "majority of the old voters"
             )
         if state.eras is None and (why := self._why_not_founded(state, other_starts)):
             return why + unheard
         if isinstance(state.role, Polling) and any(hears for _, hears in state.role.answers):
             return f"Other voters have a leader whose messages do not reach this voter{unheard}"
         if self._lacks_voters(state):
-            return f"A leader needs a majority of the voters{unheard}. {_WITHOUT_MAJORITY}"
+            return f"A leader needs a majority of the voters{unheard}"
         if state.tick - self._electing_tick > ELECTING_TICKS:
             return (
                 "Enough voters are heard, but no election finishes. Check that each voter has the "

@@ -69,6 +69,10 @@ def recover(stored: Stored, replica: MachineReplica[Machine]) -> tuple[State, Lo
                 list(replica.apply(run))
     except (SnapshotError, ReplayError) as error:
         raise refusal(f"they contradict each other ({error})") from None
+    except Exception as error:
+        if stored.snapshot and not stored.writer.boot:
+            error.add_note("The machine cannot restore the `state` that the storage was given")
+        raise
     return state, log
 
 

@@ -10,6 +10,7 @@ from typing import Final, Protocol
 
 import anyio
 
+from trex_paxos.core.machine import message_of
 from trex_paxos.engine.logs import LOG
 from trex_paxos.runtime.logs import log_event
 
@@ -58,6 +59,8 @@ class Mailbox:
         self._filled = asyncio.Event()
         self.is_idle = False
         """True while the queue is empty and its reader waits, so a message may pass it by."""
+        self.failure = ""
+        """Why the last message could not be sent, or ""."""
 
     def put(self, data: bytes) -> None:
         """Add a message, and drop the oldest ones if there are too many."""
@@ -129,9 +132,11 @@ async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None
             async with asyncio.timeout(SEND_S_MAX):
                 await network.send(voter, data)
             logged.clear()
+            mailbox.failure = ""
         except (Exception, asyncio.CancelledError) as error:
             if _is_cancelled(error):
                 raise
+            mailbox.failure = message_of(error) or type(error).__name__
             if repr(error) not in logged and len(logged) < CAUSES_MAX:
                 logged.add(repr(error))
                 fields = {"to": voter, "why": repr(error)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterable
 
 import msgspec
@@ -32,7 +33,8 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     ``trex.engine`` then warns. **Stop all old voters for good first.** Raises
     :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
     """
-    seeds = [seed for storage in storages if (seed := _seed(storage)) is not None]
+    found = [_seed(number, storage) for number, storage in enumerate(storages, 1)]
+    seeds = [seed for seed in found if seed is not None]
     if not seeds:
         raise EngineStorageError("Nothing can be salvaged: no storage has run in a cluster")
     try:
@@ -53,13 +55,17 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
 
 
-def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
+def _seed(number: int, storage: EngineStorage | Iterable[bytes]) -> Seed | None:
     """What one storage holds; None if it has never had the cluster's state."""
+    if isinstance(storage, str | bytes | os.PathLike):
+        raise TypeError("salvage takes storages, such as FileStorage(path), and not their paths")
     doubt = ""
     try:
         records = list(finished(storage.load()) if hasattr(storage, "load") else storage)
     except ShortenedError as error:
         records, doubt = error.records, "has lost its newest writes"
+    if not records:
+        raise EngineStorageError(f"Storage number {number} is empty. Check its path")
     if 0 < (count := readable(records)) < len(records):
         records, doubt = records[:count], f"is damaged from record {count} on"
     stored = read_records(records)

@@ -23,7 +23,7 @@ from trex_paxos.core.engine.values import (
     EngineWrite,
 )
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.engine.logs import LOG
 from trex_paxos.engine.network import EngineNetwork, Mailbox, OwnPort, receive_all, send_all
 from trex_paxos.engine.storage import EngineStorage, finished, write_to
@@ -132,6 +132,13 @@ class _Runner:
                 waiter.answer.set_exception(error)
         self._waiters.clear()
 
+    def send_failures(self) -> str:
+        """Why other voters are not reached, in sentences, or ""."""
+        failures = {voter: each.failure for voter, each in sorted(self._mailboxes.items())}
+        return ". ".join(
+            f"Sending to {voter} fails: {why}" for voter, why in failures.items() if why
+        )
+
     def _tick(self) -> None:
         self._engine.tick()
         now_s = self._loop.time()
@@ -190,8 +197,10 @@ class _Runner:
                 continue
             if answer.error is None:
                 waiting.set_result(answer.result)
-            else:
-                waiting.set_exception(answer.error)
+                continue
+            if isinstance(answer.error, NoQuorum) and (failures := self.send_failures()):
+                answer.error.add_note(failures)
+            waiting.set_exception(answer.error)
         for write in work.writes:
             is_quick = self._append_s < QUICK_APPEND_S and not write.replaces
             if not (self._append_in_loop and is_quick) or self._is_checking_lock:
@@ -203,7 +212,7 @@ class _Runner:
     def _send(self, voter: int, data: bytes) -> None:
         mailbox = self._mailboxes.get(voter) or self._new_mailbox(voter)
         with suppress(Exception):  # ``send`` tries it too, and its failure is logged
-            if mailbox.is_idle and self._send_now(voter, data):
+            if mailbox.is_idle and not mailbox.failure and self._send_now(voter, data):
                 return
         mailbox.put(data)
 
@@ -284,8 +293,12 @@ class EngineVoter:
         return self._runner.engine.leader
 
     def status(self) -> EngineStatus:
-        """As :meth:`Engine.status`."""
-        return self._runner.engine.status()
+        """As :meth:`Engine.status`. ``why_no_leader`` also has the network's errors."""
+        status = self._runner.engine.status()
+        if status.why_no_leader and (failures := self._runner.send_failures()):
+            why = f"{status.why_no_leader}. {failures}"
+            return msgspec.structs.replace(status, why_no_leader=why)
+        return status
 
 
 @in_own_task

@@ -58,7 +58,7 @@ def test_the_status_tells_an_election_from_a_lost_majority():
     group.tick(149)
     assert group[1].status().silent == ()
     group.tick()
-    assert why(group, 1).startswith(
+    assert why(group, 1) == (
         "A leader needs a majority of the voters. No message has come lately from voters 2 and 3"
     )
 
