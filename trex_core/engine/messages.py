@@ -62,6 +62,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     """Where the sender's start began, until the receiver has said what it remembers."""
     your_incarnation: int
     your_position: Position
+    your_loaded: Position | None
+    """The ``loaded`` that this answers. A late answer to an earlier start may know too little."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=20):

@@ -72,6 +72,7 @@ class Standings:
             loaded=self._loaded if position is None else None,
             your_incarnation=incarnation,
             your_position=self._remembered.get((voter, incarnation), _NOWHERE),
+            your_loaded=heard.loaded if (heard := self._standings.get(voter)) else None,
         )
         return ReadSlot(NOBODY, 0, 0, position, standing)
 
@@ -84,7 +85,7 @@ class Standings:
             self._remembered[disk] = max(remembered, notice.position or _NOWHERE)
             if (standing := notice.standing) is not None:
                 self._hear(state, disk, standing)
-                # Its votes must not count, nor may a stray copy make the original halt (R10).
+                # Its votes must not count, nor its boot number halt an original that runs (R10).
                 is_outdated = standing.loaded is not None and standing.loaded < remembered
         if disk in self._foreign:
             self._foreign[disk] = state.tick
@@ -100,7 +101,9 @@ class Standings:
             self.mark_foreign(state, disk)
         if standing.your_incarnation != self._me.incarnation:
             return
-        known, announced = standing.your_position, self._announced.setdefault(voter, _NOWHERE)
+        if standing.your_loaded == self._loaded:
+            self._announced.setdefault(voter, _NOWHERE)
+        known, announced = standing.your_position, self._announced.get(voter, _NOWHERE)
         is_of_this_start = known[0] == self._me.boot and known <= announced
         if known > self._loaded and not is_of_this_start:  # P9
             raise HaltedError(f"{WENT_BACK}. Voter {voter} knows of writes that it lacks")
