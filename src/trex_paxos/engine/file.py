@@ -66,7 +66,7 @@ class FileStorage:
         except OSError as error:
             raise self._refusal(error) from error
         except ValueError as error:
-            raise EngineStorageError(f"Cannot use {self._path}. {error}. {REPLACE_IT}") from None
+            raise EngineStorageError(f"Cannot use {self._path}. {error}") from None
         if content.damage or lost:
             why = content.damage or f"lacks its last {lost:,} writes. It was damaged or restored"
             raise shortened(f"{self._path} {why}", content.records)

@@ -22,6 +22,7 @@ from zlib import crc32
 
 import msgspec
 
+from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.runtime.durable import has_zero_sector
 
 MAGIC: Final = b"TxRecs"
@@ -63,7 +64,7 @@ def read(data: bytes) -> Content:
     """The content of a whole file. Raises ``ValueError`` if it has no valid head."""
     head = data[: _HEAD.size]
     if not data.startswith(MAGIC) or data[_HEAD.size : HEAD_BYTES - 4] != crc32(head).to_bytes(4):
-        raise ValueError("The path is wrong, or the file is damaged")
+        raise ValueError(f"The path is wrong, or the file is damaged. {REPLACE_IT}")
     _, version, storage_id, writes, size = _HEAD.unpack(head)
     if version != VERSION:
         raise ValueError(f"Its format is {version}. Install the newer TRex that has written it")
