@@ -55,7 +55,8 @@ def _derived(key: object) -> tuple[Ed25519PrivateKey, str]:
             f"A key needs at least {KEY_BYTES_MIN} random characters, and this one has "
             f"{len(data)}. Make one with secrets.token_hex()"
         )
-    seed = hashlib.blake2b(data, digest_size=32, person=b"trex engine tls").digest()
+    # A key that is read from a file is the same as text and as bytes, with or without its newline.
+    seed = hashlib.blake2b(data.strip(), digest_size=32, person=b"trex engine tls").digest()
     private = Ed25519PrivateKey.from_private_bytes(seed)
     public = private.public_key()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, public.public_bytes_raw().hex())])
