@@ -33,8 +33,19 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     ``trex.engine`` then warns. **Stop all old voters for good first.** Raises
     :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
     """
-    found = [_seed(number, storage) for number, storage in enumerate(storages, 1)]
-    seeds = [seed for seed in found if seed is not None]
+    seeds: list[Seed] = []
+    for place, storage in enumerate(storages, 1):
+        try:
+            if seed := _seed(storage):
+                seeds.append(seed)
+        except EngineStorageError as error:
+            why = str(error).partition(". ")[0]  # the advice that follows is for a start
+            raise EngineStorageError(
+                f"Storage {place} of {len(storages)} cannot be salvaged. {why}. Leave it out, or "
+                "use a backup"
+            ) from error
+    # A new disk that was formatted with a state has high slots, and would count as the newest.
+    seeds = [seed for seed in seeds if seed.snapshot.formed or seed.tail.accepted] or seeds
     if not seeds:
         raise EngineStorageError("Nothing can be salvaged: no storage has run in a cluster")
     try:
@@ -55,7 +66,7 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
 
 
-def _seed(number: int, storage: EngineStorage | Iterable[bytes]) -> Seed | None:
+def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
     """What one storage holds; None if it has never had the cluster's state."""
     if isinstance(storage, str | bytes | os.PathLike):
         raise TypeError("salvage takes storages, such as FileStorage(path), and not their paths")
@@ -65,7 +76,10 @@ def _seed(number: int, storage: EngineStorage | Iterable[bytes]) -> Seed | None:
     except ShortenedError as error:
         records, doubt = error.records, "has lost its newest writes"
     if not records:
-        raise EngineStorageError(f"Storage number {number} is empty. Check its path")
+        raise EngineStorageError("It is empty, so its path may be wrong")
+    if not all(isinstance(record, bytes | bytearray | memoryview) for record in records):
+        raise TypeError("Each storage must be an open storage, or a list of its records")
+    records = list(map(bytes, records))
     if 0 < (count := readable(records)) < len(records):
         records, doubt = records[:count], f"is damaged from record {count} on"
     stored = read_records(records)
