@@ -8,7 +8,7 @@ import shutil
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 from uuid import uuid4
 
 import httpx
@@ -23,7 +23,6 @@ from tests.waiting import SOON_S, until
 from trex_paxos.core.engine.messages import open_envelope
 from trex_paxos.core.wire.frames import Channel, Identity, unframe
 from trex_paxos.core.wire.messages import Accepted
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
 from trex_paxos.engine import MESSAGE_BYTES_MAX, SqliteStorage, format_storage
 
@@ -90,20 +89,6 @@ class Service:
         # Reads come first: a write would hide the loss of the one before.
         for kind, voter, key in itertools.product(("get", "put"), voters, KEYS):
             self.do(voter, kind, key)
-
-
-@pytest.fixture
-def service(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    # A new connection for each request, so that a refused one surely was not sent.
-    http = httpx.Client(trust_env=False, timeout=SOON_S, headers={"Connection": "close"})
-    with closing(PortBlock()) as block, http:
-        service = Service(tmp_path, block.ports, http)
-        try:
-            yield service
-        finally:
-            for child in service.children.values():
-                child.kill()
 
 
 def kill_the_leader(service):

@@ -3,20 +3,23 @@
 from collections import defaultdict
 from uuid import UUID
 
+import pytest
+
 from trex_paxos.core.engine.messages import open_envelope
-from trex_paxos.core.engine.records import formatted
+from trex_paxos.core.engine.records import formatted, read_records
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
-from trex_paxos.engine import Engine
+from trex_paxos.engine import Engine, EngineFailedError, first_records
 
 CLUSTER = UUID(int=7)
+NEW_CLUSTER = UUID(int=8)
 MIB = 1 << 20
 
 
 class Tape:
     """Appends each command to its state, without the padding. The result is the new length."""
 
-    def __init__(self):
-        self.data = b""
+    def __init__(self, data=b""):
+        self.data = data
 
     def apply(self, _slot, command):
         self.data += command.rstrip()
@@ -47,6 +50,13 @@ def envelope(sender, to, *messages):
     return frame(me, Channel.ENGINE, encode_body(messages), counter=to)
 
 
+def without_notice(to, data, cluster):
+    """The envelope ``data`` as 0.7.0 would have sent it."""
+    header, messages = opened(to, data, cluster)
+    me = Identity(cluster.bytes, header.sender, header.incarnation, header.boot)
+    return frame(me, Channel.ENGINE, encode_body(messages), salt=header.salt, counter=to)
+
+
 class Group:
     """All work is done at once, but for the disks in ``slow`` and the messages that ``hold`` names.
     The engines in ``paused`` get neither ticks nor messages."""
@@ -61,6 +71,7 @@ class Group:
         self.sent = defaultdict(list)
         """By the class of the message: sender, receiver and message."""
         self.wire, self.held = [], []
+        self.has_notices = True
         self.incarnation = 0
         self.hold()
         for voter in self.founders:
@@ -69,14 +80,15 @@ class Group:
     def __getitem__(self, voter):
         return self.engines[voter]
 
-    def format(self, voter, voters=(), *, joining=False):
+    def format(self, voter, voters=(), *, joining=False, state=None, machine=None):
         self.incarnation += 1  # not drawn, because it seeds the elections
         me = Identity(self.cluster.bytes, voter, self.incarnation)
-        self.disks[voter] = formatted(me, voters or self.founders, is_joining=joining)
-        self.start(voter)
+        parts = read_records(first_records(self.cluster, voter=1, voters=[1], state=state)).snapshot
+        self.disks[voter] = formatted(me, voters or self.founders, is_joining=joining, parts=parts)
+        self.start(voter, machine)
 
-    def start(self, voter):
-        self.machines[voter] = self.machine()
+    def start(self, voter, machine=None):
+        self.machines[voter] = machine or self.machine()
         self.engines[voter] = Engine(self.machines[voter], self.disks[voter])
         self.writes[voter], self.answers[voter] = [], {}
 
@@ -111,6 +123,8 @@ class Group:
         return True
 
     def _send(self, voter, to, data):
+        if not self.has_notices:
+            data = without_notice(to, data, self.cluster)
         self.wire.append((to, data))
         _, messages = opened(to, data, self.cluster)
         for message in messages:
@@ -139,6 +153,15 @@ class Group:
                 return found
             self.tick()
         raise AssertionError([self[voter].status() for voter in self.running])
+
+    def halt_of(self, voter):
+        """Run until ``voter`` has halted, and pause it. Returns its error's text."""
+        with pytest.raises(EngineFailedError):
+            self.tick(600)
+        with pytest.raises(EngineFailedError, match="has halted") as raised:
+            self[voter].status()
+        self.paused.add(voter)
+        return str(raised.value)
 
     def answer(self, voter, request, ticks=600):
         return self.until(lambda: self.answers[voter].get(request), ticks)
@@ -178,6 +201,14 @@ def serving(count=3, machine=Tape):
     for voter in group.founders:
         group.submit(voter, b"")
     group.sent.clear()
+    return group
+
+
+def founded_from(state, cluster=NEW_CLUSTER):
+    """A group whose founders were formatted with ``state``."""
+    group = Group(cluster=cluster)
+    for voter in group.founders:
+        group.format(voter, state=state)
     return group
 
 

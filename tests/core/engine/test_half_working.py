@@ -1,7 +1,9 @@
-"""A network that carries only some messages."""
+"""A network that carries only some messages, repeats old ones, or delivers them wrongly."""
 
-from tests.core.engine.group import serving
-from trex_paxos.core.wire.messages import Accept, Heartbeat
+import pytest
+
+from tests.core.engine.group import NEW_CLUSTER, Group, serving
+from trex_paxos.core.wire.messages import Accept, Accepted, Heartbeat, Promise
 
 
 def test_a_leader_whose_proposals_are_all_lost_gives_way():
@@ -34,3 +36,63 @@ def test_a_removal_whose_answer_was_lost_can_be_repeated():
     group.change(2, remove=[3])
     group.change(2, remove=[3])
     assert group[1].status().voters == (1, 2)
+
+
+@pytest.mark.parametrize("kind", [Heartbeat, Accept])
+def test_a_recorded_message_keeps_no_dead_leader(kind):
+    group = serving()
+    group.hold(kind)
+    group[1].submit(b"a")
+    group.until(lambda: len(group.held) >= 2)
+    recorded = group.held
+    group.hold()
+    group.paused = {1}
+
+    def has_successor():
+        for to, data in recorded:
+            group[to].receive(data)
+        return group[2].leader in (2, 3)
+
+    group.until(has_successor, 200)
+
+
+def test_a_late_repeat_of_an_accept_is_answered():
+    group = serving()
+    group.hold(Accepted)
+    request = group[1].submit(b"a")
+    group.tick(100)
+    group.hold()
+    assert group.answer(1, request, 100).result == b"1"
+    assert group[1].leader == 1
+
+
+def test_mail_for_another_voter_or_cluster_is_named_while_it_comes():
+    group, other = Group(), Group(cluster=NEW_CLUSTER)
+    group.paused = {1}
+    for each in (group, other):
+        each.tick(100)
+    for source, why in ((other, "another cluster id"), (group, "for another voter arrive here")):
+        group[2].receive(next(data for to, data in source.wire if to == 3))
+        assert why in group[2].status().why_no_leader
+    group.tick(150)
+    assert "waits for all voters" in group[2].status().why_no_leader
+
+
+@pytest.mark.parametrize("is_founded", [False, True])
+def test_elections_that_never_finish_are_named(is_founded):
+    group = serving() if is_founded else Group()
+    group.paused = {1} if is_founded else set()
+    group.hold(Promise)
+    group.tick(150)
+    assert "An election is under way" in group[2].status().why_no_leader
+    group.tick(200)
+    assert "tick more slowly" in group[2].status().why_no_leader
+
+
+def test_a_lost_majority_is_pointed_to_salvage():
+    group = serving()
+    for voter in (2, 3):
+        group.format(voter, joining=True)
+    group.tick(300)
+    for voter in group.founders:
+        assert "found a new cluster with salvage()" in group[voter].status().why_no_leader

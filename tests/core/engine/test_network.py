@@ -7,6 +7,7 @@ import pytest
 from tests.core.engine.group import MIB, Tape, damaged, envelope, serving
 from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart, bodies
 from trex_paxos.core.wire.frames import Channel, Identity, frame
+from trex_paxos.core.wire.messages import Accept
 from trex_paxos.engine import MESSAGE_BYTES_MAX, Compacted, EngineWork
 
 
@@ -81,6 +82,19 @@ def downloading():
     group.release()
     assert [part.index for _, _, part in group.sent[SnapshotPart]] == [0, 1]
     return group
+
+
+def test_a_download_ends_when_the_log_has_brought_its_slots():
+    group = downloading()
+    state = group[3]._node._gate.state
+    runs = [accept for _, to, accept in group.sent[Accept] if to == 2]
+    by_slot = {slot: value for run in runs for slot, value in enumerate(run.values, run.first)}
+    values = tuple(by_slot[slot] for slot in range(state.fixed + 1, max(by_slot) + 1))
+    group[3].receive(envelope(2, 3, Entries(state.fixed + 1, state.chain, values, max(by_slot))))
+    group.sent.clear()
+    group.tick(60)
+    assert not group.sent[AskLog]
+    assert group.machines[3].data == group.machines[1].data
 
 
 def test_a_download_survives_lost_and_repeated_parts_and_is_stored():

@@ -6,14 +6,13 @@ Never write a sample again. Add one for each new message or format.
 import json
 from pathlib import Path
 from typing import get_args
-from uuid import UUID
 
 import msgspec
 import pytest
 
-from tests.core.engine.group import Group, Tape, opened
+from tests.core.engine.group import Group, Tape, founded_from, opened
 from trex_paxos.core.engine.messages import Message
-from trex_paxos.engine import Engine, EngineStorageError, first_records
+from trex_paxos.engine import Engine, EngineStorageError
 
 SAMPLES = Path(__file__).with_name("samples")
 RECORDS = json.loads((SAMPLES / "records.json").read_text())
@@ -48,10 +47,7 @@ def test_a_stored_halt_forbids_the_start():
 
 
 def test_a_stored_saved_state_founds_a_cluster():
-    group = Group(1, cluster=UUID(int=8))
-    state = (SAMPLES / "saved_state.bin").read_bytes()
-    group.disks[1] = first_records(group.cluster, voter=1, voters=[1], state=state)
-    group.start(1)
+    group = founded_from((SAMPLES / "saved_state.bin").read_bytes())
     assert group.read(1) == b"ab"
     assert group[1].status().applied > 1 << 32
 

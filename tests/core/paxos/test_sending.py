@@ -397,3 +397,13 @@ def test_a_candidate_gets_no_values_while_earlier_ones_are_being_transmitted():
         cluster.sending.update(sending)
         cluster.step(2, Receive(1, 1, 1, Fetch(ballot, (Pairs(slot, slot, ballot),))))
         assert len(cluster.sent(Fetched, 1, sender=2)) == (not sending)
+
+
+def test_values_that_a_follower_holds_are_not_repeated_once_others_commit_them():
+    cluster = Cluster()
+    slot = cluster.propose(LARGE)
+    cluster.tick(10, only=(Accept, *BEATS))
+    cluster.deliver(3)
+    assert cluster.state().fixed == slot
+    cluster.tick(80, 3)
+    assert cluster.slots(2) == [slot]
