@@ -89,10 +89,10 @@ def test_elections_that_never_finish_are_named(is_founded):
     assert "tick more slowly" in group[2].status().why_no_leader
 
 
-def test_a_lost_majority_is_pointed_to_salvage():
+def test_new_disks_say_that_they_cannot_replace_a_majority():
     group = serving()
     for voter in (2, 3):
         group.format(voter, joining=True)
     group.tick(300)
-    for voter in group.founders:
-        assert "found a new cluster with salvage()" in group[voter].status().why_no_leader
+    for voter in (2, 3):
+        assert "cannot succeed without a majority" in group[voter].status().why_no_leader

@@ -129,6 +129,14 @@ def test_a_new_disk_with_a_state_of_later_slots_is_not_added():
     change = group[1].change_voters(add=[3])
     group.tick(300)
     assert change not in group.answers[1]
+    assert FOREIGN in warned(group, 3)
+
+
+def test_a_new_disk_with_a_state_of_later_slots_is_told_so_without_a_leader_too():
+    group = serving()
+    group.paused = {1}
+    group.format(3, state=b"other")
+    group.until(lambda: f"voter 2 {FOREIGN}" in warned(group, 3))
 
 
 def with_a_disk_of_an_earlier_cluster(*, has_snapshot):

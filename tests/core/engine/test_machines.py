@@ -134,7 +134,7 @@ def test_an_exception_repeats_earlier_commands_unless_undo_is_off(undo, data):
     assert (group.machines[1].applied > 2, group.read(1)) == (undo, data)
 
 
-@pytest.mark.parametrize("snapshot", [b"data", "text", ["text"]])
+@pytest.mark.parametrize("snapshot", [b"data", "text", ["text"], bytearray(b"data")])
 def test_a_snapshot_that_is_no_list_of_chunks_is_named(snapshot):
     with pytest.raises(TypeError, match=r"chunks of bytes, such as \[data\]"):
         Group(1, type("Machine", (Tape,), {"snapshot": lambda _: snapshot}))

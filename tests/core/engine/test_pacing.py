@@ -168,3 +168,14 @@ def test_slow_parts_make_a_download_patient():
         group.release()
     assert len(group.machines[3].data) == 3 * MIB
     assert len(group.sent[SnapshotPart]) <= 8
+
+
+def test_a_large_command_waits_until_it_fits_the_window():
+    group = serving()
+    group.submit(2, b" " * 300_000)
+    group.sent.clear()
+    group.hold(Forward)
+    for command in (LARGE, bytes(MIB)):
+        group[2].submit(command)
+        group.settle()
+    assert forwarded(group) == 1

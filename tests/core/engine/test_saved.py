@@ -191,6 +191,21 @@ def test_records_may_be_views_as_a_database_driver_gives_them():
     assert content(salvage(Tape(), map(memoryview, group.disks[2]))) == b"a"
 
 
+def test_an_empty_storage_is_named():
+    with pytest.raises(EngineStorageError, match=r"Storage 2 of 2 .* its path may be wrong"):
+        salvage(Tape(), serving().disks[1], [])
+
+
+def test_a_state_that_the_machine_cannot_restore_is_named():
+    class Strict(Tape):
+        def restore(self, data):
+            self.data = b"%d" % int(data)
+
+    group = Group(1, lambda: Strict(b"0"))
+    with pytest.raises(ValueError, match="cannot restore the `state`"):
+        group.format(1, state=b"no number")
+
+
 def test_salvage_needs_a_storage_that_has_run():
     for storages in ([], [Group().disks[1]]):
         with pytest.raises(EngineStorageError, match="Nothing can be salvaged"):
@@ -199,5 +214,5 @@ def test_salvage_needs_a_storage_that_has_run():
 
 @pytest.mark.parametrize("storage", ["voter-1.db", b"a record", [object()]])
 def test_salvage_takes_no_path_and_no_list_of_storages(storage):
-    with pytest.raises(TypeError, match="an open storage, or a list of its records"):
+    with pytest.raises(TypeError, match=r"not their paths|a list of its records"):
         salvage(Tape(), storage)
