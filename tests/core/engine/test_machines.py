@@ -138,3 +138,14 @@ def test_an_exception_repeats_earlier_commands_unless_undo_is_off(undo, data):
 def test_a_snapshot_that_is_no_list_of_chunks_is_named(snapshot):
     with pytest.raises(TypeError, match=r"chunks of bytes, such as \[data\]"):
         Group(1, type("Machine", (Tape,), {"snapshot": lambda _: snapshot}))
+
+
+def test_too_old_refuses_a_start_that_would_skip_a_stored_command():
+    group = serving()
+    group.submit(1, b"n")
+    group.submit(1, b"")
+    machine = Old()
+    machine.error = TooOld
+    with pytest.raises(TooOld) as raised:
+        group.start(3, machine)
+    assert not hasattr(raised.value, "__notes__"), "no `state` is to blame"
