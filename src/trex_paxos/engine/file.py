@@ -19,9 +19,10 @@ from trex_paxos.engine.lock_file import LockFile, advice_for, shortened
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.portable import sync_data
 
-GROWTH_BYTES: Final = 1 << 20
+GROWTH_BYTES: Final = 128 << 10
 """The file grows by this many zeros at a time. A write over them changes no metadata of the file
-system, which makes its sync much quicker."""
+system, which makes its sync much quicker. All voters grow their files at about the same time, so
+a larger step would delay commits."""
 _PAGE: Final = bytes(4096)
 """Zeros are written by the page. After a larger write, each sync writes more than it needs to."""
 _NO_ZERO_BYTE: Final = 0x0101_0101_0101_0101
