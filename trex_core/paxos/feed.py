@@ -126,7 +126,7 @@ class Feed:
         accept = entry.accept
         if entry.size > SMALL_BYTES:
             self._large_tick = tick
-        elif self._sent:  # S3: only a small one can overtake others
+        elif self._window.flying > SMALL_BYTES:  # S3: a small one can overtake large ones
             tip = self._reachable(accept.tip, tick)
             if tip is not accept.tip:
                 accept = msgspec.structs.replace(accept, tip=tip)
@@ -164,16 +164,14 @@ class Feed:
     def on_vote(self, first: int, last: int, tick: int, out: list[Send]) -> None:
         """S2: take a vote. Earlier Accepts without one were missed, and later ones wait again."""
         kept: list[_Open] = []
-        has_progress = False
+        has_progress, arrived, ticks = False, 0, None
         for entry in self._sent:
             if not first <= entry.last <= last:
                 if has_progress:
                     entry.since_tick = tick
                 kept.append(entry)
                 continue
-            self._window.arrive(tick, entry.flying)
-            self._window.measure(tick - entry.first_tick)
-            self._backoff.measure(tick - entry.first_tick)
+            arrived, ticks = arrived + entry.flying, tick - entry.first_tick
             if entry.repeats:
                 continue  # nothing says which copy this vote answers
             has_progress = True
@@ -181,6 +179,10 @@ class Feed:
                 if entry.size > SMALL_BYTES or earlier.size <= SMALL_BYTES:
                     earlier.fate = _Fate.MISSED
         self._sent = kept
+        if ticks is not None:  # of the newest Accept that the vote covers
+            self._window.arrive(tick, arrived)
+            self._window.measure(ticks)
+            self._backoff.measure(ticks)
         if self._queued or self._owed:
             self._send_more(tick, out)
 

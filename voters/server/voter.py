@@ -45,6 +45,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.core.monitoring.alarms import STOP_ADVICE
 from trex_paxos.core.monitoring.fingerprints import StateHash
 from trex_paxos.core.monitoring.vitals import REPORT_S
+from trex_paxos.core.pacing import SMALL_BYTES
 from trex_paxos.core.paxos.algorithm import window_left
 from trex_paxos.core.paxos.invariants import InvariantViolation
 from trex_paxos.core.paxos.state import (
@@ -855,6 +856,8 @@ class Voter(OwnClients):
         submits = self._clients.submits
         if self._applying.applier.runs or not submits:
             return []
+        if submits.bytes <= SMALL_BYTES and not self.state.accepted:
+            return self._clients.take_submits(slots, size)  # a quorum's links are idle
         room = self._gate.sender.room(self.state)
         if not room:
             return []

@@ -129,7 +129,7 @@ MUTANTS = (
         "pacing-votes-are-not-timed",
         "S2: the wait follows the votes",
         FEED,
-        "            self._backoff.measure(tick - entry.first_tick)\n",
+        "            self._backoff.measure(ticks)\n",
         "",
         _VOTER + "the_wait_follows_the_time_of_the_votes",
     ),
