@@ -158,16 +158,16 @@ def test_slow_parts_make_a_download_patient():
     group.paused = {3}
     for _ in range(3):
         group.submit(1, b"a" * MIB)
-    group.snapshot()
-    group.snapshot()
+    for _ in range(6):
+        group.snapshot()
     group.paused.clear()
     group.hold(SnapshotPart, Probed)
     group.until(lambda: group.held)
     for _ in range(7):
-        group.tick(150)
+        group.tick(100)
         group.release()
     assert len(group.machines[3].data) == 3 * MIB
-    assert len(group.sent[SnapshotPart]) <= 8
+    assert [part.index for _, _, part in group.sent[SnapshotPart]] == [0, 0, 1, 2, 3, 4, 5, 6]
 
 
 def test_a_large_command_waits_until_it_fits_the_window():

@@ -320,7 +320,7 @@ def test_no_tip_names_slots_that_are_being_transmitted():
 def test_no_tip_overtakes_an_accept_that_leaves_with_it():
     cluster = Cluster()
     slots = [cluster.propose(LARGE) for _ in range(2)]
-    cluster.tick(1, 2)
+    cluster.tick(2, 2)
     cluster.deliver(3, only=Accept)
     cluster.step(1, Receive(3, 3, 1, cluster.links[3, 1].pop()))
     cluster.deliver(3, only=BEATS)

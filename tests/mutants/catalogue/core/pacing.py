@@ -89,8 +89,8 @@ MUTANTS = (
         "pacing-slowest-follower-decides",
         "S1: the room of a quorum counts",
         SENDING,
-        "sorted(rooms, reverse=True)",
-        "sorted(rooms)",
+        "                return room\n",
+        "                return min(rooms)[0]\n",
         _VOTER + "accepts_beyond_the_window_wait_for_votes",
     ),
     one(
