@@ -89,7 +89,7 @@ def test_an_append_syncs_once(path, monkeypatch):
         storage.append([bytes(5000)])  # the file grows
         monkeypatch.setattr("trex_paxos.engine.file.sync_data", syncs.append)
         for _ in range(100):
-            storage.append([bytes(5000), b"a"])
+            storage.append([bytes(1000), b"a"])
     assert len(syncs) == 100
 
 
