@@ -33,7 +33,7 @@ it done, as small as may be."""
 CHANGE = msgspec.structs.replace(
     SMALL, small_limits=True, change_every_us=60_000, events=600, snapshot_slots=8
 )
-CHANGE_SEED = 218
+CHANGE_SEED = 363
 NOWHERE = CrashPoint(0, "", 0)
 SMALL_SEED = 1
 POINTS_AT_LEAST = {

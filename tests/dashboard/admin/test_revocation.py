@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from tests.dashboard.with_machine import running
 from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.request_errors import Unauthorized
-from trex_paxos.core.wire.messages import SnapshotRequest, StatusRequest
+from trex_paxos.core.wire.messages import SnapshotChunk, SnapshotRequest, StatusRequest
 from trex_paxos.dashboard.cli.commands import revoke
 from trex_paxos.dashboard.health.gather.revoked import ask_lists
 from trex_paxos.listeners.source.catchup import CatchupConnection, CatchupError
@@ -133,7 +133,8 @@ def test_the_archive_refuses_it_too(tmp_path):
         config, held = papers(cluster, name)
         archive = CatchupConnection(config, held, Counter(), {}, frozenset, lambda: Voters(config))
         try:
-            return "may not" not in (await archive.ask(1, SnapshotRequest(1, 0))).reason
+            reply = await archive.ask(1, SnapshotRequest(1, 0))
+            return isinstance(reply, SnapshotChunk) or "may not" not in reply.reason
         except CatchupError:
             return False
         finally:

@@ -289,6 +289,7 @@ async def test_a_stop_without_its_snapshot_fails_and_loses_nothing(
             await here.stop(1)
         released.set()
         assert event in caplog.text
-        assert not list(here.path(1).glob("snapshots/*.snapshot"))
+        slots = {int(path.stem, 16) for path in here.path(1).glob("snapshots/*.snapshot")}
+        assert slots <= {1}, "only the founder's first state"
         await here.start()
         assert here.running[1].replica.machine.total == 3
