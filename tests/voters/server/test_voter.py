@@ -901,10 +901,10 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
         for sequence in range(1, 6):
             await client.put(session, sequence, f"k{sequence}", "v" * 200_000)
         page = encode_question(ConfigList("", ""))
-        async with Asker(here.cluster, me, reads=False) as rude:
+        async with Asker(here.cluster, me, reads=False) as rude, asyncio.timeout(SOON_S):
             for linearizable in (True, False) * 50:
                 rude.begin(lambda i, sure=linearizable: Query(i, page, sure))
-            while not leader.counters.get("client.slow_reader"):
+            while leader.counters.get("client.busy", 0) < 60:  # the first ones are answered
                 assert (await client.put(session, sequence + 1)).status == OutcomeStatus.APPLIED
                 sequence += 1
     one_answer = 5 * 200_000 + 1000
