@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AsyncExitStack
 from functools import partial
@@ -47,12 +48,24 @@ def load_modules(settings: Settings) -> None:
 
 
 class Following:
-    """Follows the cluster, and serves on ``sock``. The public methods are for other threads."""
+    """Follows the cluster, and serves on ``sock``. The public methods are for other threads.
 
-    def __init__(self, settings: Settings, find: FindCluster, sock: socket.socket | None) -> None:
+    ``unjoined`` names the members that are not joined, and ``is_refused`` is true after a refused
+    reload."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        find: FindCluster,
+        sock: socket.socket | None,
+        unjoined: Callable[[], list[str]],
+        is_refused: Callable[[], bool],
+    ) -> None:
         self._settings = settings
         self._find = find
         self._sock = sock
+        self._unjoined = unjoined
+        self._is_refused = is_refused
         self._part = Part("listener")
         self._listener: Listener | None = None
         self._files: dict[str, KeptFile] = {}

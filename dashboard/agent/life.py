@@ -86,7 +86,15 @@ class Agent:
         self._find = find
         self._members = members
         self._sockets = sockets
-        self._following = Following(settings, find, sockets.get(settings.http))
+        self._refusal = ""
+        """Why the last reload was refused."""
+        self._following = Following(
+            settings,
+            find,
+            sockets.get(settings.http),
+            members.unjoined,
+            lambda: bool(self._refusal),
+        )
         self._over = anyio.Event()
         self._hangup = asyncio.Event()
         self._reloading = asyncio.Lock()
@@ -143,6 +151,7 @@ class Agent:
                     "ring": self._following.ring(),
                     "members": self._members.status(),
                     "files": self._following.files(),
+                    "refused_reload": self._refusal,
                 }
             case _:
                 raise ConfigError(f"the agent still runs {VERSION}. Run `trex agent reload` first")
@@ -161,6 +170,7 @@ class Agent:
             await call_aside(self._check_reload)
         except Exception as error:  # a damaged installation may raise anything
             self._reloading.release()
+            self._refusal = str(error) or repr(error)
             log_event(LOG, logging.ERROR, "agent.reload.refused", {"why": str(error)})
             raise ConfigError(f"The agent runs on as before: {error}") from error
         self._may_hand_over.set()

@@ -156,6 +156,14 @@ class Members:
                 passed[options.join.id] = member
         return passed
 
+    def unjoined(self) -> list[str]:
+        """The members that are not joined, or could not join again. Any thread may call this."""
+        return [name for name in self._wanted if not self._is_joined(name)]
+
+    def _is_joined(self, name: str) -> bool:
+        holder = self._holders.get(name)
+        return holder is not None and holder.registration.joined and not self._parts[name].error
+
     def status(self) -> list[Answer]:
         """A row for each member."""
         return [self._row(name) for name in self._wanted]
