@@ -70,8 +70,11 @@ def relist(folder: Path, name: str | None) -> None:
             each.unlink(missing_ok=True)
 
 
-def ask(folder: Path, verb: str, name: str | None, deadline_s: float) -> Answer | None:
-    """The agent's answer; None if no agent runs. Raises ``TimeoutError``."""
+def ask(
+    folder: Path, verb: str, name: str | None, deadline_s: float, **more: object
+) -> Answer | None:
+    """The agent's answer; None if no agent runs. An older agent ignores ``more``. Raises
+    ``TimeoutError``."""
     for _ in range(ATTEMPTS):  # a reload ends the open connections
         with socket.socket(socket.AF_UNIX) as link, suppress(ConnectionError):
             link.settimeout(deadline_s)
@@ -79,7 +82,7 @@ def ask(folder: Path, verb: str, name: str | None, deadline_s: float) -> Answer 
                 link.connect(str(folder / SOCKET))
             except (FileNotFoundError, ConnectionRefusedError):
                 return None
-            link.sendall(json.dumps({"verb": verb, "name": name}).encode() + b"\n")
+            link.sendall(json.dumps({"verb": verb, "name": name, **more}).encode() + b"\n")
             with link.makefile("rb") as lines:
                 if (line := lines.readline()).endswith(b"\n"):
                     return dict(json.loads(line))

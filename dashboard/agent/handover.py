@@ -10,6 +10,7 @@ import logging
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -19,6 +20,8 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.voters.client.holding.steered import Held
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
+VARIABLE_BYTES_MAX: Final = 120_000
+"""Linux refuses an ``exec`` with a variable of 128 KiB."""
 CHECK_S: Final = 60.0
 
 
@@ -36,11 +39,18 @@ class Handover(msgspec.Struct, frozen=True):
 
     members: dict[str, PassedMember] = {}
     sockets: dict[str, int] = {}
+    whole: int | None = None
+    """The descriptor of a file with the whole handover, if that is too large for the variable.
+    0.7.0 ignores it, and so takes its members up as after a crash."""
 
 
 def take_handover() -> Handover:
     """What the program before has passed on; nothing after an ordinary start."""
-    return msgspec.json.decode(os.environ.pop(VARIABLE, "{}"), type=Handover)
+    handover = msgspec.json.decode(os.environ.pop(VARIABLE, "{}"), type=Handover)
+    if handover.whole is None:
+        return handover
+    with os.fdopen(handover.whole, "rb") as file:
+        return msgspec.json.decode(file.read(), type=Handover)
 
 
 def _program() -> list[str]:
@@ -70,12 +80,25 @@ def check_installed(file: Path, http: str) -> None:
         )
 
 
+def _inheritable_file(content: bytes) -> int:
+    with tempfile.TemporaryFile() as file:
+        file.write(content)
+        file.flush()
+        descriptor = os.dup(file.fileno())
+    os.lseek(descriptor, 0, os.SEEK_SET)
+    os.set_inheritable(descriptor, True)
+    return descriptor
+
+
 def run_installed(handover: Handover) -> NoReturn:
     """Replace this program."""
     for descriptor in handover.sockets.values():
         os.set_inheritable(descriptor, True)
     command = [*_program(), *sys.argv[1:]]
-    environment = {**os.environ, VARIABLE: msgspec.json.encode(handover).decode()}
+    encoded = msgspec.json.encode(handover)
+    if len(encoded) > VARIABLE_BYTES_MAX:
+        encoded = msgspec.json.encode(Handover({}, handover.sockets, _inheritable_file(encoded)))
+    environment = {**os.environ, VARIABLE: encoded.decode()}
     for handler in logging.getLogger().handlers:
         handler.flush()
     os.execve(command[0], command, environment)  # noqa: S606 - our own program

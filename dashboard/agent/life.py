@@ -9,7 +9,9 @@ import logging
 import os
 import signal
 import socket
+import time
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +30,7 @@ from trex_paxos.dashboard.agent.members import CONFIRM_S, Members
 from trex_paxos.dashboard.agent.parts import LOG, FindCluster
 from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
+from trex_paxos.dashboard.agent.trial import try_settings
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.credentials import Credentials
@@ -83,6 +86,8 @@ class Agent:
     ) -> None:
         self._file = file
         self._http = settings.http
+        self._digest = settings.digest
+        self._began_s = time.time()
         self._find = find
         self._members = members
         self._sockets = sockets
@@ -127,19 +132,22 @@ class Agent:
         with closing(writer), suppress(OSError, ValueError):  # the command was interrupted
             request = json.loads(await reader.readline())
             try:
-                answer = await self._answer(request["verb"], request["name"])
+                answer = await self._answer(request)
             except ConfigError as error:
                 answer = {"error": str(error)}
             if not writer.is_closing():
                 writer.write(json.dumps(answer).encode() + b"\n")
 
-    async def _answer(self, verb: str, name: str | None) -> Answer:
+    async def _answer(self, request: Answer) -> Answer:
+        name = request["name"]
         self._members.read_marks(name)
-        match verb:
+        match request["verb"]:
             case "unlist":
                 return await self._members.unlisted(name)
             case "reload":
-                await self._begin_reload()
+                if await call_aside(partial(self._has_taken_up, request.get("after_file"))):
+                    return {"is_current": True}
+                await self._begin_reload(tries_first=bool(request.get("try_first")))
                 return {}
             case "reloaded":
                 async with self._reloading:  # so only the next program answers
@@ -162,12 +170,27 @@ class Agent:
             with suppress(ConfigError):  # it is in the log
                 await self._begin_reload()
 
-    async def _begin_reload(self) -> None:
+    def _has_taken_up(self, written: str | None) -> bool:
+        """True if a file's ``then`` asks for a reload that has been done. A reload kills that
+        command, so the next program runs it again, and would reload without end."""
+        if not written:
+            return False
+        with suppress(OSError):
+            if Path(written).stat().st_mtime >= self._began_s:
+                return False
+        with suppress(ConfigError):  # the reload reports it
+            return read_settings(self._file).digest == self._digest
+        return False
+
+    async def _begin_reload(self, *, tries_first: bool = False) -> None:
         """Check, and let the handover begin. After that, ``_reloading`` is never released."""
         await self._reloading.acquire()
         self._hangup.clear()
         try:
             await call_aside(self._check_reload)
+            if tries_first and (client := self._members.client):
+                new = await call_aside(partial(read_settings, self._file))
+                await try_settings(client, self._members.up(), new)
         except Exception as error:  # a damaged installation may raise anything
             self._reloading.release()
             self._refusal = str(error) or repr(error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -14,14 +15,17 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.dashboard.agent.control import Answer, is_unlisted
 from trex_paxos.dashboard.agent.handover import PassedMember
-from trex_paxos.dashboard.agent.parts import FindCluster, Part
+from trex_paxos.dashboard.agent.parts import LOG, FindCluster, Part
 from trex_paxos.dashboard.agent.settings import MemberSettings, MemberTable
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.holding.steered import Held, SteeredHolder
 
 CONFIRM_S: Final = 5.0
 """For how long a command waits for the voters."""
 RENEW_S: Final = 1.0
+FIRST_CHECK_S_MAX: Final = 30.0
+"""For how long a reload waits for a first check. systemd gives the whole command 90 s."""
 
 
 class Members:
@@ -42,6 +46,9 @@ class Members:
         # A lease cannot get another time to live.
         self._dropped = {id_: old for id_, old in passed.items() if old.ttl_ms != ttls_ms.get(id_)}
         self._has_dropped = anyio.Event()
+        old_digests = {each.digest for each in passed.values()}
+        self._changed = [name for name, each in wanted.items() if each.digest not in old_digests]
+        """The members that are new or changed since the program before."""
 
     async def run(self, find: FindCluster, over: anyio.Event) -> None:
         """Hold the members until ``over`` is set. Then unlist all together, and linger."""
@@ -62,8 +69,11 @@ class Members:
             for member, old in self._dropped.items():
                 options = MemberTable(member, ttl=old.ttl_ms / 1000).options(self._folder)
                 tasks.start_soon(SteeredHolder(client, options, old.held).give_up)
+        wanted_ids = {each.options.join.id for each in self._wanted.values()}
         for member in self._dropped:
             self._passed.pop(member, None)
+            if member not in wanted_ids:
+                log_event(LOG, logging.WARNING, "agent.member.removed", {"member": member})
         self._has_dropped.set()
 
     async def _hold(self, client: Client, name: str, over: anyio.Event) -> None:
@@ -127,11 +137,23 @@ class Members:
         return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed), "refusals": refusals}
 
     async def reloaded(self) -> Answer:
-        """Wait until the members are out that the file no longer has."""
+        """Wait until removed members are deregistered, and say which others the reload affects."""
         if self._dropped:
             with anyio.move_on_after(CONFIRM_S):
                 await self._has_dropped.wait()
-        return {"linger_s": max((each.linger_s for each in self._dropped.values()), default=0)}
+        timeouts_s = (self._wanted[name].options.check_timeout_s for name in self._changed)
+        return {
+            "linger_s": max((each.linger_s for each in self._dropped.values()), default=0),
+            "changed": self._changed,
+            "checks_s": min(max(timeouts_s, default=0), FIRST_CHECK_S_MAX) + CONFIRM_S,
+        }
+
+    def up(self) -> dict[str, MemberSettings]:
+        """The members that have a lease, and whose checks pass."""
+        held = {name: holder.held() for name, holder in self._holders.items()}
+        return {
+            name: self._wanted[name] for name, its in held.items() if its.lease and not its.down
+        }
 
     async def end_checks(self) -> None:
         """End the running checks, and begin no others."""

@@ -92,6 +92,7 @@ def _add(settings: Settings, file: Path) -> None:
         settings.places[what] = str(file)
 
     keys, folder = _parsed(file), file.absolute().parent
+    settings.digest = hashlib.sha256(f"{settings.digest} {keys!a}".encode()).hexdigest()
     members, files = _take_tables(keys, "members"), _take_tables(keys, "files")
     top = _table(TopTable, keys)
     for key in keys:

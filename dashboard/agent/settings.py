@@ -176,3 +176,5 @@ class Settings(Struct):
     files: dict[str, FileOptions] = {}
     places: dict[str, str] = {}
     """For messages: where each thing is set that may be set only once."""
+    digest: str = ""
+    """Stands for all that the files say."""

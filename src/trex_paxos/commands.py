@@ -10,6 +10,7 @@ imports nothing at its top that could be broken.
 
 import gc
 import os
+import signal
 import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -59,8 +60,17 @@ def _end_after_failed_import(error: BaseException) -> NoReturn:
     sys.exit(CRASHED)
 
 
+def _reloads_at_hangup(words: list[str]) -> bool:
+    """True if ``words`` name a command of ``trex`` to which SIGHUP means a reload."""
+    while words and words[0].startswith("--"):  # the global options
+        words = words[1:] if "=" in words[0] else words[2:]
+    return words[:2] == ["agent", "run"] or words[:1] == ["render"]
+
+
 def trex() -> None:
     """Run ``trex``: client, administration and demo."""
+    if _reloads_at_hangup(sys.argv[1:]) and hasattr(signal, "SIGHUP"):
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until it has its handler
     _run("dashboard.cli.__main__")
 
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -25,6 +26,7 @@ from trex_paxos.dashboard.cli.common import (
 if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
     from trex_paxos.dashboard.agent.control import Answer
+    from trex_paxos.dashboard.agent.status import Finding
 
 agent_app = typer.Typer(
     help="Hold this machine's members, and keep its files, in one process.", no_args_is_help=True
@@ -49,6 +51,12 @@ RunDir = Annotated[
 ]
 
 
+def _fail_on_warning(text: str) -> typer.models.OptionInfo:
+    # No variable: it would reach the lines of the units too, which must not fail for a warning.
+    option: typer.models.OptionInfo = typer.Option("--fail-on-warning", help=text)
+    return option
+
+
 @contextmanager
 def _using(directory: Path) -> Iterator[None]:
     try:
@@ -63,11 +71,11 @@ def _using(directory: Path) -> Iterator[None]:
         end(UNKNOWN, "The agent does not answer, but may still do this later. See its log")
 
 
-def _ask(directory: Path, verb: str, deadline_s: float) -> Answer:
+def _ask(directory: Path, verb: str, deadline_s: float, **more: object) -> Answer:
     from trex_paxos.dashboard.agent import control
 
     with _using(directory):
-        answer = control.ask(directory, verb, None, deadline_s)
+        answer = control.ask(directory, verb, None, deadline_s, **more)
     if answer is None:
         end(REFUSED, f"No agent runs in {directory}. See its log, start it, or give --run-dir")
     if "error" in answer:
@@ -75,22 +83,40 @@ def _ask(directory: Path, verb: str, deadline_s: float) -> Answer:
     return answer
 
 
-def _warn_of_old_files(directory: Path) -> None:
-    """Wait a while for files that are being written, and name those that are not up to date."""
+def _status_when(
+    directory: Path, is_done: Callable[[Answer], bool], wait_s: float
+) -> Answer | None:
+    """The agent's status once ``is_done`` is true of it, or after ``wait_s``. None if the agent
+    has ended, as it may at a shutdown."""
     from trex_paxos.dashboard.agent import control
 
-    ends_s = time.monotonic() + FILES_S
+    ends_s = time.monotonic() + wait_s
     while True:
         with _using(directory):
             answer = control.ask(directory, "status", None, ANSWER_S)
-        files = answer["files"] if answer else []
-        if not any(each["pending"] for each in files) or time.monotonic() > ends_s:
-            break
+        if answer is None or is_done(answer) or time.monotonic() > ends_s:
+            return answer
         time.sleep(POLL_S)
-    for each in files:
-        if each["error"] or each["pending"]:
-            why = each["error"] or "a change waits for `pause`, `check` or `then`"
-            say(f"Warning: {each['to']} is not up to date, so a proxy may list old servers: {why}")
+
+
+def _file_warnings(directory: Path, before: Answer | None = None) -> list[Finding]:
+    """Wait a while for files that are being written, and name those that are not up to date."""
+    from trex_paxos.dashboard.agent.status import file_warnings
+
+    def is_written(answer: Answer) -> bool:
+        return not any(each["pending"] for each in answer["files"])
+
+    after = _status_when(directory, is_written, FILES_S)
+    return list(file_warnings(before, after)) if after else []
+
+
+def _warn(findings: Iterable[Finding]) -> bool:
+    """Print ``findings``. True if one of them is new."""
+    has_new = False
+    for finding in findings:
+        say(f"Warning: {finding.text}")
+        has_new |= finding.is_new
+    return has_new
 
 
 @agent_app.command()
@@ -115,7 +141,9 @@ def run(call: Call, file: File, directory: RunDir = RUN_DIR) -> None:
 @agent_app.command()
 @reports_errors
 def check(
-    file: File, held_port: Annotated[str | None, typer.Option("--held-port", hidden=True)] = None
+    file: File,
+    fail_on_warning: Annotated[bool, _fail_on_warning("Exit with 1 after a warning.")] = False,
+    held_port: Annotated[str | None, typer.Option("--held-port", hidden=True)] = None,
 ) -> None:
     """Check FILE and its templates, and list what it sets. This needs no cluster."""
     from trex_paxos.dashboard.agent.checking import check_agent
@@ -126,25 +154,77 @@ def check(
         _print(f"member {name}: {join.id}", address=join.address)
     for name, options in settings.files.items():
         _print(f"file {name}: {options.to}")
-    _print("No fault was found.")
+    if settings.members or settings.files or not file.is_dir():
+        _print("No fault was found.")
+        return
+    say(
+        f"Warning: no *.toml file in {file} has a table, so the agent would hold no member and "
+        "keep no file. Check the folder, and the names of its files"
+    )
+    if fail_on_warning:
+        raise typer.Exit(REFUSED)
 
 
 @agent_app.command()
 @reports_errors
-def reload(directory: RunDir = RUN_DIR) -> None:
+def reload(
+    directory: RunDir = RUN_DIR,
+    fail_on_warning: Annotated[
+        bool,
+        _fail_on_warning(
+            "Try first. Change nothing, and exit with 1, if the reload would take out a member "
+            "that is up and still has a table, or all members. Exit with 1 after a new problem too."
+        ),
+    ] = False,
+) -> None:
     """Take up a changed file, changed templates, and a newly installed version of TRex.
 
-    This does what SIGHUP does, and waits for the result. If the file or the installation is faulty,
-    the agent runs on as before, and the command ends with 1.
+    This does what SIGHUP does, and waits for the result. It names each member that it has removed,
+    and each new or changed one that is not up after its first check. If the file or the
+    installation is faulty, the agent runs on as before, and the command ends with 1.
     """
-    _ask(directory, "reload", RELOAD_S)
-    time.sleep(_ask(directory, "reloaded", RELOAD_S)["linger_s"])
-    _warn_of_old_files(directory)
+    from trex_paxos.dashboard.agent.status import is_settled, member_warnings, removed_members
+
+    before = _ask(directory, "status", ANSWER_S)
+    if fail_on_warning and "refused_reload" not in before:  # both came with one version
+        end(
+            REFUSED,
+            f"The agent still runs {before['version']}, so the command could not try first, and "
+            "has changed nothing. Reload once without --fail-on-warning, which upgrades the agent",
+        )
+    asked = {"try_first": fail_on_warning, "after_file": os.environ.get("TREX_FILE")}
+    if _ask(directory, "reload", RELOAD_S, **asked).get("is_current"):
+        say("The agent has started since that file was written, so it needs no reload")
+        return
+    done = _ask(directory, "reloaded", RELOAD_S)
+    lingers_until_s = time.monotonic() + done["linger_s"]
+    changed = done.get("changed", [])
+    wait_s = done.get("checks_s", FILES_S)
+    after = _status_when(directory, lambda now: is_settled(before, now, changed), wait_s)
+    if after is None:
+        end(REFUSED, "The agent has ended after the reload. See its log")
+    for member in removed_members(before, after):
+        say(f"Removed the member {member}, which no table has any more")
+    has_new_problem = _warn(member_warnings(before, after, changed))
+    time.sleep(max(0, lingers_until_s - time.monotonic()))
+    has_new_problem |= _warn(_file_warnings(directory, before))
+    if fail_on_warning and has_new_problem:
+        end(REFUSED, "The agent has reloaded, but has a new problem. Correct it, and reload again")
 
 
 @agent_app.command()
 @reports_errors
-def unlist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
+def unlist(
+    name: Name = None,
+    directory: RunDir = RUN_DIR,
+    fail_on_warning: Annotated[
+        bool,
+        _fail_on_warning(
+            "Still unlist, but exit with 1 if no voter has confirmed that, or if a file is not up "
+            "to date."
+        ),
+    ] = False,
+) -> None:
     """Make the member NAME, or all, stopped, and wait until routers have had their time.
 
     That lasts until `trex agent relist` or a reboot. It needs neither the agent nor the voters.
@@ -156,7 +236,7 @@ def unlist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
         answer = control.ask(directory, "unlist", name, ANSWER_S)
     if answer is None:
         say(f"No agent runs in {directory}. The unlisting holds when one starts")
-        return
+        raise typer.Exit(REFUSED if fail_on_warning else 0)
     if "error" in answer:
         control.relist(directory, name)
         end(REFUSED, answer["error"])
@@ -164,7 +244,9 @@ def unlist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
         why = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
         say(f"Warning: {each} may still get requests: {why}")
     time.sleep(answer["linger_s"])
-    _warn_of_old_files(directory)
+    has_old_file = _warn(_file_warnings(directory))
+    if fail_on_warning and (answer["unconfirmed"] or has_old_file):
+        raise typer.Exit(REFUSED)
 
 
 @agent_app.command()
@@ -186,14 +268,32 @@ def relist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
 
 @agent_app.command()
 @reports_errors
-def status(directory: RunDir = RUN_DIR, as_json: Json = False) -> None:
+def status(
+    directory: RunDir = RUN_DIR,
+    as_json: Json = False,
+    fail_on_warning: Annotated[
+        bool,
+        _fail_on_warning(
+            "Exit with 1 if a part has an error, or if a member is not up, unless it is unlisted, "
+            "drained, set down or on standby."
+        ),
+    ] = False,
+) -> None:
     """Show the age of the ring, each member with its last check, and each file with its error."""
     import json
+
+    from trex_paxos.dashboard.agent.status import problems_in
 
     answer = _ask(directory, "status", ANSWER_S)
     if as_json:
         print(json.dumps(answer))
-        return
+    else:
+        _print_status(answer)
+    if fail_on_warning and (problems := list(problems_in(answer))):
+        end(REFUSED, f"The agent has a problem with: {', '.join(problems)}")
+
+
+def _print_status(answer: Answer) -> None:
     _print(f"agent: version {answer['version']}, process {answer['pid']}")
     ring, age = answer["ring"], "not known"
     if ring["age_s"] is not None:
@@ -208,6 +308,8 @@ def status(directory: RunDir = RUN_DIR, as_json: Json = False) -> None:
         _print(line, error=each["error"], output=output)
     for each in answer["files"]:
         _print(f"file {each['name']}: {each['to']}", error=each["error"])
+    if refusal := answer.get("refused_reload"):
+        _print("reload: refused, so the agent runs with its old settings", error=refusal)
 
 
 def _print(line: str, **details: str | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from functools import partial
 from pathlib import Path
@@ -101,6 +102,7 @@ def render(
     """
     if not once:
         outlast_hangup()
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])  # the entry point has blocked it
     import logging
 
     import anyio
@@ -165,8 +167,6 @@ async def _run(
     options: FileOptions,
     once: bool,
 ) -> None:
-    import signal
-
     import anyio
 
     from trex_paxos.dashboard.render.sources import follow

@@ -1,0 +1,83 @@
+"""What the commands conclude from an agent's status. The agent may be of any version."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from trex_paxos.dashboard.agent.control import Answer
+
+INTENDED_STATES: Final = ("standby", "drained", "set down")
+"""A member in one of these is out because its server or an operator wants that."""
+
+
+class Finding(NamedTuple):
+    """The text of a warning. ``is_new`` is false if the problem is older than the command."""
+
+    text: str
+    is_new: bool = True
+
+
+def is_out_on_purpose(member: Answer) -> bool:
+    """True if nobody expects ``member`` to be up."""
+    return bool(member["unlisted"]) or member["state"] in INTENDED_STATES
+
+
+def has_problem(member: Answer) -> bool:
+    """True if ``member`` should be up, and is not, or has an error."""
+    return not is_out_on_purpose(member) and (member["state"] != "up" or bool(member["error"]))
+
+
+def problems_in(status: Answer) -> Iterator[str]:
+    """The parts of the agent that do not do their job."""
+    if status["ring"]["error"]:
+        yield "the ring"
+    yield from (f"member {each['name']}" for each in status["members"] if has_problem(each))
+    yield from (f"file {each['name']}" for each in status["files"] if each["error"])
+    if status.get("refused_reload"):
+        yield "the last reload"
+
+
+def is_settled(before: Answer, after: Answer, changed: list[str]) -> bool:
+    """True if the agent has its ring and its members again, and the voters have the result of the
+    first check of each ``changed`` member."""
+    if before["ring"]["slot"] is not None and after["ring"]["slot"] is None:
+        return False
+    held = {each["name"] for each in before["members"] if each["state"] != "waiting"}
+    for member in after["members"]:
+        is_changed = member["name"] in changed
+        if member["state"] == "waiting" and (is_changed or member["name"] in held):
+            return False
+        if member["state"] == "stopped" and is_changed and not member["unlisted"]:
+            return False
+    return True
+
+
+def removed_members(before: Answer, after: Answer) -> list[str]:
+    """The ids that the agent no longer holds."""
+    kept = {each["id"] for each in after["members"]}
+    return [each["id"] for each in before["members"] if each["id"] not in kept]
+
+
+def member_warnings(before: Answer, after: Answer, changed: list[str]) -> Iterator[Finding]:
+    """A warning for each ``changed`` member that is not up, or could not join again."""
+    old_problems = {each["name"] for each in before["members"] if has_problem(each)}
+    for member in after["members"]:
+        if member["name"] not in changed or (member["state"] == "up" and not member["error"]):
+            continue
+        reason = member["error"] or "its first check has not ended"
+        text = f"member {member['name']} ({member['id']}) is {member['state']}"
+        if is_out_on_purpose(member):
+            yield Finding(text + (" (unlisted)" if member["unlisted"] else ""), is_new=False)
+        else:
+            yield Finding(f"{text}: {reason}", is_new=member["name"] not in old_problems)
+
+
+def file_warnings(before: Answer | None, after: Answer) -> Iterator[Finding]:
+    """A warning for each file that is not up to date."""
+    old_problems = {each["to"] for each in before["files"] if each["error"]} if before else set()
+    for file in after["files"]:
+        if file["error"] or file["pending"]:
+            reason = file["error"] or "a change waits for `pause`, `check` or `then`"
+            text = f"{file['to']} is not up to date, so a proxy may list old servers: {reason}"
+            yield Finding(text, is_new=file["to"] not in old_problems)

@@ -1,0 +1,60 @@
+"""``trex agent reload --fail-on-warning``: tries new settings on the members that are up."""
+
+from __future__ import annotations
+
+import anyio
+
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.request_errors import TrexError
+from trex_paxos.dashboard.agent.members import FIRST_CHECK_S_MAX
+from trex_paxos.dashboard.agent.settings import MemberSettings, Settings
+from trex_paxos.voters.client.api import Client
+from trex_paxos.voters.client.holding.health import Outcome
+from trex_paxos.voters.client.holding.steered import SteeredHolder
+
+
+async def try_settings(client: Client, up: dict[str, MemberSettings], new: Settings) -> None:
+    """Raise :class:`ConfigError` if ``new`` would take out one of the members that are ``up``,
+    other than by deleting its table."""
+    reasons: list[str] = []
+    by_id = {each.options.join.id: each for each in new.members.values()}
+
+    async def try_member(name: str, old: MemberSettings) -> None:
+        member_id = old.options.join.id
+        changed = by_id.get(member_id) or new.members.get(name)
+        if not (new.members or new.files):
+            reasons.append(f"{member_id}, since there is no table at all")
+        elif changed is None or changed.digest == old.digest:
+            return
+        elif changed.options.join.id != member_id:
+            reasons.append(f"{member_id}, since its id is now {changed.options.join.id!r}")
+        elif reason := await _failure_of(client, changed):
+            reasons.append(f"{member_id}, since {reason}")
+
+    async with anyio.create_task_group() as tasks:
+        for name, old in up.items():
+            tasks.start_soon(try_member, name, old)
+    if reasons:
+        raise ConfigError(
+            f"a reload would take out {'; and '.join(sorted(reasons))}. Correct the agent's file. "
+            "If the change is meant, reload without --fail-on-warning"
+        )
+
+
+async def _failure_of(client: Client, member: MemberSettings) -> str:
+    """Why ``member`` could not join, or would not be up; "" if it would."""
+    try:
+        await SteeredHolder(client, member.options, None, member.ring).check_ring()
+    except TrexError as error:
+        return f"it could not join again: {error}"
+    checker = member.options.checker
+    assert checker is not None
+    try:
+        with anyio.fail_after(FIRST_CHECK_S_MAX):
+            result = await checker.result()
+    except TimeoutError:
+        return f"its new check has not ended within {FIRST_CHECK_S_MAX:g} s"
+    finally:
+        with anyio.CancelScope(shield=True):
+            await checker.close()
+    return "" if result.outcome is Outcome.PASSED else f"its new check fails: {result.report}"
