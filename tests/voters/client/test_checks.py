@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
+import struct
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import anyio
 import anyio.lowlevel
 import pytest
 
+from tests.company import certificate
 from tests.voters.here import SOON_S
 from trex_paxos.voters.client.holding import probes
 from trex_paxos.voters.client.holding.checks import Checker
@@ -30,20 +33,31 @@ async def result_of(check, address=None):
 
 
 @contextmanager
-def answering(answer):
-    """The address of a server that sends ``answer`` once, and leaves the connection open."""
+def serving(*handlers):
+    """The address of a server that gives its first connections to ``handlers``, one to each."""
 
     def serve():
-        with server.accept()[0] as link:
-            link.recv(4096)
-            link.sendall(b"HTTP/1.1 " + answer)
-            link.recv(1)
+        for handle in handlers:
+            with suppress(OSError), server.accept()[0] as link:
+                handle(link)
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=serve, daemon=True).start()
         yield f"127.0.0.1:{server.getsockname()[1]}"
 
 
+def sending(answer):
+    """A handler that sends ``answer``, and leaves the connection open."""
+
+    def handle(link):
+        link.recv(4096)
+        link.sendall(answer)
+        link.recv(1)
+
+    return handle
+
+
+EMPTY = b"HTTP/1.1 204 x\r\n\r\n"
 ANSWERS = {
     "empty": (b"204 x\r\n\r\n", PASSED),
     "hints": (b"103 x\r\nLink: a\r\n\r\nHTTP/1.1 204 x\r\n\r\n", PASSED),
@@ -54,12 +68,102 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("answer", "result"), ANSWERS.values(), ids=ANSWERS)
 async def test_urls_are_checked_without_a_proxy(monkeypatch, answer, result):
-    with answering(answer) as place, socket.socket() as closed:
+    with serving(sending(b"HTTP/1.1 " + answer)) as place, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{closed.getsockname()[1]}")
         monkeypatch.setenv("no_proxy", "")
         assert await result_of(f"http://{place}/health") == result
         assert await result_of(f"tcp://{place}") == PASSED
+
+
+@pytest.mark.parametrize("line", ["-ERR sécret", "HTTP/secret 200 x", "HTTP/1.1 secret"])
+async def test_an_answer_that_is_not_http_stays_out_of_the_error(line):
+    with serving(sending(line.encode() + b"\r\n")) as place:
+        result = await result_of(f"http://{place}/")
+    assert result.outcome is Outcome.ERROR and result.error.startswith("the answer is not HTTP")
+    assert "cret" not in result.error and result.output and result.output in line
+
+
+async def test_a_server_that_closes_without_an_answer_is_named_so():
+    with serving(lambda link: link.recv(4096)) as place:
+        assert "closed connection without" in (await result_of(f"http://{place}/")).error
+
+
+TRICKLES = {
+    "header": (b"HTTP/1.1 200 x\r\nA: ", b"a"),
+    "body": (b"HTTP/1.1 200 x\r\n\r\n", b"a"),
+    "interim": (b"", b"HTTP/1.1 100 x\r\n\r\n"),
+    "explanation": (b"HTTP/1.1 503 x\r\nTransfer-Encoding: chunked\r\n\r\n", b"0"),
+}
+
+
+@pytest.mark.parametrize(("start", "piece"), TRICKLES.values(), ids=TRICKLES)
+async def test_an_answer_that_trickles_blocks_no_later_check(start, piece):
+    over = threading.Event()
+
+    def trickle(link):
+        link.sendall(start)
+        while not over.wait(0.01):
+            link.sendall(piece)
+
+    with serving(trickle, *[sending(EMPTY)] * 100) as place:
+        checker = Checker(f"http://{place}/", 0.2)
+        try:
+            assert await checker.result() != PASSED
+            with anyio.fail_after(SOON_S):
+                while await checker.result() != PASSED:
+                    pass
+        finally:
+            over.set()
+            await checker.close()
+
+
+@pytest.mark.parametrize("scheme", ["tcp", "http"])
+async def test_a_connection_to_itself_is_a_closed_port(monkeypatch, scheme):
+    link = socket.socket()
+    link.bind(("127.0.0.1", 0))
+    address = link.getsockname()
+    link.connect(address)  # as when the kernel chooses the port that is checked
+    monkeypatch.setattr(socket, "create_connection", lambda *_: link)
+    place = f"127.0.0.1:{address[1]}"
+    assert (await result_of(f"{scheme}://{place}", place)).outcome is Outcome.CLOSED
+    socket.create_server(address).close()  # the server can start
+
+
+async def test_a_server_that_resets_at_once_has_accepted(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        link = socket.create_connection(server.getsockname())
+        with server.accept()[0] as accepted:
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        with pytest.raises(ConnectionResetError):
+            link.recv(1)
+        monkeypatch.setattr(socket, "create_connection", lambda *_: link)
+        assert await result_of(f"tcp://127.0.0.1:{server.getsockname()[1]}") == PASSED
+
+
+@pytest.mark.parametrize(
+    ("trusted", "name", "passes"),
+    [
+        ("root", "127.0.0.1", True),  # Python 3.13's default refuses a root without a key usage
+        ("web", "127.0.0.1", True),  # Python 3.11's default needs a root
+        ("other", "127.0.0.1", False),
+        ("root", "127.0.0.2", False),
+    ],
+)
+async def test_https_has_one_verdict_on_all_pythons(tmp_path, monkeypatch, trusted, name, passes):
+    def handle(link):
+        with context.wrap_socket(link, server_side=True) as secure:
+            sending(EMPTY)(secure)
+
+    certificate(tmp_path, "root")
+    certificate(tmp_path, "other")
+    web = certificate(tmp_path, "web", "root", f"subjectAltName=IP:{name}")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(web)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / f"{trusted}.crt"))
+    with serving(handle) as place:
+        result = await result_of(f"https://{place}/")
+    assert (result == PASSED) if passes else ("CERTIFICATE_VERIFY_FAILED" in result.error)
 
 
 async def test_only_the_members_own_port_counts_as_closed():
@@ -143,9 +247,28 @@ async def test_only_a_url_keeps_its_thread_until_the_end(monkeypatch):
         assert not threads[-1].is_alive()
 
 
-async def test_hung_command_ends_with_its_children(tmp_path):
+async def test_a_command_that_has_ended_leaves_no_other_process_group(tmp_path):
+    os.mkfifo(tmp_path / "began")
     os.mkfifo(pipe := tmp_path / "pipe")
-    checker = Checker(Command(f"(sleep 30; echo alive) >{pipe} & wait"), SOON_S)
+    text = "timeout 60 sh -c '(echo >began; sleep 30; echo alive) >pipe' & cat began"
+    async with anyio.create_task_group() as group:
+        group.start_soon(result_of, Command(text, tmp_path))
+        reader = await anyio.open_file(pipe)
+    async with reader:
+        assert await reader.read() == ""
+
+
+async def test_a_command_cannot_report_to_systemd(monkeypatch):
+    for name in ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "OTHER"):
+        monkeypatch.setenv(name, name)
+    command = Command("echo $NOTIFY_SOCKET $WATCHDOG_USEC $WATCHDOG_PID $OTHER")
+    assert (await result_of(command)).output == "OTHER"
+
+
+@pytest.mark.parametrize("start", ["sh", "timeout 60 sh"])  # which makes its own process group
+async def test_hung_command_ends_with_its_children(tmp_path, start):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    checker = Checker(Command(f"{start} -c '(sleep 30; echo alive) >{pipe}' | cat"), SOON_S)
     async with anyio.create_task_group() as group:
         group.start_soon(checker.result)
         reader = await anyio.open_file(pipe)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import http.client
+import io
 import os
-import signal
 import socket
 import ssl
+import struct
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
 import anyio
@@ -20,8 +23,12 @@ import anyio
 from trex_paxos.core.addresses import is_address
 from trex_paxos.runtime.net import resolver
 from trex_paxos.runtime.net.sockets import AddressError
+from trex_paxos.runtime.shell import kill_group, kill_session, start_shell
 from trex_paxos.voters.client.failure_note import error_text
 from trex_paxos.voters.client.holding.health import Outcome
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
 
 POLL_S: Final = 0.01
 OUTPUT_BYTES_MAX: Final = 1000
@@ -32,6 +39,7 @@ INTERIM_ANSWERS_MAX: Final = 16
 SHELL_CODE_MIN: Final = 126
 """From this exit code on, the shell could not run the command, or a signal has ended it."""
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+NOT_HTTP: Final = "the answer is not HTTP. Correct the port, or check with tcp:// or a command"
 
 
 class CheckFailedError(Exception):
@@ -80,6 +88,50 @@ def _addresses(host: str) -> Iterator[str]:
         yield from (each for each in name.addresses if each not in best)
 
 
+def _connection(address: str, port: int, timeout_s: float) -> socket.socket:
+    """Connect to a server. If none listens on a high port of this machine, the kernel may choose
+    that very port as the source, and so connect the socket to itself."""
+    link = socket.create_connection((address, port), timeout_s)
+    try:
+        if link.getsockname() != link.getpeername():
+            return link
+    except OSError:  # a server has reset the connection already
+        return link
+    with link:  # close with a reset, or the port would stay taken for a minute
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+
+
+def _tls_context() -> ssl.SSLContext:
+    """Trusts what curl trusts. ``create_default_context`` has other rules from Python 3.13 on."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_default_certs()
+    return context
+
+
+class _Reader(io.RawIOBase):
+    """Reads from ``link`` until ``end_s``. A socket's own timeout begins again with each byte, so
+    an answer that trickles would keep the check's thread for ever."""
+
+    def __init__(self, link: socket.socket, end_s: float) -> None:
+        self.end_s = end_s
+        self._link = link
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        if (left_s := self.end_s - time.monotonic()) <= 0:
+            raise TimeoutError("timed out")
+        self._link.settimeout(left_s)
+        return self._link.recv_into(buffer)
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        """This is all that a response needs of a socket."""
+        return io.BufferedReader(self)
+
+
 class _FinalResponse(http.client.HTTPResponse):
     """Skips interim answers, such as 103. The base class skips only 100."""
 
@@ -104,48 +156,59 @@ class Url:
         self._port = _port_of(text)
         self._is_members_port = self._port == _port_of(address or "")
         self._timeout_s = timeout_s
-        self._tls = ssl.create_default_context() if self._url.scheme == "https" else None
+        self._tls = _tls_context() if self._url.scheme == "https" else None
 
     def __call__(self) -> None:
         """Check once. This blocks."""
         self.output = b""
+        end_s = time.monotonic() + self._timeout_s
         with self._connect() as link:
             if self._url.scheme == "tcp":
                 with suppress(OSError):
                     link.shutdown(socket.SHUT_RDWR)  # a process forked just now has the socket too
             else:
-                self._get(link)
+                self._get(link, end_s)
 
     def _connect(self) -> socket.socket:
         errors = []
         for address in _addresses(self._host):
             try:
-                return socket.create_connection((address, self._port), self._timeout_s)
+                return _connection(address, self._port, self._timeout_s)
             except OSError as error:
                 errors.append(error)
         if self._is_members_port and isinstance(errors[0], ConnectionRefusedError):
             raise CheckFailedError(error_text(errors[0]), Outcome.CLOSED)
         raise errors[0]
 
-    def _get(self, link: socket.socket) -> None:
+    def _get(self, link: socket.socket, end_s: float) -> None:
         url = self._url
         connection = http.client.HTTPConnection(self._host, self._port)
         connection.default_port = DEFAULT_PORTS[url.scheme]  # which the header Host leaves out
-        connection.response_class = _FinalResponse
         if self._tls:
             link = self._tls.wrap_socket(link, server_hostname=self._host)
         connection.sock = link
         target = (url.path or "/") + (f"?{url.query}" if url.query else "")
         with closing(connection):
             connection.request("GET", target, headers={"Connection": "close", "User-Agent": "trex"})
-            with connection.getresponse() as response:
-                if not http.client.OK <= response.status < http.client.MULTIPLE_CHOICES:
-                    with suppress(OSError, http.client.HTTPException):
-                        link.settimeout(EXPLANATION_S)
-                        self.output = response.read1(OUTPUT_BYTES_MAX)
-                    raise CheckFailedError(f"HTTP status {response.status}", Outcome.NO)
-                body = response.read(READ_BYTES_MAX)  # a server may hang in the middle of it
-                self.output = body[:OUTPUT_BYTES_MAX]
+            self._read_answer(_Reader(link, end_s))
+
+    def _read_answer(self, reader: _Reader) -> None:
+        with _FinalResponse(reader) as response:  # type: ignore[arg-type] # see makefile
+            try:
+                response.begin()
+            except http.client.RemoteDisconnected:  # a BadStatusLine too, but without a line
+                raise
+            except (http.client.BadStatusLine, http.client.UnknownProtocol) as error:
+                # All readers of the ring see the error, so the server's text is only the output.
+                self.output = str(error).encode("latin-1")[:OUTPUT_BYTES_MAX]
+                raise CheckFailedError(NOT_HTTP) from None
+            if not http.client.OK <= response.status < http.client.MULTIPLE_CHOICES:
+                with suppress(OSError, http.client.HTTPException):
+                    reader.end_s = time.monotonic() + EXPLANATION_S
+                    self.output = response.read1(OUTPUT_BYTES_MAX)
+                raise CheckFailedError(f"HTTP status {response.status}", Outcome.NO)
+            body = response.read(READ_BYTES_MAX)  # a server may hang in the middle of it
+            self.output = body[:OUTPUT_BYTES_MAX]
 
 
 class Command:
@@ -158,18 +221,9 @@ class Command:
         self._folder = folder
 
     async def __call__(self) -> None:
-        """Check once. No process of the command stays behind."""
+        """Check once. Only a process that has detached itself stays behind."""
         self.output = b""
-        # asyncio's own call, if cancelled during the start, would leave the shell's children alive.
-        process = subprocess.Popen(  # noqa: ASYNC220, S602
-            self._text,
-            shell=True,
-            cwd=self._folder,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
+        process = start_shell(self._text, self._folder, subprocess.PIPE)
         assert process.stdout is not None
         loop, pipe = asyncio.get_running_loop(), process.stdout.fileno()
         try:
@@ -178,9 +232,11 @@ class Command:
             code = await _exit_code(process)
             self._read(pipe)
         finally:
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(process.pid, signal.SIGKILL)
-            loop.remove_reader(pipe)
+            has_writers = loop.remove_reader(pipe)
+            if has_writers or process.poll() is None:
+                kill_session(process)
+            else:  # the usual case is spared the search through all processes of the machine
+                kill_group(process)
             process.stdout.close()
             await _exit_code(process)
         if code:
