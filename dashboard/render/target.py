@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
-import signal
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +16,8 @@ import anyio
 from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
 from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.durable import move_whole, sync_path, write_whole
-from trex_paxos.runtime.portable import sync_file
+from trex_paxos.runtime.portable import sync_file, try_lock
+from trex_paxos.runtime.shell import kill_session, start_shell
 
 POLL_S: Final = 0.01
 LAST_CHANCE_S: Final = 0.5
@@ -38,25 +37,35 @@ class TargetFile:
     :class:`RenderError`."""
 
     def __init__(self, options: FileOptions) -> None:
-        if options.to.exists() and not options.to.is_file():
-            raise FileExistsError(errno.EEXIST, "it is no regular file")
-        self.path: Final = Path(os.path.realpath(options.to))  # so a symbolic link stays a link
+        self.path: Final = options.to.absolute()
         self._options = options
-        self._draft = self._beside("new")
+        self._file = self._find_file()
+        """Where the links in ``path`` have led at the last write."""
         # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
-        self._note = self._locked_note()
-        self._is_owed = os.fstat(self._note).st_size > 0
-
-    def _locked_note(self) -> int:
-        note = os.open(self._beside("trex"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        self._note = self._open_note()
+        self._is_owed = False
         try:
-            fcntl.flock(note, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(note)
+            self._lock()
+        except BaseException:
+            self.close()
+            raise
+
+    def _find_file(self) -> Path:
+        if self.path.exists() and not self.path.is_file():
+            raise FileExistsError(errno.EEXIST, "it is no regular file")
+        return Path(os.path.realpath(self.path))  # so a symbolic link stays a link
+
+    def _open_note(self) -> int:
+        return os.open(self._beside("trex"), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+
+    def _lock(self) -> None:
+        """Take or keep the lock. ``then`` is owed if the note says so, or if it was owed before."""
+        if not try_lock(self._note):
             raise RenderError(
                 f"another `trex render` or an agent writes {self._options.to}. Stop that one first"
-            ) from None
-        return note
+            )
+        if self._is_owed or os.fstat(self._note).st_size > 0:
+            self._set_owed(is_owed=True)
 
     def close(self) -> None:
         """Let another process write the file."""
@@ -64,11 +73,19 @@ class TargetFile:
 
     def _beside(self, suffix: str) -> Path:
         """A path that a proxy's ``include *`` or ``include *.conf`` does not match."""
-        return self.path.with_name(f".{self.path.name}.{suffix}")
+        return self._file.with_name(f".{self._file.name}.{suffix}")
+
+    @property
+    def _draft(self) -> Path:
+        return self._beside("new")
+
+    async def has_moved(self) -> bool:
+        """True if a link in the path was switched since the last write, as by a deployment."""
+        return await call_aside(lambda: os.path.realpath(self.path)) != str(self._file)
 
     async def write(self, text: bytes) -> bool:
         """Replace the file if ``text`` passes the check. False if the text is not new."""
-        await on_disk(self._keep_lock)
+        await on_disk(self._follow_path)
         try:
             if not await on_disk(partial(self._write_draft, text)):
                 return False
@@ -78,20 +95,28 @@ class TargetFile:
             await on_disk(partial(self._draft.unlink, missing_ok=True))
         return True
 
-    def _keep_lock(self) -> None:
-        """Make the note again if it was deleted, as with all files of its folder."""
-        if os.fstat(self._note).st_nlink == 0:
-            deleted, self._note = self._note, self._locked_note()
-            os.close(deleted)
-            self._set_owed(is_owed=self._is_owed)
+    def _follow_path(self) -> None:
+        """Lock the file that the path names now. A link may lead elsewhere, and the note may have
+        been deleted, as with all files of its folder."""
+        self._file = self._find_file()
+        if not self._has_note():
+            # The old lock goes first: two writers with swapped links would wait for each other.
+            old, self._note = self._note, self._open_note()
+            os.close(old)
+        self._lock()
+
+    def _has_note(self) -> bool:
+        with suppress(FileNotFoundError):
+            return os.path.samestat(os.fstat(self._note), self._beside("trex").lstat())
+        return False
 
     def _set_owed(self, *, is_owed: bool) -> None:
         os.ftruncate(self._note, int(is_owed))
         self._is_owed = is_owed
 
     def _write_draft(self, text: bytes) -> bool:
-        old = self.path.stat() if self.path.is_file() else None
-        if old is not None and self.path.read_bytes() == text:
+        old = self._file.stat() if self._file.is_file() else None
+        if old is not None and self._file.read_bytes() == text:
             return False
         write_whole(self._draft, [text], mode=0o600 if old else 0o666, like=old, only_writer=True)
         return True
@@ -110,9 +135,9 @@ class TargetFile:
         if self._options.then:
             self._set_owed(is_owed=True)
             sync_file(self._note)
-            sync_path(self.path.parent)
+            sync_path(self._file.parent)
         try:
-            move_whole(self._draft, self.path)
+            move_whole(self._draft, self._file)
         except OSError:
             if self._draft.exists():  # the file is unchanged
                 self._set_owed(is_owed=was_owed)
@@ -122,7 +147,7 @@ class TargetFile:
         """Run ``then`` unless it has succeeded since the last change. True if it has run."""
         if not self._options.then or not self._is_owed:
             return False
-        await self._run("--then", self._options.then, self.path)
+        await self._run("--then", self._options.then, self._file)
         await on_disk(partial(self._set_owed, is_owed=False))
         return True
 
@@ -130,15 +155,7 @@ class TargetFile:
         deadline_s = self._options.deadline_s
         await anyio.lowlevel.checkpoint()  # after a cancellation, start nothing
         # No pipes: a daemon that the command starts would keep them open.
-        process = subprocess.Popen(  # noqa: ASYNC220, S602
-            command,
-            shell=True,
-            cwd=self._options.folder,
-            stdin=subprocess.DEVNULL,
-            stdout=STANDARD_ERROR,
-            env={**os.environ, "TREX_FILE": str(file)},
-            start_new_session=True,
-        )
+        process = start_shell(command, self._options.folder, STANDARD_ERROR, TREX_FILE=str(file))
         try:
             with anyio.move_on_after(deadline_s):
                 await _end_of(process)
@@ -150,8 +167,7 @@ class TargetFile:
                 raise
         finally:
             if (code := process.poll()) is None:
-                with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(process.pid, signal.SIGKILL)
+                kill_session(process)
                 with anyio.move_on_after(1, shield=True):
                     await _end_of(process)
         if code is None:

@@ -10,7 +10,9 @@ from pathlib import Path
 import anyio
 import pytest
 
+from tests.dashboard.render.test_renderer import holds, rendering
 from tests.waiting import until_async
+from trex_paxos.dashboard.render import renderer
 from trex_paxos.dashboard.render import target as target_module
 from trex_paxos.dashboard.render.options import FileOptions, RenderError
 from trex_paxos.dashboard.render.renderer import why_unwritten
@@ -54,6 +56,89 @@ async def test_a_link_the_mode_and_the_owner_stay(file):
         await target.write(b"new")
     assert link.is_symlink() and file.read_text() == "new"
     assert (file.stat().st_mode & 0o777, file.stat().st_uid) == (0o640, owner)
+
+
+def switch(link, to):
+    link.unlink(missing_ok=True)
+    link.symlink_to(to)
+
+
+@pytest.fixture
+def current(tmp_path):
+    """A link to the first of the folders 1 and 2."""
+    (tmp_path / "1").mkdir()
+    (tmp_path / "2").mkdir()
+    switch(tmp_path / "current", "1")
+    return tmp_path / "current"
+
+
+async def test_the_file_its_lock_and_its_commands_follow_a_switched_link(tmp_path, current):
+    with opened(current / "f", then='cp "$TREX_FILE" loaded') as target:
+        await target.write(b"one")
+        switch(current, "2")
+        assert await target.write(b"two") and await target.reload()
+        assert (tmp_path / "1/f").read_text() == "one"
+        assert (tmp_path / "2/f").read_text() == (tmp_path / "2/loaded").read_text() == "two"
+        with opened(tmp_path / "1/f"), pytest.raises(RenderError, match="another `trex render`"):
+            opened(tmp_path / "2/f")
+        assert not await target.has_moved()
+        switch(current, "1")
+        assert await target.has_moved()
+
+
+async def test_an_owed_then_follows_a_switched_link(tmp_path, current):
+    (tmp_path / "2/f").write_text("one")
+    with opened(current / "f", then="true") as target:
+        await target.write(b"one")
+        switch(current, "2")
+        assert not await target.write(b"one")
+    with opened(current / "f", then="true") as target:
+        assert await target.reload()
+
+
+async def test_two_writers_outlast_a_swap_of_their_links(tmp_path, current):
+    switch(spare := tmp_path / "spare", "2")
+    with opened(current / "f") as first, opened(spare / "f") as second:
+        switch(current, "2")
+        switch(spare, "1")
+        with pytest.raises(RenderError, match="another `trex render`"):
+            await first.write(b"first")
+        assert await second.write(b"second") and await first.write(b"first")
+    assert (current / "f").read_text() == "first" and (spare / "f").read_text() == "second"
+
+
+async def test_a_link_that_leads_nowhere_is_an_error_until_it_does(tmp_path, current):
+    with opened(current / "f") as target:
+        switch(current, "3")
+        with pytest.raises(FileNotFoundError):
+            await target.write(b"one")
+        (tmp_path / "3").mkdir()
+        assert await target.write(b"one") and (tmp_path / "3/f").read_text() == "one"
+
+
+async def test_a_new_release_gets_its_file_without_a_change(current, monkeypatch):
+    monkeypatch.setattr(renderer, "LOOK_S", 0.01)
+    async with rendering(current / "f"):
+        await holds(current / "f", "red")
+        switch(current, "2")
+        await holds(current / "f", "red")
+
+
+async def test_no_command_can_report_to_systemd(file, monkeypatch):
+    monkeypatch.setenv("NOTIFY_SOCKET", str(file.with_name("notify")))
+    with opened(file, *['test -z "$NOTIFY_SOCKET"'] * 2) as target:
+        assert await target.write(b"new") and await target.reload()
+
+
+async def test_a_killed_command_leaves_no_other_process_group(file):
+    os.mkfifo(pipe := file.with_name("pipe"))
+    with opened(file, "timeout 60 sh -c '(sleep 30; echo alive) >pipe' | cat") as target:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(target.write, b"new")
+            reader = await anyio.open_file(pipe)
+            tasks.cancel_scope.cancel()
+    async with reader:
+        assert await reader.read() == ""
 
 
 async def test_a_full_disk_leaves_the_old_file(file, monkeypatch):
