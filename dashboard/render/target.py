@@ -41,6 +41,8 @@ class TargetFile:
         self._options = options
         self._file = self._find_file()
         """Where the links in ``path`` have led at the last write."""
+        self._permissions: os.stat_result | None = None
+        """Those of the file in the release before. A switch must not show a secret to others."""
         # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
         self._note = self._open_note()
         self._is_owed = False
@@ -98,7 +100,10 @@ class TargetFile:
     def _follow_path(self) -> None:
         """Lock the file that the path names now. A link may lead elsewhere, and the note may have
         been deleted, as with all files of its folder."""
-        self._file = self._find_file()
+        before, self._file = self._file, self._find_file()
+        if before != self._file:
+            with suppress(OSError):
+                self._permissions = before.stat()
         if not self._has_note():
             # The old lock goes first: two writers with swapped links would wait for each other.
             old, self._note = self._note, self._open_note()
@@ -118,7 +123,8 @@ class TargetFile:
         old = self._file.stat() if self._file.is_file() else None
         if old is not None and self._file.read_bytes() == text:
             return False
-        write_whole(self._draft, [text], mode=0o600 if old else 0o666, like=old, only_writer=True)
+        like = old or self._permissions
+        write_whole(self._draft, [text], mode=0o600 if like else 0o666, like=like, only_writer=True)
         return True
 
     async def _check_draft(self) -> None:

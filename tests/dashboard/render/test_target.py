@@ -86,6 +86,15 @@ async def test_the_file_its_lock_and_its_commands_follow_a_switched_link(tmp_pat
         assert await target.has_moved()
 
 
+async def test_a_private_file_stays_private_in_a_new_release(tmp_path, current):
+    with opened(current / "f") as target:
+        await target.write(b"secret")
+        (current / "f").chmod(0o640)
+        switch(current, "2")
+        await target.write(b"secret")
+    assert (tmp_path / "2/f").stat().st_mode & 0o777 == 0o640
+
+
 async def test_an_owed_then_follows_a_switched_link(tmp_path, current):
     (tmp_path / "2/f").write_text("one")
     with opened(current / "f", then="true") as target:
