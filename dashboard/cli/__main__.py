@@ -84,7 +84,7 @@ def _trex(
 
         from trex_paxos.runtime.logs import log_to_stderr
 
-        log_to_stderr(logging.getLogger("trex.client"))
+        log_to_stderr(logging.getLogger("trex.client"), waits=True)
     context.obj = GlobalOptions(config, credentials)
 
 

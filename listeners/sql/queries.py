@@ -49,7 +49,7 @@ import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
-from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.logs import flush_log, log_event
 from trex_paxos.runtime.portable import IS_LINUX
 
 if TYPE_CHECKING:
@@ -634,6 +634,7 @@ def exit_if_stuck(code: int) -> None:
     """End the process at once with ``code`` if a query of a closed store still runs. In a normal
     exit, DuckDB would wait for that query."""
     if not all(query.wait_finished(0) for query in _left_running):
+        flush_log()
         logging.shutdown()
         os._exit(code)
 

@@ -196,7 +196,10 @@ async def lease_grant(
         done = await client.grant(ttl_ms)
         call.show([{"lease": done.slot, "ttl_ms": ttl_ms}])
         return
+    from trex_paxos.runtime.logs import queue_log
+
     outlast_hangup()
+    queue_log()
     try:
         async with client.lease(ttl_ms) as held:
             call.show([{"lease": held.id, "ttl_ms": ttl_ms}])

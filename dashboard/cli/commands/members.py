@@ -288,7 +288,10 @@ def members_join(
         return [{"member": member, "slot": done.slot}]
 
     if keep:
+        from trex_paxos.runtime.logs import queue_log
+
         outlast_hangup()
+        queue_log()
     call.run(join)
 
 

@@ -113,9 +113,10 @@ def render(
     from trex_paxos.dashboard.render.template import load_template
     from trex_paxos.runtime.aio.loop_thread import loop_options
     from trex_paxos.runtime.files import is_standard
-    from trex_paxos.runtime.logs import log_event, log_to_stderr
+    from trex_paxos.runtime.logs import log_event, log_to_stderr, queue_log
     from trex_paxos.runtime.process import only
 
+    queue_log()
     if is_standard(to):
         end(USAGE, "--to needs a file, because the file is replaced whole. Give a path")
     options = FileOptions(

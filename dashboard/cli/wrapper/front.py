@@ -23,6 +23,7 @@ from trex_paxos.dashboard.cli.wrapper.job import (
     say,
 )
 from trex_paxos.dashboard.cli.wrapper.keeper import FrontLine, Hold, JobKeeper
+from trex_paxos.runtime.logs import flush_log, queue_log
 from trex_paxos.runtime.portable import IS_LINUX
 
 _ALL: Final = frozenset(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
@@ -73,7 +74,12 @@ def run_keeper(keep: Keep, kill_after_s: float, if_it_dies: str) -> int:
     strangers = processes.descendants()  # such as the writer of `<(...)`
     processes.adopt_orphans()
     front = os.getpid()
-    keeper, channel = _fork(lambda own: keep(signals, FrontLine(own, front)))
+
+    def be_keeper(own: socket.socket) -> None:
+        queue_log()
+        keep(signals, FrontLine(own, front))
+
+    keeper, channel = _fork(be_keeper)
     processes.drop_files(set(processes.inherited_files()) - {2})
     return _JobFront(keeper, channel, strangers, kill_after_s, if_it_dies).run()
 
@@ -88,6 +94,7 @@ def _fork(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
     try:
         here.close()
         work(there)
+        flush_log()
     finally:
         os._exit(0)
 
@@ -158,6 +165,7 @@ class _JobFront:
     def run(self) -> int:
         """Pass signals on to the keeper (the child process that runs the command) until the keeper
         reports a result or dies. Returns the exit code."""
+        queue_log()  # only now, since its thread must not precede the forks
         interrupted = False
         code = None
         while code is None:
@@ -173,6 +181,7 @@ class _JobFront:
         self._witness.close()
         self._channel.close()
         if code == -signal.SIGINT and interrupted:
+            flush_log()
             # A shell leaves a loop only if the child dies of SIGINT.
             signal.signal(signal.SIGINT, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})

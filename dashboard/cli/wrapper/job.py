@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from trex_paxos.dashboard.cli.wrapper.processes import STOPS, adopt_orphans, end_with_parent
 from trex_paxos.dashboard.fmt import visible
+from trex_paxos.runtime.log_queue import is_queued
 
 LOST: Final = 118
 """Exit code: the lock was lost while the command ran."""
@@ -172,8 +173,12 @@ def _become(command: list[str], environment: dict[str, str]) -> None:
 
 def say(text: str) -> None:
     """Write a line to standard error, which may be a closed pipe or terminal by now."""
+    line = f"trex: {visible(text)}\n".encode(sys.stderr.encoding, "backslashreplace")
     with suppress(OSError):
-        os.write(2, f"trex: {visible(text)}\n".encode(sys.stderr.encoding, "backslashreplace"))
+        if is_queued():
+            sys.stderr.buffer.write(line)
+        else:  # a line that stays in Python's buffer would change the exit code
+            os.write(2, line)
 
 
 def _caller_environment() -> dict[str, str]:

@@ -6,6 +6,7 @@ people on a terminal. The handlers of another program get a voter's events as su
 
 from __future__ import annotations
 
+import atexit
 import json
 import logging
 import os
@@ -14,9 +15,11 @@ import threading
 import time
 import traceback
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from trex_paxos.runtime.log_priority import PREFIXES, stderr_is_journal
+from trex_paxos.runtime.log_queue import is_queued, queue_output, wait_for_output
 from trex_paxos.runtime.log_repeats import AGAIN_S, REPEATED, Counted, Line, Repeats
 
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
@@ -209,14 +212,21 @@ def _is_about_closed_connection(record: logging.LogRecord) -> bool:
     )
 
 
-def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: object) -> None:
+def log_to_stderr(
+    logger: logging.Logger, level: int | None = None, *, waits: bool = False, **who: object
+) -> None:
     """Send all that this process logs to standard error: as text to a terminal, otherwise as JSON
     lines. That includes the warnings of libraries and of Python, and uncaught exceptions.
 
     ``level`` is the level of ``logger``; all loggers of TRex default to TREX_LOG_LEVEL. ``who`` are
     default fields of every JSON line; they identify the process when many log to one place. A later
     call replaces the handler, and keeps these fields unless new ones are given.
+
+    The process no longer waits for the readers of its output, unless it ``waits``, as a command
+    must whose output is its result.
     """
+    if not waits:
+        queue_output(_dropped_notice)
     root = logging.getLogger()
     if who:
         _who.clear()
@@ -242,6 +252,40 @@ def log_to_stderr(logger: logging.Logger, level: int | None = None, **who: objec
 def logs_to_stderr() -> bool:
     """True if :func:`log_to_stderr` was called. If not, TRex is embedded in another program."""
     return any(isinstance(each, _StandardError) for each in logging.getLogger().handlers)
+
+
+def queue_log() -> None:
+    """From now on, do not wait for the readers of this process's output. This is for a process that
+    need not call :func:`log_to_stderr`, or that prints before it does."""
+    queue_output(_dropped_notice)
+    if logs_to_stderr():  # that handler has the stream without a queue
+        log_to_stderr(logging.getLogger(_OURS))
+
+
+def _dropped_notice(lines: int) -> str:
+    why = "their reader was too slow, or they could not be written"
+    if os.isatty(2) or not logs_to_stderr():
+        text = f"Warning: {lines} lines of output were dropped: {why}"
+    else:
+        record = logging.LogRecord(_OURS, logging.WARNING, "", 0, "process.log.dropped", (), None)
+        record.trex_fields = {"lines": lines, "why": why}
+        text = JsonLines(_who).format(record)
+    return f"{PREFIXES['WARNING'] if stderr_is_journal() else ''}{text}\n"
+
+
+def flush_log(*, is_exit: bool = False) -> int:
+    """Write the counts of repeated lines, and wait up to two seconds for the log. Returns the
+    number of lines that are not written. Call this before ``exec`` and ``os._exit``."""
+    if not is_queued():  # a program that embeds TRex looks after its own log
+        return 0
+    for each in (*logging.getLogger().handlers, sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):  # closed, or None
+            each.flush()
+    return wait_for_output(is_exit=is_exit)
+
+
+# Registered at the import, so that it runs after the exit handlers of a service's module.
+atexit.register(flush_log, is_exit=True)
 
 
 def log_uncaught(error: BaseException | None) -> None:

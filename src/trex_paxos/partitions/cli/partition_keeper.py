@@ -29,7 +29,7 @@ from trex_paxos.partitions.client.groups import STOP_S
 from trex_paxos.partitions.client.partition import Partition, grant_of
 from trex_paxos.partitions.client.waiting import LOG, despite_cancellation
 from trex_paxos.partitions.client.worker import Worker
-from trex_paxos.runtime.logs import event_of, fields_of, logs_to_stderr
+from trex_paxos.runtime.logs import event_of, fields_of, flush_log, logs_to_stderr
 from trex_paxos.voters.client import Client
 
 _NOTICES: Final = {
@@ -85,8 +85,7 @@ class CommandError(Exception):
 
 
 class _Notices(logging.Handler):
-    """Passes the worker's log events to the parent process, which prints them. Unlike the worker,
-    the parent may block on stderr."""
+    """Passes the worker's log events to the parent process, which prints them."""
 
     def __init__(self, front: FrontLine) -> None:
         super().__init__()
@@ -243,4 +242,5 @@ def _ending_of(code: int) -> str:
 def _exit_if_failed(task: asyncio.Task[None]) -> None:
     if not task.cancelled():
         traceback.print_exception(task.exception())
+        flush_log()
         os._exit(1)
