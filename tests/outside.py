@@ -72,6 +72,7 @@ class Made:
             *more,
             *critical,
         ]
+        extensions = list({each.oid: each for each in extensions}.values())  # the last counts
         if names := [*map(x509.DNSName, dns), *map(x509.UniformResourceIdentifier, uris)]:
             extensions.append(x509.SubjectAlternativeName(names))
         if uses:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import ssl
 
 import pytest
+from cryptography import x509
 
 from tests.outside import authority, rule_for
-from trex_paxos.core.access.outside import OutsideRules, RuleKeys, rule_text
+from trex_paxos.core.access.outside import SHUT_OUT_PREFIX, OutsideRules, RuleKeys, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.admin.cluster_init import init_cluster
@@ -81,7 +82,55 @@ def test_the_rule_of_the_write_credentials_limits_what_callers_read(cluster, tmp
     assert ceiling() is not None
     assert ceiling().readable == ("a/", "web/a/")
     rules.append(OutsideRules(RuleKeys(), cluster_id))
-    assert ceiling().readable == ("a/", "web/a/"), "the end of the rule lifts no limit"
+    restarted = Ceiling(tmp_path / "machine", cluster_id, lambda: rules[-1])
+    for each in (ceiling, restarted):
+        with pytest.raises(RefusedError, match="no rule trusts the authority"):
+            each()
+    rules.pop()
+    assert ceiling() == restarted() and ceiling().readable == ("a/", "web/a/")
+
+
+def limiting(cluster_id, *bundle, match="*.web.example.com", shut_out=()):
+    rule = rule_for(cluster_id, match, *bundle, role="reader", read_prefixes=("a/",))
+    rules = OutsideRules(RuleKeys({"fleet": rule_text(rule)}, shut_out), cluster_id)
+    return lambda: rules
+
+
+def test_write_credentials_that_are_shut_out_or_expired_keep_their_limit(cluster, tmp_path):
+    shut_out = limiting(cluster[0], COMPANY, shut_out=(SHUT_OUT_PREFIX + "a.web.example.com",))
+    assert Ceiling(machine(cluster, tmp_path / "a"), cluster[0], shut_out)().readable == ("a/",)
+    expired = machine(cluster, tmp_path / "b", left_s=-5)
+    assert Ceiling(expired, cluster[0], limiting(cluster[0], COMPANY))().readable == ("a/",)
+
+
+def test_nobody_reads_if_the_rule_no_longer_fits_the_write_credentials(cluster, tmp_path):
+    folder = machine(cluster, tmp_path / "machine")
+    for rules in (
+        limiting(cluster[0], COMPANY, match="b.web.example.com"),
+        limiting(cluster[0], authority("next")),
+    ):
+        with pytest.raises(RefusedError, match="serves nobody"):
+            Ceiling(folder, cluster[0], rules)()
+
+
+def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
+    names = x509.NameConstraints([x509.DNSName("example.com")], None)
+    root = authority("root", critical=[names])
+    made = authority("issuing", root).issue("a.web.example.com")
+    folder = made.write(tmp_path / "machine", (cluster[1] / "ca.pem").read_bytes())
+    assert Ceiling(folder, cluster[0], limiting(cluster[0], root))().readable == ("a/",)
+
+
+def test_damaged_write_credentials_lift_no_limit_and_missing_ones_set_none(cluster, tmp_path):
+    folder, rules = machine(cluster, tmp_path / "machine"), limiting(cluster[0], COMPANY)
+    running = Ceiling(folder, cluster[0], rules)
+    (folder / "node.pem").write_text("damaged")
+    assert running().readable == ("a/",)
+    with pytest.raises(RefusedError, match="cannot be used"):
+        Ceiling(folder, cluster[0], rules)()
+    (folder / "node.pem").unlink()
+    assert running().readable == ("a/",)
+    assert Ceiling(folder, cluster[0], rules)() is None
 
 
 def test_nobody_reads_while_the_rule_of_the_write_credentials_is_unknown(cluster, tmp_path):

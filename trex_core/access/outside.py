@@ -19,6 +19,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import re
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -211,9 +212,9 @@ class OutsideRules:
         """False if ``rule`` has come from another cluster, as by a restore."""
         return rule.cluster == self._cluster
 
-    def why_shut_out(self, certificate: OutsideCertificate) -> str:
-        """Says which name of ``certificate`` is shut out; "" if none is."""
-        for name in certificate.names:
+    def why_shut_out(self, names: Iterable[str]) -> str:
+        """Says which of a certificate's ``names`` is shut out; "" if none is."""
+        for name in names:
             if plain_name(name) in self.shut_out:
                 return f"an admin has shut out the name {_shown(plain_name(name))}"
         return ""
@@ -237,9 +238,17 @@ class OutsideRules:
             refusal=refusal,
         )
 
+    def limit_for(self, certificate: OutsideCertificate, now_s: float) -> Grant:
+        """The rights of the rule that fits ``certificate``, even if that has expired or is shut
+        out. They must only limit. Raises :class:`ConfigError` if no rule gives any."""
+        return self._first_fit(certificate, now_s)[0]
+
     def _decide(self, certificate: OutsideCertificate, now_s: float) -> tuple[Grant, float]:
-        if why := _why_never(certificate, now_s) or self.why_shut_out(certificate):
+        if why := _why_never(certificate, now_s) or self.why_shut_out(certificate.names):
             raise ConfigError(why)
+        return self._first_fit(certificate, now_s)
+
+    def _first_fit(self, certificate: OutsideCertificate, now_s: float) -> tuple[Grant, float]:
         others: list[str] = []
         has_expired = False
         known = valid_at(self.authorities, now_s)

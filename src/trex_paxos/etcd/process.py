@@ -127,6 +127,16 @@ async def _keep_place(
         await sleep_at_least(REPORT_S, over)
 
 
+async def _keep_limit(keyspace: Keyspace, ceiling: Ceiling, over: asyncio.Event) -> None:
+    """Apply a changed limit of the write credentials, also to open streams."""
+    before = ceiling.refresh()
+    while not over.is_set():
+        await sleep_at_least(REPORT_S, over)
+        if (now := ceiling.refresh()) != before:
+            before = now
+            keyspace.check_streams()
+
+
 async def serve(
     setup: EtcdSetup, listener: Listener, over: asyncio.Event, on_start: Started
 ) -> None:
@@ -157,7 +167,9 @@ async def serve(
         keyspace = endpoint.keyspace
         keyspace.reader = reader
         rules = replica_of(listener).access.outside_rules
-        keyspace.ceiling = Ceiling(setup.writer, cluster.cluster_id_bytes, rules)
+        ceiling = Ceiling(setup.writer, cluster.cluster_id_bytes, rules)
+        keyspace.ceiling = ceiling.grant  # without a look at the file for each call
+        tasks.start_soon(_keep_limit, keyspace, ceiling, over)
         also_try(reader, lambda: replica_of(listener).seats)
         writer = FolderWriter(keyspace, listener, cluster, setup.writer, "etcd", "etcd's clients")
         await tasks.start(writer.run)

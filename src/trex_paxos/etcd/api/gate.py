@@ -81,8 +81,8 @@ class _Gate:
         return handler(request, self._limited(caller))
 
     async def stream(self, handler: Streaming, stream: RpcStream, caller: RpcCaller) -> None:
-        """Serve ``stream`` with ``handler``. If new credentials of the endpoint change which keys
-        the caller may read, end the stream with UNAVAILABLE."""
+        """Serve ``stream`` with ``handler``. If new credentials of the endpoint, or their rule,
+        change which keys the caller may read, end the stream with UNAVAILABLE."""
         keyspace, caller = self._keyspace, self._limited(caller)
 
         def check() -> None:
@@ -92,13 +92,13 @@ class _Gate:
             scope.cancel()
 
         with anyio.CancelScope() as scope:
-            keyspace.on_new_driver.add(check)
+            keyspace.on_new_rights.add(check)
             try:
                 await handler(stream, caller)
             finally:
-                keyspace.on_new_driver.discard(check)
+                keyspace.on_new_rights.discard(check)
         if scope.cancelled_caught:
-            text = "the endpoint has new credentials with other rights. Open the stream again"
+            text = "the endpoint's credentials have other rights now. Open the stream again"
             raise etcd_error(Code.UNAVAILABLE, text)
 
     def _limited(self, caller: RpcCaller) -> RpcCaller:

@@ -77,8 +77,8 @@ class Keyspace:
     ) -> None:
         self.listener: Final = listener
         self._driver = driver
-        self.on_new_driver: Final[set[Callable[[], None]]] = set()
-        """Called when :attr:`driver` was replaced. The callbacks must not raise."""
+        self.on_new_rights: Final[set[Callable[[], None]]] = set()
+        """Called when :meth:`readable` may have changed. The callbacks must not raise."""
         self.reader: Driver | None = None
         """Asks the leader for the time of a lease while there is no :attr:`driver`."""
         self.history: Final = history
@@ -88,7 +88,7 @@ class Keyspace:
         self.cluster_id: Final = id_of(self._replica.cluster_id)
         self.member_id: Final = id_of(name.encode())
         self.ceiling: Callable[[], Grant | None] = lambda: None
-        """Returns the driver's rights by the applied rules, until a voter has named them."""
+        """Returns the rights of the write credentials by their file and the applied rules."""
         self._is_usable = False
         """True once the endpoint has been up to date with a cluster that has feature level 4."""
         self._told = 0
@@ -106,18 +106,25 @@ class Keyspace:
     @driver.setter
     def driver(self, driver: Driver | None) -> None:
         self._driver = driver
-        for callback in tuple(self.on_new_driver):
+        self.check_streams()
+
+    def check_streams(self) -> None:
+        """End each stream whose caller may now read other keys than at its start."""
+        for callback in tuple(self.on_new_rights):
             callback()
 
     def readable(self, grant: Grant | None) -> Readable:
         """The prefixes of the keys that a caller with the rights ``grant`` may read at this
         endpoint; None: all keys. Raises :class:`RpcError` while that is not known."""
-        if self._driver is not None and not is_grant_known(self._driver):
-            try:
-                return readable_by(grant, self.ceiling())
-            except RefusedError as refusal:
-                raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
-        return readable_by(grant, None if self._driver is None else grant_held_by(self._driver))
+        driver = self._driver
+        held = grant_held_by(driver) if driver is not None and is_grant_known(driver) else None
+        if held is not None and not held.rule:
+            return readable_by(grant, held)
+        # Expired credentials have no driver, and a voter tells a refused driver of no new limit.
+        try:
+            return readable_by(grant, held, self.ceiling())
+        except RefusedError as refusal:
+            raise etcd_error(Code.UNAVAILABLE, str(refusal)) from None
 
     @property
     def state(self) -> MetadataState:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,14 +15,15 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant, holder_of
-from trex_paxos.core.access.chains import ChainLink
+from trex_paxos.core.access.chains import UNREADABLE, ChainLink
+from trex_paxos.core.access.issuers import issuers_of
 from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.access.outside_certificates import certificates_of, outside_certificate
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import own_files
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.http.current import stamp_of
-from trex_paxos.runtime.http.errors import not_caught_up
+from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
 
 
 class Foreigner(NamedTuple):
@@ -41,7 +43,7 @@ def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> For
     try:
         read = x509.load_der_x509_certificate(certificate)
         names = read.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    except (ValueError, x509.InvalidVersion) as error:
+    except UNREADABLE as error:
         raise ConfigError("the certificate cannot be read") from error
     for own in x509.load_pem_x509_certificates(authority):
         with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
@@ -66,26 +68,56 @@ class Ceiling:
         self._folder = folder
         self._cluster_id = cluster_id
         self._rules = rules
+        self._stamp: tuple[int, ...] = ()
+        self._chain: tuple[bytes, ...] = ()
+        """The newest certificates that could be read in the folder."""
         self._sources: tuple[object, ...] = ()
         self._grant: Grant | None = None
+        self._began_without = not os.path.lexists(folder / own_files(folder).certificate)
+        self.refresh()
 
     def __call__(self) -> Grant | None:
-        """The newest rights that could be read; None if the certificate has never been usable.
-        Raises ``RefusedError`` if the rights rest on rules that are not known yet."""
-        file, rules = self._folder / own_files(self._folder).certificate, self._rules()
-        if (sources := (stamp_of(file), rules)) != self._sources:
+        """:meth:`grant`, by the present files."""
+        self.refresh()
+        return self.grant()
+
+    def refresh(self) -> object:
+        """Read the certificate if it has changed. While the result is equal, so are the rights."""
+        file = self._folder / own_files(self._folder).certificate
+        if (stamp := stamp_of(file)) != self._stamp:
             with suppress(OSError, ConfigError):  # the writer logs the error
-                self._grant = self._grant_in(read_regular(file)[0], rules)
-                self._sources = sources
+                chain = certificates_of(read_regular(file)[0])
+                if outside_certificate(chain[0]).claims_role:
+                    holder_of(chain[0], self._cluster_id)
+                self._chain, self._stamp = chain, stamp
+        return self._chain, self._rules()
+
+    def grant(self) -> Grant | None:
+        """The rights; None if the port has had no write credentials since its start. Raises
+        ``RefusedError`` if they are not known: else the end of a right would lift a limit."""
+        if not self._chain and self._began_without:
+            return None
+        if (sources := (self._chain, self._rules())) != self._sources:
+            try:
+                self._grant = self._grant_by(self._rules())
+            except ConfigError as error:
+                why = (
+                    "this port serves nobody, because it does not know what its write credentials "
+                    f"may read: {error}. Use another port until an admin has fixed that"
+                )
+                raise RefusedError(503, "unavailable", why) from error
+            self._sources = sources
         return self._grant
 
-    def _grant_in(self, pem: bytes, rules: OutsideRules | None) -> Grant | None:
-        # No TLS has verified this chain. That is enough for a limit, which only takes rights away.
-        chain = tuple(ChainLink(each, math.inf) for each in certificates_of(pem))
-        certificate = outside_certificate(chain[0].der, chain)
-        if certificate.claims_role:
-            return holder_of(pem, self._cluster_id).grant
+    def _grant_by(self, rules: OutsideRules | None) -> Grant:
+        if not self._chain:
+            raise ConfigError("their certificate cannot be used")
+        if outside_certificate(self._chain[0]).claims_role:
+            return holder_of(self._chain[0], self._cluster_id).grant
         if rules is None:
             raise not_caught_up()
-        holder = rules.holder_for(certificate, time.time())
-        return self._grant if holder.refusal else holder.grant
+        # No TLS has verified this chain. That is enough for a limit, which only takes rights away.
+        links = [ChainLink(each, math.inf) for each in self._chain]
+        above = issuers_of(self._chain[-1], rules.authorities)
+        links += [ChainLink(each.der, each.not_after_s) for each in above]
+        return rules.limit_for(outside_certificate(self._chain[0], tuple(links)), time.time())

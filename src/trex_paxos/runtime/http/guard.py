@@ -35,6 +35,7 @@ from urllib.parse import urlsplit
 
 from trex_paxos.core.access import Grant, holder_of
 from trex_paxos.core.access.chains import vouched_until_s
+from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.http.authorities import Authorities
 from trex_paxos.runtime.http.certificates import Foreigner, foreigner_of
@@ -42,7 +43,7 @@ from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
 from trex_paxos.runtime.http.logins import CHALLENGE, Logins, name_of
 from trex_paxos.runtime.http.refusals import BY_RULE, RefusalLog
-from trex_paxos.runtime.http.ruled_callers import RuledCallers
+from trex_paxos.runtime.http.ruled_callers import RuledCallers, names_by_tls
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
@@ -80,6 +81,16 @@ class Admitted(NamedTuple):
     ceiling: Grant | None = None
     """A further limit on what the caller reads: the rights of the listener's own write credentials,
     if they are to limit all callers."""
+
+
+def _check_unreadable(session: ssl.SSLObject, rules: OutsideRules) -> None:
+    """Raise :class:`RefusedError` if a caller whose extensions cannot be read may be shut out."""
+    try:
+        why = rules.why_shut_out(names_by_tls(session)) if rules.shut_out else ""
+    except ConfigError as error:
+        why = f"{error}, so one of them may be shut out. Connect with a new certificate"
+    if why:
+        raise RefusedError(403, "forbidden", why, {"connection": "close"})
 
 
 @dataclass(frozen=True)
@@ -244,16 +255,17 @@ class Guard:
         Raises :class:`RefusedError` if no rule admits the caller, or its name is shut out."""
         if self.ruled is None:
             return None
+        rules = self.ruled.rules()
         try:
             certificate = self.ruled.certificate_of(session)
         except ConfigError as error:
-            if self.authorities is not None:
-                return None  # --client-ca needs less of a certificate
-            raise RefusedError(403, "forbidden", str(error)) from error
+            if self.authorities is None:
+                raise RefusedError(403, "forbidden", str(error)) from error
+            _check_unreadable(session, rules)  # --client-ca needs less of a certificate
+            return None
         if certificate is None:
             return None
-        rules = self.ruled.rules()
-        if why := rules.why_shut_out(certificate):
+        if why := rules.why_shut_out(certificate.names):
             raise RefusedError(403, "forbidden", why, {"connection": "close"})
         if self.authorities is not None:
             is_of_rule = vouched_until_s(certificate.chain, rules.authorities) > 0

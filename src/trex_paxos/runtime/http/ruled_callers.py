@@ -10,12 +10,15 @@ import ssl
 import time
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
+
+from cryptography import x509
 
 from trex_paxos.core.access import Holder
-from trex_paxos.core.access.chains import is_signed_by
+from trex_paxos.core.access.chains import UNREADABLE, is_signed_by
 from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.access.outside_certificates import OutsideCertificate, outside_certificate
+from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.tls_chains import KeptChains
 
@@ -23,6 +26,19 @@ CERTIFICATES_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form. A port checks each piece of a stream."""
 _is_signed_by: Final = lru_cache(CERTIFICATES_KEPT)(is_signed_by)
 _outside_certificate: Final = lru_cache(CERTIFICATES_KEPT)(outside_certificate)
+
+
+def names_by_tls(session: ssl.SSLObject) -> list[str]:
+    """The names of a caller whose extensions only OpenSSL can read, as if they spell out the
+    default ``CA:FALSE``. Raises :class:`ConfigError` if the names cannot be read either."""
+    try:
+        fields: dict[str, Any] = session.getpeercert() or {}
+        read = x509.load_der_x509_certificate(session.getpeercert(binary_form=True) or b"")
+        common_names = read.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    except (*UNREADABLE, ssl.SSLError) as error:
+        raise ConfigError("the names in the certificate cannot be read") from error
+    names = [name for kind, name in fields.get("subjectAltName", ()) if kind in ("DNS", "URI")]
+    return names + [str(each.value) for each in common_names]
 
 
 class RuledCallers:

@@ -1,0 +1,99 @@
+"""Taking a right away never widens access at a listener's ports."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+import pytest
+from cryptography import x509
+
+from tests.command import Ran
+from tests.doors.sites import HOST, open_site
+from tests.etcd.processes import SOON_S, client, cluster, event, ports, start  # noqa: F401
+from tests.outside import authority
+from tests.waiting import until
+from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
+
+NO_AUTHORITY = x509.UnrecognizedExtension(x509.BasicConstraints.oid, b"\x30\x03\x01\x01\x00")
+"""``CA:FALSE``, spelled out. DER leaves a default out, and only OpenSSL reads this."""
+COMPANY = authority("company")
+
+
+@pytest.mark.parametrize("name", ["ann", "a.example.com", "spiffe://example.com/a"])
+async def test_each_name_shuts_out_a_certificate_whose_extensions_cannot_be_read(name):
+    async with open_site() as site:
+        names = {"common_name": "Ann", "uris": ["spiffe://example.com/a"]}
+        folder = site.folder(site.of_option.issue("a.example.com", more=[NO_AUTHORITY], **names))
+        for shut_out, is_in in (("another", True), (name, False)):
+            await site.admin.put(SHUT_OUT_PREFIX + shut_out, "")
+            await site.settled()
+            for door in ("http+ca", "etcd+ca"):
+                assert (await site.visit(door, folder)).is_in == is_in, door
+
+
+class Endpoint:
+    """A real etcd endpoint, whose write credentials are of a company's authority."""
+
+    def __init__(self, cluster, port):  # noqa: F811
+        self._cluster, self._port = cluster, port
+        self._ca = cluster.directory / "company.pem"
+        self._ca.write_bytes(COMPANY.pem)
+        self.web = client(port)
+
+    def rule(self, *words):
+        config = str(self._cluster.config_path)
+        assert Ran("cert", "trust", "gate", *words, "--config", config).code == 0
+
+    def trust(self, *limit):
+        self.rule("--ca", str(self._ca), "--match", "gate", "--role", "reader", *limit)
+
+    def restart(self, name, **options):
+        if old := self._cluster.children.get("here"):
+            assert old.terminate(SOON_S) == 0
+        own = (self._cluster.credentials() / "ca.pem").read_bytes()
+        folder = COMPANY.issue("gate", **options).write(self._cluster.directory / name, own)
+        words = ("--etcd", f"{HOST}:{self._port}", "--write-credentials", folder)
+        event(start(self._cluster, *words), "listener.etcd.ready")
+
+    def status(self, key):
+        return self.web.post(
+            "/v3/kv/range", json={"key": base64.b64encode(key).decode()}
+        ).status_code
+
+
+@pytest.fixture
+def endpoint(cluster, ports, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("TREX_DEADLINE", str(SOON_S))
+    cluster.start_voters()
+    made = Endpoint(cluster, ports[0])
+    with made.web:
+        yield made
+
+
+@pytest.mark.e2e
+def test_a_restart_of_etcds_port_lifts_no_limit_that_has_expired_or_was_removed(endpoint):
+    endpoint.trust("--read-prefix", "app/")
+    endpoint.restart("expired", left_s=-5)
+    until(lambda: endpoint.status(b"app/key") == 200)
+    assert endpoint.status(b"secret") == 403
+    endpoint.rule("--remove")
+    until(lambda: endpoint.status(b"app/key") == 503, 20)
+    endpoint.restart("valid")
+    until(lambda: "serves nobody" in endpoint.web.post("/v3/kv/range", json={"key": "YQ=="}).text)
+    endpoint.trust("--read-prefix", "app/")
+    until(lambda: endpoint.status(b"app/key") == 200)
+
+
+@pytest.mark.e2e
+def test_a_narrower_rule_of_the_write_credentials_ends_a_watch_at_etcds_port(endpoint):
+    endpoint.trust()
+    endpoint.restart("valid")
+    until(lambda: endpoint.status(b"secret") == 200)
+    request = {"create_request": {"key": base64.b64encode(b"secret").decode()}}
+    with endpoint.web.stream("POST", "/v3/watch", json=request, timeout=20) as watch:
+        lines = watch.iter_lines()
+        assert json.loads(next(lines))["result"]["created"]
+        endpoint.trust("--read-prefix", "app/")
+        assert "Open the stream again" in next(lines)
+    assert endpoint.status(b"secret") == 403
