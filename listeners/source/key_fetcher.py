@@ -1,7 +1,9 @@
 """Fetching the stream key and the voters' public keys from the voters, over TLS.
 
 ``trex_core.stream.key_requests`` decides when to ask. The keys stay in memory, in the process's
-``Credentials``. A listener whose folder has the current keys never asks.
+``Credentials``. A listener whose folder has the current keys never asks, unless its certificate is
+of another authority. Such a listener also asks after each renewal, and every SHOW_S. Only so does
+the leader know which authorities are in use, for ``trex cert trust --fail-on-warning``.
 """
 
 from __future__ import annotations
@@ -15,12 +17,20 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.key_requests import KeyRequests, ring_of
 from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire.frames import Channel, FrameError, Identity, decode_reply
 from trex_paxos.core.wire.keys import KEY_BYTES
-from trex_paxos.core.wire.messages import Answer, GivenKeys, KeysRequest, Refusal, RefusalReason
+from trex_paxos.core.wire.messages import (
+    Answer,
+    GivenKeys,
+    KeysRequest,
+    Refusal,
+    RefusalReason,
+    StatusRequest,
+)
 from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S, why_failed, why_not_ask
 from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.trust import Trust
@@ -35,6 +45,7 @@ _TOO_OLD: Final = (
     "it runs TRex 0.5.0 or older, and gives no keys. Upgrade the voters, or bring a folder with "
     "the current keys.toml"
 )
+SHOW_S: Final = 3600.0
 _REFUSED: Final = "the voters give none"
 
 
@@ -65,6 +76,8 @@ class KeyFetcher:
         self._leader = 0
         self._why_failed = ""
         self._logged = ""
+        self._shown: Holder | None = None
+        self._shown_s = 0.0
         if credentials.keys.stream is None:
             self._requests.want(self._loop.time())
         else:
@@ -102,6 +115,9 @@ class KeyFetcher:
             self._waker.wake()
         else:
             self._why_failed = self._logged = ""
+        own, now_s = self._credentials.holder, self._loop.time()
+        if own.is_outside and (own is not self._shown or now_s > self._shown_s + SHOW_S):
+            self._want_public()
 
     def undecrypted(self) -> None:
         """Note a datagram in a voter's name that no key here decrypts. It may be forged."""
@@ -121,6 +137,7 @@ class KeyFetcher:
             if due_s is None or self._loop.time() < due_s:
                 await self._waker.wait(due_s)
                 continue
+            self._shown, self._shown_s = self._credentials.holder, self._loop.time()
             self._why_failed = await self._fetch(revoked)
             self._trust.has_asked_for_keys.set()
             self._requests.asked(self._loop.time(), has_failed=bool(self._why_failed))
@@ -166,7 +183,9 @@ class KeyFetcher:
             if given.leader != voter:
                 why = "it does not lead" if given.leader else "it knows no leader"
                 raise _NoKeysError(why, given.leader)
-            given = await _given(link, KeysRequest(2, stream=True))
+            if self._credentials.holder.is_outside:  # a voter notes the issuers at this request
+                await link.ask(StatusRequest(2), ANSWER_DEADLINE_S)
+            given = await _given(link, KeysRequest(3, stream=True))
         except (OSError, ConfigError, FrameError) as error:
             raise _NoKeysError(why_failed(error, link, self._credentials)) from error
         finally:

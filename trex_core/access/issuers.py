@@ -6,13 +6,16 @@ import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from trex_paxos.core.access.chains import UNREADABLE, signers_of
+
+ISSUERS_MAX: Final = 64
+"""The most authorities in use that a voter reports."""
 
 
 class Authority(NamedTuple):

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.access.chains import Chain, has_same_key
-from trex_paxos.core.access.issuers import authority_id, authority_of, issuers_of
+from trex_paxos.core.access.issuers import ISSUERS_MAX, authority_id, authority_of, issuers_of
 from trex_paxos.core.monitoring.alarms import one_line
 from trex_paxos.core.monitoring.certificates import (
     SHORT_NAME_BYTES,
@@ -30,7 +30,6 @@ from trex_paxos.core.stream.roster import Roster
 from trex_paxos.core.wire.messages import EndingCertificate, ListenerReport, StatusRequest
 from trex_paxos.voters.net.clients import ClientConnection
 
-ISSUERS_MAX: Final = 64
 ISSUER_KEPT_MS: Final = 24 * 3_600_000
 
 
@@ -72,6 +71,9 @@ class CertificateWatch:
         """The clients that have reported a certificate which is due for renewal."""
         self._by_issuers: dict[tuple[str, Chain], set[ClientConnection]] = {}
         """The clients of other authorities, by their rule and their issuers."""
+        self._names: dict[tuple[str, Chain], dict[str, int]] = {}
+        """The same clients' names, also after they have left, each with the time until which it
+        counts. A name stands only under the issuers that it has shown last."""
         self._listener_is_due = False
         """True if a listener in the roster may have a certificate that is due for renewal."""
 
@@ -80,8 +82,9 @@ class CertificateWatch:
         certificate by now than the connection shows.
         """
         holder, until_s = client.holder, request.certificate_until_s
-        if holder.certificate is not None:
-            self._note_issuers(holder.grant.rule, holder.certificate.chain[1:], now_ms)
+        # A follower would not see the client's next certificate, and so report the old issuers.
+        if holder.certificate is not None and client.server.hooks.leads():
+            self._note_issuers(holder, holder.certificate.chain[1:], now_ms)
         # A client that reports its certificate also moves to a new connection at each renewal.
         if until_s and holder.certificate is not None:
             shared = holder.grant.rule, holder.certificate.chain[1:]
@@ -99,8 +102,12 @@ class CertificateWatch:
         if until_s and standing.is_due:
             self._connected[client] = standing
 
-    def _note_issuers(self, rule: str, issuers: Chain, now_ms: int) -> None:
-        seen = self.issuers_seen_ms
+    def _note_issuers(self, holder: Holder, issuers: Chain, now_ms: int) -> None:
+        rule, name, seen = holder.grant.rule, holder.grant.name, self.issuers_seen_ms
+        for names in self._names.values():
+            names.pop(name, None)
+        until_ms = min(holder.not_after_s * 1000, now_ms + ISSUER_KEPT_MS)
+        self._names.setdefault((rule, issuers), {})[name] = until_ms
         for issuer in issuers:
             entry = rule, authority_id(issuer.der)
             seen.pop(entry, None)
@@ -121,11 +128,6 @@ class CertificateWatch:
         for name, standing in in_use:
             self.uses.used(name, standing, now_ms)
         self.uses.forget(now_ms)
-        self.issuers_seen_ms = {
-            entry: seen_ms
-            for entry, seen_ms in self.issuers_seen_ms.items()
-            if now_ms - seen_ms < ISSUER_KEPT_MS
-        }
         of_listeners: list[EndingCertificate] = []
         if self._listener_is_due:
             for report in roster.running(roster_ms):
@@ -135,6 +137,21 @@ class CertificateWatch:
         self.ending = first_to_end(
             (*authorities, *self.uses.ending("client", now_ms), *of_listeners)
         )
+        self._forget_issuers(now_ms)
+
+    def _forget_issuers(self, now_ms: int) -> None:
+        """Keep the issuers of connected clients, and of the names that still count."""
+        for names in self._names.values():
+            while names and names[oldest := next(iter(names))] <= now_ms:
+                del names[oldest]
+        self._names = {shared: names for shared, names in self._names.items() if names}
+        in_use = {
+            (rule, authority_id(issuer.der))
+            for rule, issuers in (*self._names, *self._by_issuers)
+            for issuer in issuers
+        }
+        seen = self.issuers_seen_ms
+        self.issuers_seen_ms = {entry: seen[entry] for entry in seen if entry in in_use}
 
     def _due_authorities(self, now_s: float) -> Iterator[EndingCertificate]:
         for shared, clients in tuple(self._by_issuers.items()):

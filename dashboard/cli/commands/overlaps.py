@@ -46,11 +46,15 @@ async def warnings_after_removal(driver: Driver) -> list[str]:
     return _warning(await _with_client_ca(driver), words)
 
 
-async def _with_client_ca(driver: Driver) -> list[ListenerReport]:
+async def running_listeners(driver: Driver) -> list[ListenerReport]:
+    """The newest report of each listener that is not silent."""
     survey = Survey(driver)
     await survey.look()
-    running = [each.report for each in survey.census.listeners() if not each.is_silent]
-    return [each for each in running if each.overrides_rule is not None]
+    return [each.report for each in survey.census.listeners() if not each.is_silent]
+
+
+async def _with_client_ca(driver: Driver) -> list[ListenerReport]:
+    return [each for each in await running_listeners(driver) if each.overrides_rule is not None]
 
 
 def _warning(reports: list[ListenerReport], words: str) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -85,6 +86,14 @@ def cert_trust(
         bool,
         typer.Option("--force", help="Go on although one rule's authority hides another's."),
     ] = False,
+    fail_on_warning: Annotated[
+        bool,
+        typer.Option(
+            "--fail-on-warning",
+            help="Change nothing, and exit with 1, if working machines may lose their access or a "
+            "right. Any other warning also gives 1.",
+        ),
+    ] = False,
 ) -> None:
     """Give rights to the certificates of another authority, such as Vault or cert-manager.
 
@@ -104,21 +113,22 @@ def cert_trust(
     if [ca is not None or has_rights, confirm, remove].count(True) != 1:
         end(USAGE, "give --ca with the rule's options, or only --confirm, or only --remove")
     if remove:  # also a key whose name is not that of a rule
-        call.run(lambda client: _remove(call, client, name))
+        call.run(lambda client: _remove(call, client, name, is_strict=fail_on_warning))
         return
     if why := why_no_rule_name(name):
         end(USAGE, why)
     cluster, base = call.read_cluster()
     here = cluster.cluster_id_bytes.hex()
+    change = partial(_change, call, name, force=force, is_strict=fail_on_warning)
     if confirm:
-        _change(call, name, lambda old: replace(_existing(name, old), cluster=here))
+        change(lambda old: replace(_existing(name, old), cluster=here))
         return
     if ca is None or (has_rights and (match is None or role is None)):
         end(USAGE, "a rule is always written whole. Give --ca, --match and --role")
     own = Credentials(call.credentials_folder(base), cluster.cluster_id_bytes).authorities
     bundle = bundle_in(ca, own, time.time())
     if match is None:
-        _change(call, name, lambda old: replace(_existing(name, old), ca=bundle), force=force)
+        change(lambda old: replace(_existing(name, old), ca=bundle))
         return
     known = next((each for each in RULE_ROLES if each == role), None)
     if known is None:
@@ -129,7 +139,7 @@ def cert_trust(
     except ConfigError as error:
         end(USAGE, str(error))
     # A script that sets up the rules knows nothing of the shut-outs that a restore has lost.
-    _change(call, name, lambda old: replace(new, cluster=old.cluster) if old else new, force=force)
+    change(lambda old: replace(new, cluster=old.cluster) if old else new)
 
 
 def _existing(name: str, rule: Rule | None) -> Rule:
@@ -143,23 +153,21 @@ def _existing(name: str, rule: Rule | None) -> Rule:
 
 
 def _change(
-    call: Call, name: str, change: Callable[[Rule | None], Rule], *, force: bool = False
+    call: Call, name: str, change: Callable[[Rule | None], Rule], *, force: bool, is_strict: bool
 ) -> None:
-    """Replace the rule ``name`` by the result of ``change``, which gets the present rule."""
+    """Replace the rule ``name`` by the result of ``change``, which gets the present rule.
+    ``is_strict`` is the value of --fail-on-warning."""
     from trex_paxos.dashboard.cli.commands.overlaps import warnings_after_change
 
     async def work(client: Client) -> Rows:
         found = await _voters_for_admin(call, client)
         _check_versions(found)
-        rules = await _write_rule(client, name, change, found, force=force)
-        await _say_who_lacks(client, client.driver.slot)
+        rules = await _write_rule(client, name, change, found, force=force, is_strict=is_strict)
+        warnings = await _who_lacks(client, client.driver.slot) + _rule_warnings(name, rules)
+        warnings += await warnings_after_change(client.driver, client.driver.slot)
         _say_competitors(name, rules)
-        _say_hidings(rules)
-        _say_missing_roots(rules)
-        if not rules.is_on(rules.rules[name]):
-            say(_off_words(name))
-        for warning in await warnings_after_change(client.driver, client.driver.slot):
-            say(warning)
+        _say_next_roots(name, rules)
+        _warn(warnings, is_strict=is_strict)
         return [_rule_row(call, name, rules)]
 
     call.run(work)
@@ -172,6 +180,7 @@ async def _write_rule(
     found: dict[int, Status | Unavailable],
     *,
     force: bool,
+    is_strict: bool,
 ) -> OutsideRules:
     """Write the rule, and return all rules after that."""
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys, rule_text
@@ -194,15 +203,58 @@ async def _write_rule(
         after = OutsideRules(keys, client.driver.cluster.cluster_id_bytes)
         if not force:
             _refuse_hiding(rules, after, found)
+        if is_strict:
+            dangers = await _dangers(client, name, rules, after, found)
+            _refuse_warnings(dangers + _rule_warnings(name, after))
         try:
             await client.cas(RULE_PREFIX + name, slots.get(name, 0), text)
         except Rejected as error:
             if error.reason != "cas_failed":
                 raise
         else:
-            _say_dropped(rules.rules.get(name), text)
+            if name in rules.rules and not is_strict:  # else no machine uses what was dropped
+                _say_dropped(rules.rules[name], after.rules[name])
             return after
     raise TrexError(f"another command keeps changing the rule {name!r}. Stop it, and repeat this")
+
+
+async def _dangers(
+    client: Client,
+    name: str,
+    before: OutsideRules,
+    after: OutsideRules,
+    found: dict[int, Status | Unavailable],
+) -> list[str]:
+    """The warnings about the machines that the change of the rule ``name`` may harm."""
+    from trex_paxos.core.wire.messages import Status
+    from trex_paxos.dashboard.admin.lockouts import Usage
+    from trex_paxos.dashboard.cli.commands.overlaps import running_listeners
+
+    answered = {voter: each for voter, each in found.items() if isinstance(each, Status)}
+    if silent := sorted(found.keys() - answered.keys()):
+        why = "did not answer, so it is not known which machines work. Repeat this when it runs."
+        return [f"Warning: voter {voter} {why}" for voter in silent]
+    usage = Usage(before, answered.values(), await running_listeners(client.driver))
+    return [f"Warning: {danger}" for danger in usage.dangers(name, after, time.time())]
+
+
+def _refuse_warnings(warnings: list[str]) -> None:
+    for warning in warnings:
+        say(warning)
+    if warnings:
+        end(
+            REFUSED,
+            "nothing was changed, because of the warnings above. To make the change anyway, leave "
+            "out --fail-on-warning",
+        )
+
+
+def _warn(warnings: list[str], *, is_strict: bool) -> None:
+    """Print the ``warnings`` of a change that was made."""
+    for warning in warnings:
+        say(warning)
+    if warnings and is_strict:
+        end(REFUSED, "the rules are now as you asked, but the warnings above need your attention")
 
 
 async def _voters_for_admin(call: Call, client: Client) -> dict[int, Status | Unavailable]:
@@ -261,19 +313,34 @@ def _refuse_hiding(
             end(REFUSED, f"nothing was changed: {danger}. {cure} To go on anyway, give --force")
 
 
-def _say_hidings(rules: OutsideRules) -> None:
+def _hiding_warnings(rules: OutsideRules) -> list[str]:
     from trex_paxos.core.access.hiding import hidings
     from trex_paxos.dashboard.health.judge.certificates import hiding_in_words
 
-    for danger, cure in map(hiding_in_words, hidings(rules, time.time())):
-        say(f"Warning: {danger}. {cure}")
+    found = map(hiding_in_words, hidings(rules, time.time()))
+    return [f"Warning: {danger}. {cure}" for danger, cure in found]
 
 
-def _say_missing_roots(rules: OutsideRules) -> None:
+def _rule_warnings(name: str, rules: OutsideRules) -> list[str]:
+    """The warnings that the ``rules`` themselves show, after a change of the rule ``name``."""
     from trex_paxos.dashboard.health.judge.certificates import missing_roots
 
-    for _, danger, cure in missing_roots(rules, time.time()):
-        say(f"Warning: {danger}. {cure}")
+    warnings = _hiding_warnings(rules)
+    for lacking, danger, cure in missing_roots(rules, time.time()):
+        if lacking == name:
+            warnings.append(f"Warning: {danger}. {cure}")
+    if not rules.is_on(rules.rules[name]):
+        warnings.append(_off_words(name))
+    return warnings
+
+
+def _say_next_roots(name: str, rules: OutsideRules) -> None:
+    """These are no warnings, because a new root can be given only to one rule after another."""
+    from trex_paxos.dashboard.health.judge.certificates import missing_roots
+
+    for lacking, danger, cure in missing_roots(rules, time.time()):
+        if lacking != name:
+            say(f"Still to do: {danger}. {cure}")
 
 
 def _say_competitors(name: str, rules: OutsideRules) -> None:
@@ -289,17 +356,12 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
             )
 
 
-def _say_dropped(old: Rule | None, new_text: str) -> None:
+def _say_dropped(old: Rule, new: Rule) -> None:
     """Name the authorities that the rule ``old`` has lost. A wrong file locks the fleet out."""
-    from trex_paxos.core.access.chains import has_same_key
-    from trex_paxos.core.access.issuers import valid_at
-    from trex_paxos.core.access.outside import parse_rule
     from trex_paxos.core.access.outside_certificates import subject_of
+    from trex_paxos.dashboard.admin.lockouts import dropped_authorities
 
-    had = valid_at(old.authorities if old else (), time.time())
-    has = valid_at(parse_rule(new_text).authorities, time.time())
-    dropped = [each for each in had - has if not any(has_same_key(each, new) for new in has)]
-    for subject in sorted(map(subject_of, dropped)):
+    for subject in map(subject_of, dropped_authorities(old, new, time.time())):
         say(
             f"Warning: the rule has lost the authority {subject!r}. A machine whose certificate "
             "leads only to that one is refused from now on. To keep such machines, repeat this "
@@ -313,36 +375,37 @@ def _off_words(name: str) -> str:
     return f"The rule {name!r} is off since a restore. {how_to_confirm(name)}"
 
 
-async def _remove(call: Call, client: Client, name: str) -> Rows:
+async def _remove(call: Call, client: Client, name: str, *, is_strict: bool) -> Rows:
     from trex_paxos.core.access.outside import RULE_PREFIX, OutsideRules, RuleKeys
     from trex_paxos.dashboard.admin.trust import may_compete
     from trex_paxos.dashboard.cli.commands.overlaps import warnings_after_removal
     from trex_paxos.dashboard.health.gather.trust_rules import read_rules
 
-    await _voters_for_admin(call, client)
+    found = await _voters_for_admin(call, client)
     rules, slots = await read_rules(client)
     if name not in slots:
         end(REFUSED, f"there is no rule {name!r}. `trex cert rules` lists the rules")
     others = {other: text for other, text in rules.keys.rules.items() if other != name}
     after = OutsideRules(RuleKeys(others), client.driver.cluster.cluster_id_bytes)
+    removed, warnings = rules.rules.get(name), _hiding_warnings(after)
+    for other, rule in after.rules.items():
+        if removed and may_compete(rule, removed):
+            admits = "may still admit some of these holders"
+            warnings.append(f"The rule {other!r} ({rule.match}) {admits}.")
+    if is_strict:
+        _refuse_warnings(await _dangers(client, name, rules, after, found) + warnings)
     slot = (await client.delete(RULE_PREFIX + name)).slot
-    await _say_who_lacks(client, slot)
-    _say_hidings(after)
-    if removed := rules.rules.get(name):
-        if removed.role == "writer":
-            say("The holders' members may still get requests. Look for them with `trex members`.")
-        for other, rule in rules.rules.items():
-            if other != name and may_compete(rule, removed):
-                say(f"The rule {other!r} ({rule.match}) may still admit some of these holders.")
-        if _follows(removed):
-            say("The holders keep the stream key. To replace it: `trex keys rotate --ring stream`.")
-    for warning in await warnings_after_removal(client.driver):
-        say(warning)
+    warnings += await _who_lacks(client, slot) + await warnings_after_removal(client.driver)
+    if removed and removed.role == "writer":
+        say("The holders' members may still get requests. Look for them with `trex members`.")
+    if removed and _follows(removed):
+        say("The holders keep the stream key. To replace it: `trex keys rotate --ring stream`.")
+    _warn(warnings, is_strict=is_strict)
     return [{"removed": name, "slot": slot}]
 
 
-async def _say_who_lacks(client: Client, slot: int) -> None:
-    """Wait briefly until all voters have applied ``slot``, and name those that have not."""
+async def _who_lacks(client: Client, slot: int) -> list[str]:
+    """Wait briefly until all voters have applied ``slot``. Returns warnings of those that lag."""
     import anyio
 
     from trex_paxos.core.wire.messages import Status
@@ -356,11 +419,11 @@ async def _say_who_lacks(client: Client, slot: int) -> None:
             if lacking.isdisjoint(answered):
                 break
             await anyio.sleep(LOOK_S)
-    for voter in sorted(lacking):
-        say(
-            f"Voter {voter} has not confirmed this. If it runs, it admits and refuses as before "
-            "until it has caught up."
-        )
+    return [
+        f"Voter {voter} has not confirmed this. If it runs, it admits and refuses as before "
+        "until it has caught up."
+        for voter in sorted(lacking)
+    ]
 
 
 def _follows(rule: Rule) -> bool:
@@ -454,7 +517,7 @@ async def cert_shut_out(
             end(REFUSED, f"the name {name!r} is not shut out. `trex cert rules` lists the names")
         return [{"admitted": name, "slot": (await client.delete(held.key)).slot}]
     slot = await _shut_out(client, name, force=force) if held is None else held.slot
-    await _say_who_lacks(client, slot)
+    _warn(await _who_lacks(client, slot), is_strict=False)
     say(
         "Still to do after a theft: end the machine's login at the issuer, or the thief may get "
         "another name. Check the keys and members that the machine could write. If the machine "

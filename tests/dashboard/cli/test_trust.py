@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import shlex
 import time
@@ -14,8 +15,8 @@ from tests.command import Ran, trex
 from tests.company import Issued, certificate
 from tests.dashboard.admin.restoring import PATIENT
 from tests.outside import DAY_S, authority
-from tests.waiting import SOON_S
-from trex_paxos import connect_blocking
+from tests.waiting import SOON_S, until
+from trex_paxos import connect_blocking, open_listener_blocking
 from trex_paxos.core.access.outside import parse_rule, rule_text
 from trex_paxos.core.access.outside_certificates import certificates_of
 from trex_paxos.core.cluster import ConfigError
@@ -264,3 +265,106 @@ def test_a_rule_that_lacks_a_new_root_is_named_with_the_cure(tmp_path):
     assert first.code == 0 and "`trex cert trust proxy --ca FILE`" in first.err
     cured = cert("trust", "proxy", "--ca", file)
     assert cured.code == 0 and "Warning" not in cured.err
+
+
+class Strict:
+    """A rule of the root ``old``, which is then changed with --fail-on-warning."""
+
+    def __init__(self, cluster, folder):
+        self.old, self.new = authority("old", from_s=-9 * DAY_S), authority("new")
+        self._cluster, self._folder, self._numbers = cluster, folder, itertools.count()
+        assert self.trust("fleet", [self.old], *WEB).code == 0
+
+    def trust(self, name, bundle, *more):
+        file = self._folder / "bundle.pem"
+        file.write_bytes(b"".join(each.pem for each in bundle))
+        return cert("trust", name, *(("--ca", file) if bundle else ()), *more, "--fail-on-warning")
+
+    def refusal(self, *change):
+        before = self._cluster.client().list("trex/trust/")
+        ran = self.trust(*change)
+        assert ran.code == 1 and "nothing was changed" in ran.err, ran.err
+        assert self._cluster.client().list("trex/trust/") == before
+        return ran.err
+
+    def machine(self, root, name="a"):
+        own = (self._cluster.credentials() / "ca.pem").read_bytes()
+        made = authority("issuing", root).issue(f"{name}.web.example.com")
+        return made.write(self._folder / f"machine-{next(self._numbers)}", own)
+
+    def use(self, root, name="a"):
+        with connect_blocking(credentials=self.machine(root, name), deadline_s=SOON_S) as machine:
+            machine.put(f"web/{name}/key", "admitted")
+
+
+@pytest.fixture
+def strict(trex_cluster, tmp_path, patient_for_voters):  # noqa: ARG001
+    return Strict(trex_cluster, tmp_path)
+
+
+def test_with_the_flag_a_root_goes_only_after_its_last_machine(strict):
+    old, new = strict.old, strict.new
+    assert strict.trust("proxy", [old], "--match", "proxy", "--role", "listener").code == 0
+    for name in "ab":
+        strict.use(old, name)
+    assert "may lose the authority 'CN=old'" in strict.refusal("fleet", [new])
+    assert [strict.trust(name, [old, new]).code for name in ("fleet", "proxy")] == [0, 0]
+    assert "lacks the new root" in strict.refusal("proxy", [old])
+    strict.use(new, "a")
+    assert "'CN=old'" in strict.refusal("fleet", [new])
+    strict.use(new, "b")
+    until(lambda: strict.trust("fleet", [new]).code == 0)
+    last = strict.trust("proxy", [new])
+    assert (last.code, last.err) == (0, "")
+
+
+def test_with_the_flag_machines_lose_no_right(strict):
+    strict.use(strict.old)
+    bundle, (pattern, rights) = [strict.old], (WEB[:2], WEB[2:])
+    for change, loss in (
+        (("--match", "*.wbe.example.com", *rights), "the pattern"),
+        ((*WEB, "--common-name"), "the pattern"),
+        ((*pattern, "--role", "listener"), "a right to write"),
+        ((*pattern, "--role", "writer"), "the stream"),
+        ((*WEB[:-1], "app/{name}/"), "a right to write"),
+    ):
+        assert f"may lose {loss}" in strict.refusal("fleet", bundle, *change)
+    assert "may lose their access" in strict.refusal("fleet", [], "--remove")
+    assert "'all' would decide first" in strict.refusal("all", bundle, *pattern, "--role", "reader")
+    assert strict.trust("fleet", bundle, *WEB, "--prefix", "more/").code == 0
+
+
+def test_with_the_flag_an_unused_rule_changes_unless_a_voter_is_silent(strict, monkeypatch):
+    assert strict.trust("fleet", [strict.new], "--match", "a", "--role", "reader").code == 0
+    real = Driver.statuses
+
+    async def statuses(driver, *limits, **_):
+        return await real(driver, *limits) | {2: Unavailable("down")}
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Driver, "statuses", statuses)
+        assert "voter 2 did not answer" in strict.refusal("fleet", [strict.old])
+    assert strict.trust("fleet", [], "--remove").code == 0
+
+
+def test_with_the_flag_a_warning_after_the_change_gives_1(strict, monkeypatch):
+    async def overlap(*_):
+        return ["Warning: an overlap"]
+
+    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.overlaps.warnings_after_change", overlap)
+    ran = strict.trust("fleet", [strict.old, strict.new])
+    assert ran.code == 1 and "are now as you asked" in ran.err
+    assert len(cert("rules", "--json").rows[0]["authorities"]) == 2
+
+
+def test_a_machine_that_only_listens_keeps_its_root_until_it_is_renewed(strict, trex_cluster):
+    assert strict.trust("fleet", [strict.old, strict.new]).code == 0
+    folder, renewed = strict.machine(strict.old), strict.machine(strict.new)
+    driver = trex_cluster.driver()
+    with open_listener_blocking(credentials=folder, name="only-listens"):
+        until(lambda: driver.status(1).issuers_in_use, 20)
+        assert "'CN=old'" in strict.refusal("fleet", [strict.new])
+        for file in ("node.key", "node.pem"):
+            (renewed / file).replace(folder / file)
+        until(lambda: strict.trust("fleet", [strict.new]).code == 0, 40)
+        assert "'CN=new'" in strict.refusal("fleet", [strict.old])

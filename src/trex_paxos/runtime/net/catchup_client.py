@@ -26,7 +26,7 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     frame,
 )
-from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest
+from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, StatusRequest
 from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
@@ -136,7 +136,7 @@ class CatchupLink:
 
     async def ask(
         self,
-        request: CatchupMessage | KeysRequest,
+        request: CatchupMessage | KeysRequest | StatusRequest,
         timeout_s: float,
         on_read: Callable[[int], None] = lambda _size: None,
     ) -> Frame:
