@@ -133,10 +133,10 @@ class Guard:
         self.check_page(shown)
         try:
             caller = self._caller(shown)
+            return caller._replace(ceiling=self.ceiling()) if self.ceiling else caller
         except RefusedError as refusal:
             self.log(shown, refusal)
             raise
-        return caller._replace(ceiling=self.ceiling()) if self.ceiling else caller
 
     async def with_token(self, shown: Presented) -> Presented:
         """``shown`` with the user's login token in place of a password of HTTP's Basic, so that
