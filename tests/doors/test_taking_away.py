@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 
+import httpx
 import pytest
 from cryptography import x509
 
@@ -95,5 +96,8 @@ def test_a_narrower_rule_of_the_write_credentials_ends_a_watch_at_etcds_port(end
         lines = watch.iter_lines()
         assert json.loads(next(lines))["result"]["created"]
         endpoint.trust("--read-prefix", "app/")
-        assert "Open the stream again" in next(lines)
+        try:
+            assert "Open the stream again" in next(lines)
+        except httpx.ReadTimeout:
+            pytest.fail("the watch has stayed open")
     assert endpoint.status(b"secret") == 403
