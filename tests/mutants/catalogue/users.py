@@ -36,7 +36,7 @@ NO_WIDER = "dashboard/importers/test_etcd_roles.py::test_no_right_is_wider_and_e
 # fmt: off
 MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("issuer-is-believed", "only the authority's signature makes a certificate of the cluster", CERTIFICATES, "read.verify_directly_issued_by(own)", "holder_of(certificate, cluster_id) if read.extensions else read.verify_directly_issued_by(own)", SIGNED),
-    ("own-is-foreign", "a certificate of the cluster's authority is never a foreign one", CERTIFICATES, "            return None\n", "            holder_of(certificate, cluster_id)\n            break\n", SIGNED),
+    ("own-is-foreign", "a certificate of the cluster's authority is never a foreign one", CERTIFICATES, "(own)\n            return None\n", "(own)\n            holder_of(certificate, cluster_id)\n            break\n", SIGNED),
     ("expired", "a foreign certificate expires", GUARD, "time.time() >= foreigner.not_after_s", "False", SIGNED),
     ("cert-auth-ignored", "--client-cert-auth admits no password alone", GUARD, "if self.needs_certificate:\n            why", "if False:\n            why", BOTH),
     ("cert-auth-no-password", "with --client-cert-auth, a user with a password must send it", GUARD, "self.needs_certificate and self.users.has_password(foreigner.name)", "False", BOTH),

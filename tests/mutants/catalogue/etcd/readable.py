@@ -164,8 +164,8 @@ MUTANTS = (
         "own",
         "the endpoint's own limit holds",
         "store/keyspace",
-        "None if self._driver is None else grant_held_by(self._driver)",
-        "None",
+        "return readable_by(grant, held)",
+        "return readable_by(grant)",
         "test_the_limit_of_the_endpoints_credentials_holds_for_all_callers",
     ),
     _of(
