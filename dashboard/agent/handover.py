@@ -6,7 +6,6 @@ checks, must stay as they are, and a new field needs a default.
 
 from __future__ import annotations
 
-import logging
 import os
 import subprocess
 import sys
@@ -39,6 +38,8 @@ class Handover(msgspec.Struct, frozen=True):
 
     members: dict[str, PassedMember] = {}
     sockets: dict[str, int] = {}
+    lost_lines: int = 0
+    """The lines of the log that the program before could not write in time."""
     whole: int | None = None
     """The descriptor of a file with the whole handover, if that is too large for the variable.
     0.7.0 ignores it, and so takes its members up as after a crash."""
@@ -97,8 +98,8 @@ def run_installed(handover: Handover) -> NoReturn:
     command = [*_program(), *sys.argv[1:]]
     encoded = msgspec.json.encode(handover)
     if len(encoded) > VARIABLE_BYTES_MAX:
-        encoded = msgspec.json.encode(Handover({}, handover.sockets, _inheritable_file(encoded)))
+        encoded = msgspec.json.encode(
+            Handover(sockets=handover.sockets, whole=_inheritable_file(encoded))
+        )
     environment = {**os.environ, VARIABLE: encoded.decode()}
-    for handler in logging.getLogger().handlers:
-        handler.flush()
     os.execve(command[0], command, environment)  # noqa: S606 - our own program

@@ -35,7 +35,7 @@ from trex_paxos.runtime.aio.daemon_threads import call_aside
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
-from trex_paxos.runtime.logs import log_event, log_to_stderr
+from trex_paxos.runtime.logs import flush_log, log_event, log_to_stderr, queue_log
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.systemd import feed_watchdog, notify
 from trex_paxos.version import VERSION
@@ -45,6 +45,7 @@ SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
     """Run the agent of ``file`` until SIGTERM. ``folder`` is for its marks and its socket."""
+    queue_log()
     past, settings = take_handover(), read_settings(file)
     make_private(folder)
     if not past.sockets and ask(folder, "status", None, CONFIRM_S):
@@ -60,6 +61,9 @@ def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
         for descriptor in passed.values():
             os.close(descriptor)
         log_to_stderr(LOG, name=settings.name)
+        if past.lost_lines:
+            fields: dict[str, object] = {"lines": past.lost_lines, "why": "a reload could not wait"}
+            log_event(LOG, logging.WARNING, "process.log.dropped", fields)
         faulthandler.enable()  # systemd's watchdog ends a hung process with SIGABRT
 
         async def run() -> None:
@@ -217,6 +221,7 @@ class Agent:
         log_event(LOG, logging.INFO, "agent.reload.started", {})
         await self._following.end()
         await self._members.end_checks()
+        lost_lines = await call_aside(flush_log)  # in a thread, so that leases are still renewed
         # A blocked signal waits for the handlers of the next program.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         await self._members.renew()
@@ -225,4 +230,6 @@ class Agent:
         if self._hangup.is_set():
             signal.raise_signal(signal.SIGHUP)
         sockets = {address: each.fileno() for address, each in self._sockets.items()}
-        run_installed(Handover(self._members.to_pass(), sockets))
+        if not lost_lines:  # the log is read, and may have got more lines meanwhile
+            lost_lines = flush_log()
+        run_installed(Handover(self._members.to_pass(), sockets, lost_lines))

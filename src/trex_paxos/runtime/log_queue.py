@@ -11,6 +11,7 @@ import io
 import os
 import select
 import signal
+import stat
 import sys
 import threading
 import time
@@ -141,8 +142,15 @@ def queue_output(notice: Callable[[int], str]) -> None:
         sys.stderr = _QueuedFile(stderr, errors).text
         if stdout is not None and stdout is sys.stdout:
             is_one_file = os.path.sameopenfile(1, 2)  # then one queue keeps the order of both
-            output = errors if is_one_file else _Queue(1, notice_on_stderr)
-            sys.stdout = _QueuedFile(stdout, output).text
+            if is_one_file or _has_reader(1):
+                output = errors if is_one_file else _Queue(1, notice_on_stderr)
+                sys.stdout = _QueuedFile(stdout, output).text
+
+
+def _has_reader(descriptor: int) -> bool:
+    """False for a file. A command whose result does not fit on the disk must learn that."""
+    mode = os.fstat(descriptor).st_mode
+    return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or os.isatty(descriptor)
 
 
 def is_queued() -> bool:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 
 import pytest
 
@@ -102,12 +103,22 @@ def test_an_agent_and_its_reload(trex_client, tmp_path, monkeypatch):
     with ExitStack() as stack:
         short = stack.enter_context(tempfile.TemporaryDirectory())  # for the path of a socket
         monkeypatch.setenv("TREX_AGENT_RUN_DIR", f"{short}/run")
-        agent, _ = stack.enter_context(stalled(TREX, "agent", "run", file))
+        agent, pipe = stack.enter_context(stalled(TREX, "agent", "run", file))
         follow_check(trex_client, broken)
         file.write_text(f'{table}[members.new]\nid = "new"\nlinger = 0\n')
         assert Ran("agent", "reload").code == 0
         until(lambda: state_of(trex_client, "new") == "up")
+        events = map(json.loads, pipe.lines())
+        assert next(each for each in events if each["event"] == "process.log.dropped")["lines"]
         stop(agent)
+
+
+@pytest.mark.usefixtures("trex_cluster")
+def test_a_holder_whose_result_cannot_be_written_ends():
+    with Path("/dev/full").open("w") as full:
+        command = (TREX, "lease", "grant", "60", "--keep")
+        ran = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=SOON_S)
+    assert ran.returncode == 3, ran.stderr
 
 
 def test_a_rendered_file(trex_client, tmp_path):
