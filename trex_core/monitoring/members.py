@@ -6,13 +6,16 @@
 - T3. Many members of a ring were *lost* within RECENT_MS: their leases have expired. A clean stop
   is no loss. Once most have returned, the loss is only worth knowing.
 - T4. A member has failed or fallen silent OFTEN times within RECENT_MS. As many clean stops are
-  only worth knowing: that may be a job, or a program that ends with an exception.
+  only worth knowing: that may be a job, or a program that ends with an exception. The end of an
+  overdue start is a failure too, so a loop of those also shows between two starts.
 - T5. Rings of a store's nodes have their own rules (``nodes.health``), and are left out.
 - T6. If a ring's last member was silent or failing, T1 outlasts that member by OUTAGE_MS, or until
   a member comes up or is drained. The default ring also holds unrelated programs, so there only
   members with a check or a grace time count.
 - T7. Members are known not to serve (``marks.Cause``): they are out of order, have not come up in
   time, or are still starting. The last is only worth knowing.
+- T8. A member is overdue once it has spent OVERDUE_MS starting, however often its holder restarts.
+  The count begins again when it is well or set aside, or has not been starting for RECENT_MS.
 
 Every voter keeps a record, so a new leader and a tool that starts later know the recent past.
 """
@@ -37,6 +40,7 @@ from trex_paxos.core.wire.messages import MemberTrouble
 
 RECENT_MS: Final = 600_000
 OUTAGE_MS: Final = 24 * 3_600_000
+OVERDUE_MS: Final = 180_000
 OFTEN: Final = 5
 ALWAYS_MANY: Final = 10
 """A rack is a small share of a large ring, and yet its loss must be reported."""
@@ -59,6 +63,7 @@ _SHOWN_AS: Final = {_BROKEN: "failing", _OVERDUE: "starting"}
 _WELL: Final = ("up", "standby")
 _FAULTS: Final = ("silent", "failing", _BROKEN, _OVERDUE)
 _SET_ASIDE: Final = ("drained", "set down")
+_STARTS: Final = ("starting", _OVERDUE)
 _ABSENCES: Final = (*_FAULTS, "starting", "stopped", *_SET_ASIDE, "standby")
 """The reasons why a member is not up, the most urgent first."""
 
@@ -124,9 +129,13 @@ class MemberRecord:
         """For each member, the last times of such an event. The newest member is last."""
         self._outages: dict[str, tuple[str, int]] = {}
         """For each ring of T6, its last member, and when that went."""
+        self._starts: OrderedDict[str, tuple[int, int]] = OrderedDict()
+        """For each member of T8, the time that it has spent starting, and when that was counted."""
 
     def start_from(self, state: MetadataState) -> None:
-        """Count all members of ``state``, such as a snapshot's. The past is kept."""
+        """Count all members of ``state``, such as a snapshot's. The past is kept, except for the
+        starts: a member may have been up in between."""
+        self._starts.clear()
         self._members, self._specs, self._rings = state.members, state.rings, {}
         for member in state.members.values():
             self._alike(member)[member.id] = member
@@ -150,9 +159,13 @@ class MemberRecord:
         for name in dict.fromkeys(each.key for each in changes if each.kind == "member"):
             old, new = before.get(name), state.members.get(name)
             ring, now = ring_name_of(state.rings, name), _fate(old, new, by_leader=by_leader)
+            was = _heading(old) if old else "removed"
+            spent_ms = self._count_start(name, was, now, at_ms)
             if old is not None:
-                was = _heading(old)
-                self._ring_of(old)[was].pop(name, None)
+                for heading in (was, _OVERDUE):  # a report may have moved it
+                    self._ring_of(old)[heading].pop(name, None)
+                if was == "starting" and spent_ms >= OVERDUE_MS:  # T8
+                    was = _OVERDUE
                 self._note_event(name, was, now, at_ms)
                 is_last = not self._ring_of(old)["up"]
                 if is_last and (was in _FAULTS or now == "silent") and (ring or marks_of(old)):
@@ -162,12 +175,38 @@ class MemberRecord:
                 if now in ("up", *_SET_ASIDE) and (old is None or old.state != new.state):
                     self._outages.pop(ring, None)
 
+    def _count_start(self, name: str, was: str, now: str, at_ms: int) -> int:
+        """The time that a member has spent starting until a change at ``at_ms`` (T8)."""
+        spent_ms, counted_ms = self._starts.pop(name, (0, at_ms))
+        if was in _STARTS:
+            spent_ms, counted_ms = spent_ms + max(0, at_ms - counted_ms), at_ms
+        elif counted_ms < at_ms - RECENT_MS:
+            spent_ms = 0
+        if now in _STARTS:
+            self._starts[name] = spent_ms, at_ms
+        elif spent_ms and now not in (*_WELL, *_SET_ASIDE):
+            self._starts[name] = spent_ms, counted_ms
+        if len(self._starts) > REMEMBERED_MAX:
+            self._starts.popitem(last=False)
+        return spent_ms
+
+    def _move_overdue(self, now_ms: int) -> None:
+        """T8. No change tells of this, since only time has passed."""
+        for members in self._rings.values():
+            for name in list(members["starting"]):
+                spent_ms, counted_ms = self._starts.setdefault(name, (0, now_ms))
+                if spent_ms + max(0, now_ms - counted_ms) >= OVERDUE_MS:
+                    members[_OVERDUE][name] = members["starting"].pop(name)
+
     def _note_event(self, name: str, was: str, now: str, at_ms: int) -> None:
         if was in (*_WELL, "failing", _BROKEN) and now == "silent":  # T3
             _remember(self._losses, name, at_ms)
         elif was in _WELL and now == "stopped":  # T3: an earlier loss is not why it is missing now
             self._losses.pop(name, None)
-        if was in _WELL and now in _FAULTS:  # T4
+        is_given_up = was == _OVERDUE and now in ("stopped", "silent")
+        # The agent may learn only after the unlisting that a server has ended by itself.
+        is_found_dead = (was, now) == ("stopped", _BROKEN)
+        if (was in _WELL and now in _FAULTS) or is_given_up or is_found_dead:  # T4
             _remember(self._failures, name, at_ms)
         if was in _WELL and now in (*_FAULTS, "stopped"):
             _remember(self._departures, name, at_ms)
@@ -180,6 +219,7 @@ class MemberRecord:
         unsteady = self._recent(self._failures, now_ms, times=OFTEN)
         restarting = self._recent(self._departures, now_ms, times=OFTEN)
         self._end_outages(now_ms)
+        self._move_overdue(now_ms)
         rings = {name: each for name, each in sorted(self._rings.items()) if not each[_NODE]}  # T5
         troubles: list[MemberTrouble] = []
         for ring in rings:

@@ -203,11 +203,13 @@ def _is_long_gone(member: Member, now_ms: int) -> bool:
 
 
 def troubles(evidence: Evidence) -> Iterator[Finding]:
-    """The troubles in the voters' reports, each once.
+    """The troubles in the voters' reports, each once."""
+    return map(_finding, _told(evidence))
 
-    The voter that has applied most knows the present. Any voter may know more of the past, because
-    a restart can shorten a voter's record.
-    """
+
+def _told(evidence: Evidence) -> Iterator[MemberTrouble]:
+    """The voter that has applied most knows the present. Any voter may know more of the past,
+    because a restart can shorten a voter's record."""
     able = [each for each in evidence.reports.values() if each.member_troubles is not None]
     able.sort(key=lambda each: -each.applied)
     told = set()
@@ -217,7 +219,7 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
             is_valid = report.applied == able[0].applied or trouble.kind in _PAST
             if is_valid and topic not in told and trouble.kind in TEXTS:
                 told.add(topic)
-                yield _finding(trouble)
+                yield trouble
 
 
 def _finding(trouble: MemberTrouble) -> Finding:
@@ -245,8 +247,12 @@ def _finding(trouble: MemberTrouble) -> Finding:
 def not_serving(evidence: Evidence) -> Iterator[Finding]:
     """The members that are known not to serve, by the tool's own count. A voter of an older version
     does not report them, and a heartbeat has only a few troubles."""
+    late = {each.ring: each.count for each in _told(evidence) if each.kind == Trouble.NEVER_UP}
     for each in (*evidence.counts, *evidence.members.counts):
+        overdue, _ = each.causes.get(Cause.OVERDUE, (0, ""))
         for cause, (number, error) in each.causes.items():
+            if cause is Cause.STARTING and late.get(each.ring, 0) > overdue:
+                continue  # only the voters know which of these are overdue after several starts
             if kind := _BY_CAUSE.get(cause):
                 yield _finding(MemberTrouble(kind, each.ring, number, each.total, error=error))
 

@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.members.conditions import Condition, condition_of,
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.core.monitoring import members
-from trex_paxos.core.monitoring.members import OFTEN, OUTAGE_MS, RECENT_MS, MemberRecord
+from trex_paxos.core.monitoring.members import OFTEN, OUTAGE_MS, OVERDUE_MS, RECENT_MS, MemberRecord
 
 
 class Fleet:
@@ -235,3 +235,82 @@ def test_following_the_changes_gives_the_counts_of_the_state(seed):
         fresh = MemberRecord()
         fresh.start_from(fleet.state)
         assert fleet.report().counts == fresh.report(fleet.state, 0).counts
+
+
+def start_for(fleet, spent_ms, *, ends):
+    """One life of the holder of "a", whose check never passes. Returns the troubles at its end."""
+    write = (
+        marked("a", **STARTING)
+        if "a" in fleet.state.members
+        else marked("a", MemberJoin, **STARTING)
+    )
+    fleet.do(write)
+    fleet.now_ms += spent_ms
+    kinds = [each.kind for each in fleet.report().troubles]
+    fleet.do(*ends)
+    return kinds
+
+
+STOP = marked("a", down="stopped")
+
+
+@pytest.mark.parametrize("end", [STOP, MemberLeave("a"), marked("a", **STARTING)])
+def test_the_starts_of_a_member_add_up_however_often_its_holder_restarts(end):
+    fleet = kept("b")
+    lives = [start_for(fleet, OVERDUE_MS // 4, ends=[end]) for _ in range(5)]
+    assert lives == [["starting"]] * 3 + [["never_up"]] * 2
+    fleet.do(MemberLeave("a"), marked("a", MemberJoin))
+    assert (fleet.troubles(), fleet.report().counts) == ([], {"": {"up": 2}})
+
+
+@pytest.mark.parametrize(
+    ("between", "pause_ms", "rest_ms"),
+    [
+        ([STOP], RECENT_MS, 1),
+        ([marked("a", **BROKEN)], RECENT_MS, 1),
+        ([STOP], RECENT_MS + 1, OVERDUE_MS),
+        ([marked("a"), STOP], 0, OVERDUE_MS),
+        ([marked("a", **STANDBY), STOP], 0, OVERDUE_MS),
+        ([marked("a", set_state="draining"), STOP], 0, OVERDUE_MS),
+    ],
+)
+def test_only_recent_time_spent_starting_counts(between, pause_ms, rest_ms):
+    fleet = kept("b")
+    start_for(fleet, OVERDUE_MS - 1, ends=between)
+    fleet.now_ms += pause_ms
+    assert start_for(fleet, rest_ms - 1, ends=[]) == ["starting"]
+    fleet.now_ms += 1
+    assert fleet.troubles() == [("never_up", 1, 2)]
+
+
+def test_a_loop_of_starts_is_also_reported_between_two_starts():
+    fleet = Fleet()
+    assert start_for(fleet, OVERDUE_MS, ends=[STOP]) == ["none_serves", "never_up"]
+    assert fleet.troubles() == [("none_serves", 1, 1)]
+    fleet.do(marked("b", MemberJoin))
+    for _ in range(OFTEN - 1):
+        assert fleet.troubles() == []
+        start_for(fleet, 1_000, ends=[STOP])
+    assert fleet.troubles() == [("unsteady", 1, 2)]
+
+
+def test_a_server_that_is_often_found_dead_after_its_unlisting_is_unsteady():
+    fleet = kept("ab")
+    fleet.do(*[STOP, marked("a", **BROKEN), marked("a")] * OFTEN)
+    assert fleet.troubles() == [("unsteady", 1, 2)]
+
+
+def test_after_a_snapshot_a_start_counts_from_the_first_report():
+    fleet = kept("b")
+    start_for(fleet, OVERDUE_MS, ends=[])
+    fleet.record.start_from(fleet.state)
+    assert fleet.troubles() == [("starting", 1, 2)]
+    fleet.now_ms += OVERDUE_MS
+    assert fleet.troubles() == [("never_up", 1, 2)]
+
+
+def test_the_oldest_starts_are_forgotten(monkeypatch):
+    monkeypatch.setattr(members, "REMEMBERED_MAX", 1)
+    fleet = kept("b")
+    start_for(fleet, OVERDUE_MS, ends=[STOP, marked("b", **STARTING), marked("b")])
+    assert start_for(fleet, 1, ends=[]) == ["starting"]

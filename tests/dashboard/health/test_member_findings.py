@@ -14,7 +14,8 @@ from tests.dashboard.health.evidence import (
     view,
 )
 from tests.dashboard.tui.staging import after
-from tests.member_conditions import ERROR, EVERY_CONDITION, SINCE_MS, WHYS
+from tests.member_conditions import ERROR, EVERY_CONDITION, SINCE_MS, STARTING, WHYS, marked
+from trex_paxos.core.metadata.commands import MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.monitoring.members import Trouble
 from trex_paxos.core.wire.messages import MemberTrouble
@@ -99,3 +100,12 @@ def test_the_list_of_members_says_why():
     assert [row["why"] for row in table] == [row["why"] for row in objects] == WHYS
     assert (objects[1]["since_ms"], objects[1]["error"]) == (SINCE_MS, ERROR)
     assert table[1]["error"].isprintable() and table[1]["for"] and not table[1]["attributes"]
+
+
+def test_a_member_that_the_voters_find_overdue_is_not_also_called_starting():
+    state = after(EMPTY, marked("a", MemberJoin, **STARTING))
+    read = MembersRead(counts=count_rings(state.rings, state.members.values()))
+    told = (MemberTrouble("never_up", "", 1, 1),)
+    diagnosis = doctor.examine(evidence(replies=replies(member_troubles=told), members=read))
+    found = [each.short for each in diagnosis.findings if each.check == "members"]
+    assert (found, diagnosis.exit_code) == (["1 of 1 member not coming up"], 1)

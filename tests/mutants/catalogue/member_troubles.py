@@ -23,6 +23,14 @@ MUTANTS = (
         TEST + "members_are_known_not_to_serve",
     ),
     one(
+        "restart-hides-a-bad-release",
+        "T8: starts add up, however often the holder restarts",
+        FILE,
+        "self._starts[name] = spent_ms, at_ms",
+        "self._starts[name] = 0, at_ms",
+        TEST + "the_starts_of_a_member_add_up_however_often_its_holder_restarts",
+    ),
+    one(
         "only-standbys-are-idle",
         "T1: a ring without its primary is a trouble",
         FILE,
