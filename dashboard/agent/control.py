@@ -2,6 +2,10 @@
 
 Only the folder's owner and root can enter it. A request and its answer are one line of JSON each.
 After an install, a new command asks an old agent, so the keys of both stay.
+
+A mark is a file if somebody has asked for the unlisting. It is a link once the server's unit has
+ended, and the link's text is ENDED, or says how the server has failed. Any agent sees that a link
+exists, and can read it whatever the umask of its writer.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import os
 import re
 import socket
 import stat
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -19,7 +24,10 @@ from trex_paxos.core.cluster import ConfigError
 
 SOCKET: Final = "agent.sock"
 MARK: Final = "unlisted"
+ENDED: Final = "ended"
 ATTEMPTS: Final = 5
+GOOD_RESULTS: Final = ("success", "exec-condition")
+"""The values of systemd's SERVICE_RESULT that are no failure."""
 
 Answer: TypeAlias = dict[str, Any]
 
@@ -55,11 +63,59 @@ def is_unlisted(folder: Path, name: str) -> bool:
     return os.path.lexists(_mark(folder, None)) or os.path.lexists(_mark(folder, name))
 
 
-def unlist(folder: Path, name: str | None) -> None:
+def ending_of(folder: Path, name: str | None) -> str | None:
+    """The text of a mark that is a link, "" for a file, and None if there is no mark."""
+    mark = _mark(folder, name)
+    try:
+        return str(mark.readlink())
+    except OSError:
+        return "" if os.path.lexists(mark) else None
+
+
+def failure_of(folder: Path, name: str) -> str:
+    """How the server of ``name`` has failed; "" if it has not, or if its unlisting was planned."""
+    endings = [each for of in (name, None) if (each := ending_of(folder, of)) is not None]
+    return endings[0] if endings and ENDED not in endings and all(endings) else ""
+
+
+def unlist(folder: Path, name: str | None, ending: str = "") -> None:
     """Mark the member ``name``, or with None the whole machine."""
+    mark, new = _mark(folder, name), folder / f"new.{os.getpid()}"
     make_private(folder)
-    with suppress(FileExistsError):  # root must not follow a link that the agent's user has made
-        _mark(folder, name).touch(exist_ok=False)
+    new.unlink(missing_ok=True)
+    if ending:
+        new.symlink_to(ending)
+    else:
+        new.touch(exist_ok=False)  # root must not follow a link that the agent's user has made
+    new.replace(mark)
+
+
+def note_stop(folder: Path, name: str | None, variables: Mapping[str, str]) -> None:
+    """Unlist, by hand or from a unit's ExecStop, which also runs if a server ends by itself."""
+    failure = _failure_in(variables)
+    if "SERVICE_RESULT" not in variables or (variables.get("MAINPID") and not failure):
+        unlist(folder, name)
+    elif ending_of(folder, name) != "":
+        # Without a failure, the server has exited with 0, or the unit never had a main process.
+        # The agent tells these apart by a check.
+        unlist(folder, name, failure or ENDED)
+
+
+def note_end(folder: Path, name: str | None, variables: Mapping[str, str]) -> None:
+    """Unlist from a unit's ExecStopPost, which also runs after a failed start. A planned stop
+    excuses this end, however it went, but no later one."""
+    before = ending_of(folder, name)
+    unlist(folder, name, ENDED if before == "" else _failure_in(variables) or before or ENDED)
+
+
+def _failure_in(variables: Mapping[str, str]) -> str:
+    """The failure that systemd reports, such as "signal (killed KILL)"; "" if there is none."""
+    result = variables.get("SERVICE_RESULT", "success")
+    if result in GOOD_RESULTS:
+        return ""
+    if status := variables.get("EXIT_STATUS"):
+        return f"{result} ({variables.get('EXIT_CODE')} {status})"
+    return result
 
 
 def relist(folder: Path, name: str | None) -> None:

@@ -13,12 +13,20 @@ from msgspec.structs import replace
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.request_errors import Rejected, TrexError
-from trex_paxos.dashboard.agent.control import Answer, is_unlisted
+from trex_paxos.dashboard.agent.control import (
+    ENDED,
+    Answer,
+    ending_of,
+    failure_of,
+    is_unlisted,
+    unlist,
+)
 from trex_paxos.dashboard.agent.handover import PassedMember
 from trex_paxos.dashboard.agent.parts import LOG, FindCluster, Part
 from trex_paxos.dashboard.agent.settings import MemberSettings, MemberTable
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.holding.health import Outcome, Result
 from trex_paxos.voters.client.holding.steered import Held, SteeredHolder
 
 CONFIRM_S: Final = 5.0
@@ -84,7 +92,7 @@ class Members:
         if old := self._passed.pop(options.join.id, None):
             past = old.held if old.digest == digest else replace(old.held, is_changed=True)
         holder = self._holders[name] = SteeredHolder(client, options, past, ring)
-        holder.set_listed(not is_unlisted(self._folder, name))
+        self._read_mark(name)
         self._parts[name].error = ""
         self._has_holder[name].set()
         async with holder.holding(), anyio.create_task_group() as tasks:
@@ -108,11 +116,22 @@ class Members:
 
     def read_marks(self, name: str | None) -> None:
         """Unlist and relist as the marks say. Raises :class:`ConfigError` for a wrong ``name``."""
-        for each, holder in self._holders.items():
-            holder.set_listed(not is_unlisted(self._folder, each))
+        for each in self._holders:
+            self._read_mark(each)
         if name is not None and name not in self._wanted:
             names = ", ".join(self._wanted) or "none"
             raise ConfigError(f"the agent has no [members.{name}]. It has: {names}")
+
+    def _read_mark(self, name: str) -> None:
+        is_listed = not is_unlisted(self._folder, name)
+        self._holders[name].set_listed(is_listed, failure_of(self._folder, name))
+
+    async def _judge_ending(self, name: str) -> None:
+        """A unit stops without a main process. If its server is gone, that was not planned."""
+        is_gone = not await self._holders[name].is_answering()
+        if is_gone and ending_of(self._folder, name) == ENDED:  # or a start has come between
+            unlist(self._folder, name, "it has ended, although its unit was not asked to stop")
+            self._read_mark(name)
 
     async def unlisted(self, name: str | None) -> Answer:
         """Wait until the voters know that ``name``, or each member, is stopped."""
@@ -128,6 +147,8 @@ class Members:
             async with anyio.create_task_group() as tasks:
                 for each in names:
                     tasks.start_soon(confirm, each)
+                if name in self._holders and ending_of(self._folder, name) == ENDED:
+                    tasks.start_soon(self._judge_ending, name)
         linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
         refusals = {
             each: holder.registration.error.detail
@@ -198,13 +219,15 @@ class Members:
                 state, error = "removed", f"{error} until `trex agent reload`"
             elif state == "waiting":
                 error = error or "the voters have not confirmed its lease"
-            if result := holder.last_result:
-                error, output = error or result.error, result.output
+            result = holder.last_result or Result(Outcome.PASSED)
+            error = error or ". ".join(filter(None, (holder.failure, result.error)))
+            output = result.output
         return {
             "name": name,
             "id": self._wanted[name].options.join.id,
             "state": state,
-            "unlisted": is_unlisted(self._folder, name),
+            # After a crash, nobody wants the member to be out.
+            "unlisted": is_unlisted(self._folder, name) and not failure_of(self._folder, name),
             "error": error,
             "output": output,
         }

@@ -21,7 +21,7 @@ _run_installer() {
   tar -c -C ~/trex wheel -C "$TREX_DEPLOY/install" install.py | ssh "root@$host" '
     sent=$(mktemp -d) && trap "rm -rf $sent" EXIT && tar -x --no-same-owner -C "$sent" || exit
     chmod -R a+rX "$sent/wheel"
-    if ! python3 -c "import ensurepip" 2> /dev/null; then
+    if ! python3 -I -c "import ensurepip" 2> /dev/null; then
       apt-get update && apt-get install -y python3-venv || exit
     fi
     python3 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@"

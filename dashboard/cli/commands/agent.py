@@ -224,22 +224,34 @@ def unlist(
             "to date."
         ),
     ] = False,
+    ended: Annotated[
+        bool,
+        typer.Option(
+            "--ended",
+            help="For a unit's ExecStopPost: the server has ended or has not started, so do not "
+            "wait for routers.",
+        ),
+    ] = False,
 ) -> None:
     """Make the member NAME, or all, stopped, and wait until routers have had their time.
 
     That lasts until `trex agent relist` or a reboot. It needs neither the agent nor the voters.
+    In a server's unit, it reports a crash or a failed start as a failure.
     """
     from trex_paxos.dashboard.agent import control
 
     with _using(directory):
-        control.unlist(directory, name)
-        answer = control.ask(directory, "unlist", name, ANSWER_S)
+        note = control.note_end if ended else control.note_stop
+        note(directory, name, os.environ)
+        answer = control.ask(directory, "status" if ended else "unlist", name, ANSWER_S)
     if answer is None:
         say(f"No agent runs in {directory}. The unlisting holds when one starts")
         raise typer.Exit(REFUSED if fail_on_warning else 0)
     if "error" in answer:
         control.relist(directory, name)
         end(REFUSED, answer["error"])
+    if ended:
+        return
     for each in answer["unconfirmed"]:
         why = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
         say(f"Warning: {each} may still get requests: {why}")

@@ -6,24 +6,23 @@ import pytest
 
 from trex_paxos.core.metadata.members.marks import Cause, Marks
 from trex_paxos.voters.client.holding.decisions import Id, Sighting, wait_after, with_health
-from trex_paxos.voters.client.holding.health import STOPPED, Outcome, Result, Rules
+from trex_paxos.voters.client.holding.health import STOPPED, Outcome, Result, Rules, failed_server
 
 OUTCOMES = {".": Outcome.PASSED, "n": Outcome.NO, "c": Outcome.CLOSED, "e": Outcome.ERROR}
 LETTERS = {Cause.STARTING: "s", Cause.OVERDUE: "O", Cause.STANDBY: "y", Cause.BROKEN: "B"}
 USUAL, STRICT = Rules(), Rules(is_strict=True)
 
 
-def healths(results, rules=USUAL):
+def healths(results, rules=USUAL, health=STOPPED):
     """The health after each of ``results``, which come a second apart."""
-    health = STOPPED
     for now_s, result in enumerate(results):
         yield (health := health.after(result, rules, now_s))
 
 
-def written(checks, rules):
+def written(checks, rules, first=STOPPED):
     """A letter for the marks after each check: "." is up, "F" is failing, and see LETTERS."""
     letters = ""
-    for health in healths((Result(OUTCOMES[each], each) for each in checks), rules):
+    for health in healths((Result(OUTCOMES[each], each) for each in checks), rules, first):
         marks = with_health(Marks(grace_ms=0), health, 1)
         letters += LETTERS.get(marks.cause) or {None: ".", "failing": "F"}[marks.down]
     return letters
@@ -55,6 +54,14 @@ def test_every_short_row_of_checks():
 def test_a_start_is_overdue_after_three_minutes_but_a_standby_never():
     assert written("n" * 182, USUAL) == written("c" * 182, STRICT) == "s" * 180 + "OO"
     assert written("n" * 182, STRICT) == "y" * 182
+
+
+def test_a_failed_server_is_out_of_order_until_it_answers():
+    crashed = failed_server("signal")
+    assert written("cen" * 70 + ".eee", USUAL, crashed) == "B" * 210 + "...F"
+    assert written("cennn", STRICT, crashed) == "BBBBy"
+    *_, last = healths([Result(Outcome.NO, "status 503")] * 100, health=crashed)
+    assert last.error == crashed.error and last.report.endswith("status 503")
 
 
 def changes(texts):

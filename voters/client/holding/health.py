@@ -8,6 +8,8 @@
   A change between these two takes ``failures`` checks too.
 - C5. Otherwise the error changes only after a lasting change, and at most once in REWRITE_S. So an
   error that differs at each check causes no steady writes.
+- C6. A server that has crashed or failed to start is out of order until it has answered again. So
+  a loop of restarts never looks like an ordinary start.
 """
 
 from __future__ import annotations
@@ -18,12 +20,14 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.members.marks import Cause, Why
+from trex_paxos.core.monitoring.members import OVERDUE_MS
 from trex_paxos.voters.client.marked import CHECK_FAILURES
 
-OVERDUE_S: Final = 180.0
+OVERDUE_S: Final = OVERDUE_MS / 1000
 REWRITE_S: Final = 60.0
 LASTING: Final = 3
 """A change of the error is lasting when so many checks in a row have shown it."""
+_SERVER_FAILED: Final = Cause.BROKEN.value + "the server has failed: "
 
 
 class Outcome(enum.Enum):
@@ -93,6 +97,11 @@ class Health(NamedTuple):
     """The failure for the holder's own log. It changes when there is something new to log."""
     streak: Streak | None = None
 
+    @property
+    def has_server_failed(self) -> bool:
+        """True after :func:`failed_server`, until the server has answered (C6)."""
+        return self.error.startswith(_SERVER_FAILED)
+
     def after(self, result: Result, rules: Rules, now_s: float) -> Health:
         """The health after a check that has ended with ``result`` at ``now_s``."""
         if result.outcome is Outcome.PASSED:
@@ -107,7 +116,7 @@ class Health(NamedTuple):
         prefix = cause.value if cause else ""
 
         errors = [prefix + each.error for each in streak.recent]
-        may_rewrite = now_s - self.error_since_s >= REWRITE_S
+        may_rewrite = now_s - self.error_since_s >= REWRITE_S and not self.has_server_failed
         if is_other or (may_rewrite and _has_changed(self.error, errors)):  # C5
             new = new._replace(error=errors[-1], error_since_s=now_s)
 
@@ -124,6 +133,8 @@ class Health(NamedTuple):
             return self.cause
         if rules.is_strict and streak.is_certain:  # C4
             return Cause.STANDBY
+        if self.has_server_failed:  # C6
+            return Cause.BROKEN
         if self.down == "stopped" and not was_ruled_out:  # C2
             return Cause.OVERDUE if now_s - streak.began_s >= OVERDUE_S else Cause.STARTING
         if rules.is_strict or (streak.is_certain and is_settled):  # C3
@@ -132,6 +143,11 @@ class Health(NamedTuple):
 
 
 STOPPED: Final = Health("stopped")
+
+
+def failed_server(how: str) -> Health:
+    """The health of a member whose server has crashed or failed to start (C6)."""
+    return Health("stopped", _SERVER_FAILED + how, Cause.BROKEN)
 
 
 def _has_changed(shown: str, recent: Sequence[str]) -> bool:

@@ -15,7 +15,14 @@ from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.holding.checks import Checker
-from trex_paxos.voters.client.holding.health import STOPPED, Health, Result, Streak
+from trex_paxos.voters.client.holding.health import (
+    STOPPED,
+    Health,
+    Outcome,
+    Result,
+    Streak,
+    failed_server,
+)
 from trex_paxos.voters.client.holding.holder import Holder
 from trex_paxos.voters.client.holding.options import Options
 from trex_paxos.voters.client.leases import LOG, HeldLease
@@ -73,13 +80,33 @@ class SteeredHolder(Holder):
         """The member's condition in the cluster, or "waiting" if it is not surely held."""
         return self._state if self.registration.joined else "waiting"
 
-    def set_listed(self, is_listed: bool) -> None:
-        """Keep the member stopped, or let a check decide that begins after this call."""
-        if is_listed != self._is_listed:
-            self._is_listed, self._health, self._is_out = is_listed, STOPPED, anyio.Event()
+    def set_listed(self, is_listed: bool, failure: str = "") -> None:
+        """Keep the member stopped, or let a check decide that begins after this call. ``failure``
+        says how the server of an unlisted member has failed, if it has."""
+        if is_listed:
+            health = self._health if self._is_listed or self._health.has_server_failed else STOPPED
+        else:
+            health = failed_server(failure) if failure else STOPPED
+        if (is_listed, health) != (self._is_listed, self._health):
+            if self._is_out.is_set():
+                self._is_out = anyio.Event()
+            self._is_listed, self._health = is_listed, health
             self._checking.cancel()
             self._knows_health.set()
             self._wake.set()
+
+    @property
+    def failure(self) -> str:
+        """The member's error, if its server has crashed or failed to start."""
+        return self._health.error if self._health.has_server_failed else ""
+
+    async def is_answering(self) -> bool:
+        """Check the server of an unlisted member once. A standby's no is an answer too."""
+        assert self._options.checker is not None
+        outcome = (await self._options.checker.result()).outcome
+        return outcome is Outcome.PASSED or (
+            outcome is Outcome.NO and self._options.rules.is_strict
+        )
 
     async def wait_unlisted(self) -> None:
         """Wait until the voters have confirmed the unlisting."""
@@ -142,7 +169,7 @@ class SteeredHolder(Holder):
             self._knows_health.set()
 
     def _count_loss(self, why: str) -> None:
-        if self._holds and not self._is_listed:  # an operator has asked for that
+        if self._holds and not (self._is_listed or self.failure):  # an operator has asked for that
             log_event(LOG, logging.INFO, "client.member.unlisted", {"member": self._id})
         else:
             super()._count_loss(why)
