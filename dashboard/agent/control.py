@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.durable import link_whole, write_whole
 
 SOCKET: Final = "agent.sock"
 MARK: Final = "unlisted"
@@ -80,14 +81,13 @@ def failure_of(folder: Path, name: str) -> str:
 
 def unlist(folder: Path, name: str | None, ending: str = "") -> None:
     """Mark the member ``name``, or with None the whole machine."""
-    mark, new = _mark(folder, name), folder / f"new.{os.getpid()}"
+    mark = _mark(folder, name)
     make_private(folder)
-    new.unlink(missing_ok=True)
+    # Both replace the mark: root must not follow a link that the agent's user has made.
     if ending:
-        new.symlink_to(ending)
+        link_whole(mark, ending)
     else:
-        new.touch(exist_ok=False)  # root must not follow a link that the agent's user has made
-    new.replace(mark)
+        write_whole(mark, [], synced=False)
 
 
 def note_stop(folder: Path, name: str | None, variables: Mapping[str, str]) -> None:

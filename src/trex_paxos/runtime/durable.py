@@ -85,6 +85,13 @@ def write_whole(
     return size_bytes
 
 
+def link_whole(path: Path, text: str) -> None:
+    """Create or replace a symbolic link in one step. This does not wait for the disk."""
+    draft = path.with_name(f".{os.urandom(4).hex()}{DRAFT_SUFFIX}")
+    draft.symlink_to(text)
+    draft.replace(path)
+
+
 def move_whole(old: Path, new: Path) -> None:
     """Rename a complete file or folder that was written in another way, replacing ``new``."""
     sync_path(old)
