@@ -9,9 +9,10 @@ from collections.abc import Callable
 
 from trex_paxos.core.levels import LEVEL
 from trex_paxos.core.monitoring.certificates import Standing
+from trex_paxos.core.monitoring.problems import LOOK_MS
 from trex_paxos.core.stream.listener_faults import names_too_few
 from trex_paxos.core.stream.roster import Reporter
-from trex_paxos.core.wire.messages import ListenerReport
+from trex_paxos.core.wire.messages import ListenerReport, Problem
 from trex_paxos.listeners.following.logs import log
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.runtime.kept_leases import is_kept
@@ -40,6 +41,9 @@ class Reports:
         """True if the listener serves other machines without TLS."""
         self.overrides_rule: Callable[[], bool | None] = lambda: None
         """Called for each report, so that the answer holds for the report's slot."""
+        self.look_for_problems: Callable[[int], tuple[Problem, ...]] | None = None
+        """Gets the time of the state's last confirmation, and gives the problems that count."""
+        self._next_look_ms = 0
         self.port_certificate = Standing()
         """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
@@ -112,12 +116,24 @@ class Reports:
         ring, or the nodes of a data store."""
         if plans_changed and self._is_awaited():
             self.soon()
+        if self.look_for_problems and self._confirmed_ms() >= self._next_look_ms:
+            self._problems()  # among thousands of listeners, reports are too rare to time a problem
         member = self._replica.state.members.get(self._name)
         if member is None or member.lease in (0, self._lease):
             return
         if is_kept(self._replica.cluster_id, member.lease):
             self._lease = member.lease
             self.soon()
+
+    def _confirmed_ms(self) -> int:
+        confirmed = self._replica.network.freshness.confirmed
+        return confirmed.at_ms if confirmed else 0
+
+    def _problems(self) -> tuple[Problem, ...] | None:
+        if self.look_for_problems is None:
+            return None
+        self._next_look_ms = self._confirmed_ms() + LOOK_MS
+        return self.look_for_problems(self._confirmed_ms())
 
     def ended(self, failure: Exception | None) -> None:
         """Do nothing: the listener calls :meth:`end`."""
@@ -198,6 +214,7 @@ class Reports:
                 has_old_file=self._has_old_file,
                 overrides_rule=self.overrides_rule(),
                 stream_epochs=keys.epochs if keys else (),
+                problems=None if leaving else self._problems(),
             )
         )
         self._reported = True

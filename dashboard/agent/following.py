@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import anyio
+import msgspec
 
+from trex_paxos.core.monitoring.problems import ProblemClock, Undone
+from trex_paxos.core.stream.listener_faults import Fault
+from trex_paxos.core.wire.messages import Problem
 from trex_paxos.dashboard.agent.control import Answer
 from trex_paxos.dashboard.agent.parts import FindCluster, Part
 from trex_paxos.dashboard.agent.settings import Settings
@@ -47,11 +52,35 @@ def load_modules(settings: Settings) -> None:
             import_module(f"trex_paxos.{module}")
 
 
+class Problems:
+    """Times the work that ``undone`` gives, and keeps the times in ``folder``. Otherwise an agent
+    that is reloaded or restarted twice a minute would never have a problem."""
+
+    def __init__(self, undone: Callable[[], Iterator[Undone]], folder: Path | None) -> None:
+        self._undone = undone
+        self._file = folder and folder / "problems.json"
+        self._saved: dict[str, int] = {}
+        if self._file:
+            with suppress(OSError, ValueError):
+                self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
+        self._clock = ProblemClock(self._saved)
+
+    def look(self, confirmed_ms: int) -> tuple[Problem, ...]:
+        """See :meth:`ProblemClock.look`."""
+        problems = self._clock.look(self._undone(), confirmed_ms)
+        lasting = {key: ms for key, ms in self._clock.lasted_ms.items() if ms}
+        if self._file and lasting != self._saved:
+            self._saved = lasting
+            with suppress(OSError):  # the next program then begins the times again
+                self._file.write_bytes(msgspec.json.encode(lasting))
+        return problems
+
+
 class Following:
     """Follows the cluster, and serves on ``sock``. The public methods are for other threads.
 
     ``unjoined`` names the members that are not joined, and ``is_refused`` is true after a refused
-    reload."""
+    reload. ``folder`` is the agent's own, which outlasts a restart."""
 
     def __init__(
         self,
@@ -60,12 +89,14 @@ class Following:
         sock: socket.socket | None,
         unjoined: Callable[[], list[str]],
         is_refused: Callable[[], bool],
+        folder: Path | None = None,
     ) -> None:
         self._settings = settings
         self._find = find
         self._sock = sock
         self._unjoined = unjoined
         self._is_refused = is_refused
+        self._problems = Problems(self._undone, folder)
         self._part = Part("listener")
         self._listener: Listener | None = None
         self._files: dict[str, KeptFile] = {}
@@ -116,6 +147,14 @@ class Following:
             for name, file in self._settings.files.items()
         ]
 
+    def _undone(self) -> Iterator[Undone]:
+        for name, file in self._files.items():
+            yield from file.undone(f"files.{name}")
+        for name in self._unjoined():
+            yield Undone(Fault.CANNOT_JOIN, f"members.{name}")
+        if self._is_refused():
+            yield Undone(Fault.RELOAD_REFUSED, "")
+
     def _why_not_ready(self) -> str:
         return self._part.error or "the agent waits for the voters"
 
@@ -142,7 +181,7 @@ class Following:
             raise
 
     async def _follow(self, port: Port | None, over: anyio.Event) -> None:
-        from trex_paxos.listeners.listener import open_listener
+        from trex_paxos.listeners.listener import open_listener, report_problems
 
         settings, (cluster, credentials) = self._settings, self._find()
         opening = open_listener(cluster, credentials, name=settings.name, directory=settings.store)
@@ -157,6 +196,7 @@ class Following:
                 self._files = {name: KeptFile(each) for name, each in settings.files.items()}
             for file in self._files.values():
                 tasks.start_soon(file.run, listener)
+            report_problems(listener, self._problems.look)
             if port is not None:
                 await port.serve(listener, over)
             await over.wait()

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import anyio
 
+from trex_paxos.core.monitoring.problems import Undone
+from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
 from trex_paxos.dashboard.render.renderer import LOG, NOT_YET, Renderer, why_unwritten
 from trex_paxos.dashboard.render.sources import ListenerSource, follow
@@ -57,6 +60,10 @@ class KeptFile:
     def is_pending(self) -> bool:
         """True if the first try, or that for a change, has not ended yet."""
         return self._renderer.is_pending if self._renderer else self._why_stopped == NOT_YET
+
+    def undone(self, table: str) -> Iterable[Undone]:
+        """See :meth:`Renderer.undone`."""
+        return self._renderer.undone(table) if self._renderer else [Undone(Fault.STALE_FILE, table)]
 
     async def run(self, listener: Listener) -> NoReturn:
         """Follow ``listener``. A cancellation kills a running command, and ``then`` stays owed."""

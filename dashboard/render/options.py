@@ -19,6 +19,10 @@ class RenderError(Exception):
     """The file or its program is not up to date. The text says why."""
 
 
+class IdleRingError(RenderError):
+    """The file is kept, because nobody means a ring of the template to serve now."""
+
+
 def as_keys(message: str) -> str:
     """``message`` with the keys of the agent's file in place of flags."""
     message = message.replace("--allow-empty", "`allow_empty = true`")

@@ -7,7 +7,7 @@ import errno
 import logging
 import math
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -15,7 +15,9 @@ from typing import Final, NoReturn
 import anyio
 
 from trex_paxos.core.metadata.commands import Change, Member
-from trex_paxos.dashboard.render.options import RenderError
+from trex_paxos.core.monitoring.problems import Undone
+from trex_paxos.core.stream.listener_faults import Fault
+from trex_paxos.dashboard.render.options import IdleRingError, RenderError
 from trex_paxos.dashboard.render.target import TargetFile
 from trex_paxos.dashboard.render.template import Facts, FileTemplate
 from trex_paxos.runtime.aio.daemon_threads import call_aside
@@ -71,6 +73,9 @@ class Renderer:
         self._troubles: dict[str, str] = {}
         self._has_tried = False
         self._is_trying = False
+        self._successes = self._failures = 0
+        """How many turns have succeeded in all, and how many have failed in a row."""
+        self._is_paused = self._is_ring_idle = self._is_template_refused = False
         self._is_taken = False
         """True if ``then`` has moved the file away, which so is not missed."""
         self._meanwhile: dict[tuple[str, str], Change] | None = None
@@ -87,6 +92,17 @@ class Renderer:
         """True if the first try, or that for a change, has not ended yet."""
         return not self._has_tried or self._is_trying or self._burst.due_s < math.inf
 
+    def undone(self, table: str) -> Iterator[Undone]:
+        """What is not done now, for a report that calls the file ``table``."""
+        if self._is_template_refused:
+            yield Undone(Fault.RELOAD_REFUSED, table)
+        if self._is_ring_idle and not self._troubles.get("render.then.failed"):
+            yield Undone(Fault.IDLE_RING, table)
+        elif self.error or self.is_pending:
+            # Under steady changes, a `then` that always fails spends all its time in pauses.
+            is_excused = self._is_paused and self._failures <= 1
+            yield Undone(Fault.STALE_FILE, table, self._successes, is_excused)
+
     def begin(self, facts: Callable[[], Facts]) -> None:
         """The whole state is known and confirmed. From now on, ``facts`` gives the newest state."""
         self._facts, self._next_s = facts, 0.0
@@ -97,9 +113,11 @@ class Renderer:
         try:
             self._template.read_again(template)
         except RenderError as error:
+            self._is_template_refused = True
             why = f"{error}. The old template stays in use"
             self._log(logging.ERROR, "render.template.refused", why=why)
         else:
+            self._is_template_refused = False
             self._log(logging.INFO, "render.template.read")
         self._next_s = 0.0
         self._woken.set()
@@ -129,10 +147,14 @@ class Renderer:
 
     async def _text(self, facts: Facts) -> bytes:
         known = self._template.left_out
-        self._meanwhile = {}
+        self._meanwhile, is_ring_idle = {}, False
         try:
             return await call_aside(partial(self._template.text, facts))
+        except IdleRingError:
+            is_ring_idle = True
+            raise
         finally:
+            self._is_ring_idle = is_ring_idle
             changes, self._meanwhile = self._meanwhile, None
             self.changed(changes.values())
             for member, why in sorted(self._template.left_out.items() - known.items()):
@@ -196,8 +218,14 @@ class Renderer:
         self._report("render.then.failed", why_owed)
         self._has_tried = facts is not None
         self._is_trying = False
+        if why_kept or why_owed:
+            self._failures += 1
+        elif self._has_tried:
+            self._successes, self._failures = self._successes + 1, 0
         if has_acted or why_owed:
+            self._is_paused = True
             await anyio.sleep(self._pause_s)
+            self._is_paused = False
         return not (why_kept or why_owed)
 
     def _report(self, event: str, why: str) -> None:

@@ -21,6 +21,7 @@ from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.machine import OWN_MACHINE
 from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs, specs_in
+from trex_paxos.core.monitoring.problems import ProblemClock
 from trex_paxos.core.monitoring.vitals import NO_METADATA
 from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.stream.freshness import OLD_MS
@@ -61,6 +62,8 @@ class Source(Protocol):
 async def follow(source: Source, renderer: Renderer) -> NoReturn:
     """Tell ``renderer`` of all changes, through any outage. Raises only what an operator must mend,
     such as wrong credentials at the start."""
+    if isinstance(source, OwnSource):
+        source.report_on(renderer)
     has_begun = False
     while True:
         try:
@@ -103,7 +106,7 @@ async def own_listener(
     options = ListenerOptions(helps=False, reports=reports)
     try:
         async with open_listener(cluster, credentials, name=name, options=options) as listener:
-            yield ListenerSource(listener)
+            yield OwnSource(listener, file.name)
     except SourceError as error:
         raise ConfigError(str(error)) from error
 
@@ -141,6 +144,21 @@ class ListenerSource:
         if (self._listener.status.age_s or 0) > OLD_S:
             raise Unavailable(_OLD)
         return False
+
+
+class OwnSource(ListenerSource):
+    """A listener that runs only for the file ``name``."""
+
+    def __init__(self, listener: Listener, name: str) -> None:
+        super().__init__(listener)
+        self._name = name
+
+    def report_on(self, renderer: Renderer) -> None:
+        """Have the listener's reports carry the problems of ``renderer``."""
+        from trex_paxos.listeners.listener import report_problems
+
+        clock = ProblemClock({})
+        report_problems(self._listener, lambda ms: clock.look(renderer.undone(self._name), ms))
 
 
 class _ReadableRings(msgspec.Struct):

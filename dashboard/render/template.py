@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
@@ -14,11 +14,12 @@ from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, me
 from jinja2.sandbox import SandboxedEnvironment
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
+from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
 from trex_paxos.dashboard.render.members import Absent, Roster, TemplateMember
-from trex_paxos.dashboard.render.options import FileOptions, RenderError
+from trex_paxos.dashboard.render.options import FileOptions, IdleRingError, RenderError
 from trex_paxos.dashboard.render.silent_rings import SilentRings
 from trex_paxos.dashboard.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file
@@ -206,7 +207,8 @@ class FileTemplate:
                 if len(self.left_out) == known and UnsafeText.__name__ in str(error):
                     self._roster.leave_out_last()  # Python has refused its text for a string
                 if len(self.left_out) == known:
-                    raise RenderError(f"{self._place_of(error)}: {error}") from error
+                    kind = IdleRingError if isinstance(error, IdleRingError) else RenderError
+                    raise kind(f"{self._place_of(error)}: {error}") from error
 
     def _refuse_filtered_out(self, facts: Facts, text: bytes) -> None:
         """A list is also empty if the template's own filter, say for a zone, leaves no member."""
@@ -221,14 +223,15 @@ class FileTemplate:
 
     def _run(self, facts: Facts, emptied_ring: str | None = None) -> bytes:
         def members(ring: str = "") -> list[TemplateMember]:
-            return self._listed(self._ring(facts, ring), f"members({ring!r})")
+            everybody = self._ring(facts, ring)
+            return self._listed(everybody, f"members({ring!r})", everybody)
 
         def serving(ring: str = "") -> list[TemplateMember]:
             if ring == emptied_ring:
                 return []
-            found = serving_among(self._ring(facts, ring)).members
+            everybody = self._ring(facts, ring)
             self._reads.serving_rings.add(ring)
-            return self._listed(found, f"serving({ring!r})")
+            return self._listed(serving_among(everybody).members, f"serving({ring!r})", everybody)
 
         def keys(prefix: str) -> _Keys:
             return _Keys(facts.config, self._reads, prefix)
@@ -261,29 +264,36 @@ class FileTemplate:
         found = self._by_ring.get(name, [])
         return self._silent_rings.whole(name, found)
 
-    def _listed(self, members: Iterable[Member], call: str) -> list[TemplateMember]:
+    def _listed(
+        self, members: Sequence[Member], call: str, ring: list[Member]
+    ) -> list[TemplateMember]:
         listed = [
             TemplateMember(member, self._roster)
             for member in sorted(members, key=lambda member: member.id)
             if member.id not in self.left_out
         ]
         if not listed:
-            self._refuse_empty(call)
+            is_idle = not members and not any(map(_is_meant_to_serve, ring))
+            self._refuse_empty(call, IdleRingError if is_idle else RenderError)
         return listed
 
-    def _refuse_empty(self, what: str) -> None:
+    def _refuse_empty(self, what: str, kind: type[RenderError] = RenderError) -> None:
         if not self._allow_empty:
             why = f"{what} is empty"
             if self.left_out:
                 member, cause = min(self.left_out.items())
                 why += f". Members were left out, such as {member!r}: {cause}"
                 why += ". Correct the members or the template"
-            raise RenderError(why + self._spell(". To write the file anyway, give --allow-empty"))
+            raise kind(why + self._spell(". To write the file anyway, give --allow-empty"))
 
     def _place_of(self, error: Exception) -> str:
         frames = traceback.extract_tb(error.__traceback__)
         lines = [frame.lineno for frame in frames if frame.filename == self._template.filename]
         return f"{self._name}, line {lines[-1]}" if lines else self._name
+
+
+def _is_meant_to_serve(member: Member) -> bool:
+    return condition_of(member).why in ("silent", "failing", "standby")
 
 
 def _for_json(value: object) -> object:

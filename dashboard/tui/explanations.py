@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
+from trex_paxos.core.maps import Map
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import as_markdown
 from trex_paxos.dashboard.health.evidence.heard import Span, lag_slots
@@ -207,7 +210,10 @@ def explain_listener(view: View, name: str, instance: int) -> str:
         return "\n\n".join(lines)
     report = known.report
     lag = lag_slots(view, known)
-    lines.append(_list([each for each in findings(view) if each.subject == f"listener {name}"]))
+    # Among the others, a fault that many share would not be told under this name.
+    same = {key: each for key, each in view.listeners.items() if key[0] == name}
+    found = findings(replace(view, listeners=Map(same)))
+    lines.append(_list([each for each in found if each.subject == f"listener {name}"]))
     if report.gaps * 100 > report.applied > 0 or report.resets > 1:
         lines.append(
             "It had many gaps for the slots it applied. Either its receive buffer is too small "

@@ -199,6 +199,14 @@ groups:
         annotations:
           summary: Listener {{ $labels.listener }} has other results or another state than the voters
           description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
+      # The agent has already waited for a minute.
+      - alert: TrexAgentHasProblem
+        expr: max by (job, listener, problem, tables) (trex_agent_problem{problem!="idle_ring"})
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.listener }} has the problem {{ $labels.problem }}{{ with $labels.tables }}: {{ . }}{{ end }}'
+          description: For the cause, run `trex agent status` on that machine, or read the log of its `trex render`. `trex listeners` shows all agents that have a problem.
       - alert: TrexListenerLosesPackets
         expr: rate(trex_nack_sent_total[5m]) * 60 >= 20
         for: 10m

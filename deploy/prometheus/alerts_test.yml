@@ -231,6 +231,14 @@ tests:
         values: 0 0 2048x20
       - series: trex_listener_diverged_slot{job="trex-voters", instance="v1", listener="web"}
         values: _ _ 1024x20
+      - series: trex_agent_problem{job="trex-voters", instance="v1", listener="agent-a", problem="stale_file", tables="files.upstreams"}
+        values: _ _ 1x20
+      - series: trex_agent_problem{job="trex-voters", instance="v2", listener="agent-a", problem="stale_file", tables="files.upstreams"}
+        values: _ _ 1x20
+      - series: trex_agent_problem{job="trex-voters", instance="v1", listener="agent-b", problem="reload_refused"}
+        values: _ _ 1x20
+      - series: trex_agent_problem{job="trex-voters", instance="v1", listener="agent-c", problem="idle_ring", tables="files.jobs"}
+        values: 1x20
       - series: trex_snapshots_differ_slot{job="trex-voters", instance="v1"}
         values: 0 0 7x20
       - series: trex_snapshot_failed{job="trex-voters", instance="v1"}
@@ -252,6 +260,19 @@ tests:
             exp_annotations:
               summary: Listener web has other results or another state than the voters
               description: Save its data before you restart it, because it may hold the only right copy. `trex status` says how.
+      - eval_time: 10s
+        alertname: TrexAgentHasProblem
+      - eval_time: 20s
+        alertname: TrexAgentHasProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, job: trex-voters, listener: agent-a, problem: stale_file, tables: files.upstreams}
+            exp_annotations:
+              summary: 'agent-a has the problem stale_file: files.upstreams'
+              description: For the cause, run `trex agent status` on that machine, or read the log of its `trex render`. `trex listeners` shows all agents that have a problem.
+          - exp_labels: {severity: warning, job: trex-voters, listener: agent-b, problem: reload_refused}
+            exp_annotations:
+              summary: agent-b has the problem reload_refused
+              description: For the cause, run `trex agent status` on that machine, or read the log of its `trex render`. `trex listeners` shows all agents that have a problem.
       - eval_time: 2m
         alertname: TrexSnapshotsDiffer
         exp_alerts:

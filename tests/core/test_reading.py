@@ -296,6 +296,14 @@ def test_a_status_has_only_the_troubles_of_readable_rings_and_listeners():
     assert shown.listener_faults == (m.FaultyListeners("old_ring", 1, ("shared/1",)),)
 
 
+def test_a_status_has_only_the_problems_of_readable_listeners():
+    problem = m.Problem("stale_file", 1, ("files.a",))
+    problems = {"secrets/1": problem, "shared/1": problem}
+    faults = (m.FaultyListeners("stale_file", 2, tuple(problems), problems),)
+    (shown,) = status_within(BILLING, m.Status(*[0] * 24, listener_faults=faults)).listener_faults
+    assert shown.problems == {"shared/1": problem}
+
+
 def test_status_and_levels_hold_no_counts_and_no_other_names():
     listeners = (("secrets/1", 5), ("shared/1", 6))
     warnings = ("Shop.users['ann'] is a Guest",)

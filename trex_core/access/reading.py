@@ -352,7 +352,12 @@ def status_within(grant: Grant, status: Status) -> Status:
     differing = tuple(each for each in status.differing_listeners if may_read(grant, each[0]))
     down = tuple(each for each in status.down_ports if may_read(grant, each[0]))
     faults = tuple(
-        replace(each, total=len(names), names=names)
+        replace(
+            each,
+            total=len(names),
+            names=names,
+            problems={name: one for name, one in each.problems.items() if name in names},
+        )
         for each in status.listener_faults
         if (names := tuple(name for name in each.names if may_read(grant, name)))
     )

@@ -253,6 +253,17 @@ VOTER: Final = (
         "listener",
     ),
     Metric(
+        "trex_agent_problem",
+        "gauge",
+        "Tables of an agent that have a [problem](agent.md#status), for up to 16 agents with each",
+        lambda v, _: {
+            (name, each.fault, ", ".join(problem.tables)): problem.total
+            for each in v.status.listener_faults
+            for name, problem in each.problems.items()
+        },
+        "listener,problem,tables",
+    ),
+    Metric(
         "trex_disk_free_bytes",
         "gauge",
         "Free space on the disk of the journal",

@@ -19,6 +19,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
+from trex_paxos.core.stream.listener_faults import with_problems_of
 from trex_paxos.core.stream.roster import FORGET_MS_MIN
 from trex_paxos.core.wire.messages import ListenerPage, ListenerReport
 
@@ -113,7 +114,11 @@ class Census:
             for row in page.rows
         ]
         rows.sort(key=lambda row: row.heard_ms)
-        newest = {(row.report.name, row.report.instance): row for row in rows}  # N1
+        newest: dict[tuple[str, int], Counted] = {}
+        for row in rows:
+            key = row.report.name, row.report.instance  # N1
+            report = with_problems_of(newest.get(key, row).report, row.report)
+            newest[key] = Counted(report, row.heard_ms, row.is_silent)
         earlier = {key: row._replace(is_silent=True) for key, row in self._known.items()}
         merged = earlier | newest  # N2
         self._known = {key: row for key, row in merged.items() if not row.report.leaving}

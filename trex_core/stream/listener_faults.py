@@ -6,9 +6,11 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import Final
 
+from msgspec.structs import replace
+
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.stream.freshness import NEVER, OLD_MS
-from trex_paxos.core.wire.messages import ListenerReport, Seat
+from trex_paxos.core.wire.messages import ListenerReport, Problem, Seat
 
 OVERRIDE_WORDS: Final = (
     "has a --client-ca that may cover the holders of a rule, and no --users. At its ports they "
@@ -29,6 +31,36 @@ class Fault(StrEnum):
     OLD_FILE = "old_file"
     OVERRIDES_RULE = "overrides_rule"
     VANISHED = "vanished"
+    STALE_FILE = "stale_file"
+    CANNOT_JOIN = "cannot_join"
+    RELOAD_REFUSED = "reload_refused"
+    IDLE_RING = "idle_ring"
+
+
+PROBLEMS: Final = (Fault.STALE_FILE, Fault.CANNOT_JOIN, Fault.RELOAD_REFUSED, Fault.IDLE_RING)
+"""The faults of an agent, which its listener reports (``monitoring.problems``)."""
+TABLES_MAX: Final = 3
+TABLES_BYTES_MAX: Final = 72
+"""The most tables that one problem names, and the most bytes of these names together. A report must
+fit into what a voter's heartbeat leaves of a datagram."""
+
+
+def problems_of(report: ListenerReport) -> dict[Fault, Problem]:
+    """The problems in ``report``, without those that only a later version knows."""
+    return {Fault(each.fault): each for each in report.problems or () if each.fault in PROBLEMS}
+
+
+def worst_problem(report: ListenerReport) -> Fault | None:
+    """The first problem in ``report`` that is more than a note."""
+    return next((each for each in problems_of(report) if each != Fault.IDLE_RING), None)
+
+
+def with_problems_of(earlier: ListenerReport, report: ListenerReport) -> ListenerReport:
+    """``report``, with the problems of the same listener's ``earlier`` one if it has lost its own.
+    A voter of 0.7.0 passes a report on without them."""
+    if report.problems is None and earlier.problems is not None:
+        return replace(report, problems=earlier.problems)
+    return report
 
 
 def unconfirmed_ms(report: ListenerReport) -> int:
@@ -57,6 +89,8 @@ def faults_of(report: ListenerReport, level: int, *, is_silent: bool) -> Iterato
         yield Fault.OLD_FILE
     if report.overrides_rule:
         yield Fault.OVERRIDES_RULE
+    if report.problems:
+        yield from problems_of(report)
 
 
 def names_too_few(in_file: Iterable[VoterEntry], seats: Iterable[Seat]) -> bool:

@@ -20,11 +20,19 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Final
 
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from trex_paxos.core.addresses import is_address, split_port
 from trex_paxos.core.stream.freshness import NEVER
-from trex_paxos.core.stream.listener_faults import Fault, faults_of, has_old_ring
+from trex_paxos.core.stream.listener_faults import (
+    PROBLEMS,
+    Fault,
+    faults_of,
+    has_old_ring,
+    problems_of,
+    worst_problem,
+)
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.keys import EPOCH_MAX, KEYS_MAX
 from trex_paxos.core.wire.messages import (
@@ -79,7 +87,9 @@ HELPS_CHARS_MAX: Final = 47
 """Longest ``address:port`` of a report."""
 ETCD_ADDRESS_BYTES_MAX: Final = 96
 """Longest ``host:port`` of an etcd endpoint in a report."""
-DIGEST_BYTES: Final = 30
+PROBLEMS_BYTES_MAX: Final = 512
+"""Largest size of the encoded problems in a report."""
+DIGEST_BYTES: Final = 31
 """An upper bound on the size of an encoded ListenerDigest without its rows."""
 
 _NEW_MS: Final = 2_000
@@ -118,6 +128,7 @@ def sane(report: ListenerReport) -> bool:
         and (not (report.helps or report.helps_ipv6) or _could_help(report))
         and len(report.etcd_address.encode(errors="replace")) <= ETCD_ADDRESS_BYTES_MAX
         and len(report.caller.encode(errors="replace")) <= NAME_BYTES_MAX
+        and (not report.problems or len(encode(report.problems)) <= PROBLEMS_BYTES_MAX)
         and len(report.stream_epochs) <= KEYS_MAX
         and all(0 <= epoch <= EPOCH_MAX for epoch in (report.sent_epoch, *report.stream_epochs))
         and report.stored >= -1
@@ -192,6 +203,12 @@ def _numbers(report: ListenerReport) -> tuple[int, ...]:
         report.certificate_until_s,
         report.caller_until_s,
     )
+
+
+def _faulty(fault: Fault, reports: dict[str, ListenerReport], names_max: int) -> FaultyListeners:
+    names = tuple(sorted(reports)[:names_max])
+    problems = {name: problems_of(reports[name])[fault] for name in names if fault in PROBLEMS}
+    return FaultyListeners(fault.value, len(reports), names, problems)
 
 
 class Reporter:
@@ -402,6 +419,8 @@ class Roster:
         """How many entries know each feature level and level of the service."""
         self._ignored_ms: int | None = None
         """When a report was last ignored because the roster was full."""
+        self.problem_row_bytes = 0
+        """The space that a digest needs for the largest report with problems."""
 
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
         """Record a :func:`sane` report.
@@ -564,7 +583,7 @@ class Roster:
         """The listeners' faults in a cluster at the feature level ``level``. A silent listener
         does not count if another has reported under its name since."""
         since_ms = now_ms - self.heard_all_ms(now_ms)
-        found: dict[Fault, set[str]] = {}
+        found: dict[Fault, dict[str, ListenerReport]] = {}
         later: set[str] = set()
         for (name, _), entry in reversed(self._entries.items()):
             is_silent = entry.heard_ms < since_ms
@@ -572,14 +591,11 @@ class Roster:
                 continue
             later.add(name)
             for fault in faults_of(entry.report, level, is_silent=is_silent):
-                found.setdefault(fault, set()).add(name)
+                found.setdefault(fault, {}).setdefault(name, entry.report)
         for name, entry in self._vanished.items():
             cause = next(faults_of(entry.report, level, is_silent=True), Fault.VANISHED)
-            found.setdefault(cause, set()).add(name)
-        return tuple(
-            FaultyListeners(fault.value, len(names), tuple(sorted(names)[:names_max]))
-            for fault, names in sorted(found.items())
-        )
+            found.setdefault(cause, {}).setdefault(name, entry.report)
+        return tuple(_faulty(fault, found[fault], names_max) for fault in sorted(found))
 
     def applied(self) -> AppliedSlots:
         """A copy of the progress of all known listeners, the silent ones included."""
@@ -615,13 +631,16 @@ class Roster:
             return
         self._surveyed_ms = now_ms
         self._relays = None
-        behind = silent = lag_max = 0
+        behind = silent = lag_max = with_problem = self.problem_row_bytes = 0
         forgotten = []
         mean_ms = self._mean_ms(now_ms)
         for key, entry in self._entries.items():
             if now_ms <= entry.until_ms or not entry.silent(now_ms, mean_ms):
                 if entry.behind:
                     behind += 1
+                if entry.report.problems:
+                    with_problem += worst_problem(entry.report) is not None
+                    self.problem_row_bytes = max(self.problem_row_bytes, entry.row_bytes)
                 if entry.lag > lag_max:  # noqa: PLR1730 - half the time of max()
                     lag_max = entry.lag
             elif entry.forgotten(now_ms, mean_ms):
@@ -631,7 +650,9 @@ class Roster:
         self._forget(forgotten, now_ms)
         since_ms = now_ms - FORGET_MS_MIN
         self._left = {key: each for key, each in self._left.items() if each.heard_ms >= since_ms}
-        self._counts = ListenerDigest(0, behind, silent, lag_max, vanished=len(self._vanished))
+        self._counts = ListenerDigest(
+            0, behind, silent, lag_max, vanished=len(self._vanished), with_problem=with_problem
+        )
 
     def _forget(self, keys: list[tuple[str, int]], now_ms: int) -> None:
         """Remove the listeners ``keys``, and remember those that no other process has replaced."""

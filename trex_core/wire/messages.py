@@ -661,6 +661,14 @@ class StreamPart(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False)
     signature: bytes = b""
 
 
+class Problem(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How many tables of an agent have one fault (``monitoring.problems``), and the first few."""
+
+    fault: str
+    total: Number
+    tables: tuple[str, ...]
+
+
 LISTENER_REPORT_TAG: Final = 43
 
 
@@ -758,6 +766,9 @@ class ListenerReport(
     overrides_rule: bool | None = None
     """Whether the listener's ``--client-ca`` may cover a rule's holders. None: the listener has no
     such option, has ``--users``, or does not report this."""
+    problems: tuple[Problem, ...] | None = None
+    """The problems of the agent or the ``trex render`` that runs the listener. None: not reported,
+    or dropped by an older voter."""
 
 
 class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -766,6 +777,8 @@ class FaultyListeners(msgspec.Struct, frozen=True, array_like=True, gc=False):
     fault: str
     total: Number
     names: tuple[str, ...]
+    problems: dict[str, Problem] = {}
+    """What each of ``names`` has reported, if the fault is a problem of an agent."""
 
 
 class ListenerSeen(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -788,6 +801,8 @@ class ListenerDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     expected: Number = 0
     vanished: Number = 0
     """How many listeners were recently forgotten because of their silence."""
+    with_problem: Number = 0
+    """How many listeners report a problem of an agent that is more than a note."""
 
 
 class Transition(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -1680,6 +1695,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """Some authorities in the chains of the last day's clients, each as (rule, hash of subject and
     key). Empty from older versions, and for a client that may not see all names.
     """
+    knows_problems: bool = False
+    """True if the voter passes on the problems that agents report."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from trex_paxos.core.chain import FixedRun
@@ -95,6 +96,8 @@ LISTENER_ROW_BYTES: Final = 160
 """The space in a tip (the stream's heartbeat) for a usual listener's report. Older role changes are
 dropped to keep this space.
 """
+_TIP_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX + len(encode(ListenerDigest()))
+"""The space for a tip and a digest of the listeners, which replaces the tip's empty one."""
 QUIET_TICKS: Final = 2
 """After this many ticks without new slots the leader sends an extra tip (the stream's heartbeat),
 so that a listener soon notices if the last datagram was lost."""
@@ -102,10 +105,10 @@ PUMP_AGAIN_S: Final = 0.001
 """Delay before sending continues after a full burst, or after repairs reached their rate limit."""
 
 
-def _shortened(digest: VoterDigest, free_bytes: int) -> VoterDigest | None:
+def _shortened(digest: VoterDigest, free_bytes: int, row_bytes: int) -> VoterDigest | None:
     """The voter's short status ``digest`` without the least important part, if the stream's
     heartbeat has too few ``free_bytes``. None if nothing needs to be dropped, or nothing can be."""
-    if free_bytes < LISTENER_ROW_BYTES and len(digest.transitions) > ELECTION_TRANSITIONS:
+    if free_bytes < row_bytes and len(digest.transitions) > ELECTION_TRANSITIONS:
         return replace(digest, transitions=digest.transitions[1:])
     if free_bytes >= 0:
         return None
@@ -229,10 +232,11 @@ class Publisher:
         leading: bool,
         digest: VoterDigest,
         listeners: Callable[[int], ListenerDigest] | None = None,
+        row_bytes: int = LISTENER_ROW_BYTES,
     ) -> None:
         """Multicast the tip, the stream's heartbeat, in one datagram. ``listeners(bytes_max)``
         fills the space that ``digest`` leaves. ``digest``, the voter's short status, is shortened
-        if necessary.
+        if necessary, and its older role changes give way to a report of ``row_bytes``.
         """
         self.announce = False
         mark = self._signer.mark
@@ -252,12 +256,12 @@ class Publisher:
             bytes(SIGNATURE_BYTES),
         )
         body = encode_body(tip)
-        size_max = DATAGRAM_BODY_BYTES_MAX - DIGEST_BYTES
-        while (shorter := _shortened(digest, size_max - len(body))) is not None:
+        size_max = _TIP_BYTES_MAX - DIGEST_BYTES
+        while (shorter := _shortened(digest, size_max - len(body), row_bytes)) is not None:
             digest = shorter
             body = encode_body(replace(tip, digest=digest))
         if listeners is not None:
-            left = DATAGRAM_BODY_BYTES_MAX - len(body)
+            left = _TIP_BYTES_MAX - len(body)
             digest = replace(digest, listeners=listeners(left))
             body = encode_body(replace(tip, digest=digest))
         signed = body[:-WORDS_BYTES]
@@ -439,6 +443,7 @@ class StreamScheduler:
             leading,
             replace(digest, pause_ms=self._tips.pause_ms, is_detail=is_detail),
             lambda bytes_max: self._roster.digest(now_ms, bytes_max, is_detail=is_detail),
+            max(LISTENER_ROW_BYTES, self._roster.problem_row_bytes),
         )
 
     def note_differing(self, now_s: float) -> None:

@@ -359,6 +359,7 @@ class StatusReporter:
             issuers_in_use=tuple(self.certificates.issuers_seen_ms),
             keeps_members=True,
             lists_listeners=True,
+            knows_problems=True,
             has_rules=True,
             voter_epochs=keys.voter.epochs if keys.voter else (),
             stream_epochs=keys.stream.epochs if keys.stream else (),

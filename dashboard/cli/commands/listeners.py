@@ -99,5 +99,5 @@ def _show(survey: Survey, call: Call, slot: int | None) -> None:
         with reader_may_leave():
             call.show(rows)
     verdict = () if slot is None else listener_report.verdict(survey, slot)
-    for sentence in (*verdict, *listener_report.doubts(survey)):
+    for sentence in (*verdict, *listener_report.doubts(survey), *listener_report.advice(survey)):
         say(sentence)

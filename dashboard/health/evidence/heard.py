@@ -14,7 +14,7 @@ import msgspec
 from trex_paxos.core.cluster import ClusterConfig, JournalConfig
 from trex_paxos.core.maps import Map
 from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS
-from trex_paxos.core.stream.listener_faults import has_old_ring
+from trex_paxos.core.stream.listener_faults import has_old_ring, with_problems_of
 from trex_paxos.core.stream.roster import LISTENERS_MAX as ROSTER_MAX
 from trex_paxos.core.stream.roster import SILENT_INTERVALS, is_behind, mean_interval_ms
 from trex_paxos.core.wire.messages import (
@@ -907,6 +907,7 @@ def _reported(view: Heard, report: ListenerReport, heard_ms: int, *, direct: boo
     key = (report.name, report.instance)
     known = view.listeners.get(key)
     if known is not None:
+        report = with_problems_of(known.report, report)
         older = heard_ms <= known.heard_ms or report.uptime_s < known.report.uptime_s
         if older or (not direct and report == known.report):
             return view

@@ -3,18 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from trex_paxos.core.monitoring import alarms
 from trex_paxos.core.monitoring.vitals import ETCD_TROUBLES, EtcdState
 from trex_paxos.core.stream.freshness import OLD_MS
-from trex_paxos.core.stream.listener_faults import OVERRIDE_ADVICE, OVERRIDE_WORDS, Fault, faults_of
+from trex_paxos.core.stream.listener_faults import (
+    OVERRIDE_ADVICE,
+    OVERRIDE_WORDS,
+    PROBLEMS,
+    Fault,
+    faults_of,
+    problems_of,
+    worst_problem,
+)
+from trex_paxos.core.wire.messages import Problem
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.heard import Heard, ListenerView, lag_slots
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
-from trex_paxos.dashboard.health.finding import NAMES_SHOWN, Finding, Level, unchecked, well
+from trex_paxos.dashboard.health.evidence.majority import listed
+from trex_paxos.dashboard.health.finding import (
+    NAMES_SHOWN,
+    Finding,
+    Level,
+    some_of,
+    unchecked,
+    well,
+)
 from trex_paxos.dashboard.health.judge.stream import NOT_ALLOWED
 
 ASKS_MANY: Final = 20
@@ -27,6 +45,10 @@ NAMED_MAX: Final = 5
 """If more listeners than this are in one state, only the count and the worst listener are shown."""
 SAME_MAX: Final = 32
 """Maximum number of listeners with the same name that are compared."""
+PROBLEM_ADVICE: Final = (
+    "For the cause, run `trex agent status` on that machine, or read the log of its `trex render`."
+)
+PROBLEM_CODES: Final = tuple(f"listener_{fault}" for fault in PROBLEMS)
 
 
 class Text(NamedTuple):
@@ -67,7 +89,29 @@ TEXTS: Final = {
         "If it still runs, it is paused or cut off, and its ring may be old.",
         level="note",
     ),
+    Fault.STALE_FILE: Text(
+        "unable to update a file", "has a file that is not up to date", PROBLEM_ADVICE
+    ),
+    Fault.CANNOT_JOIN: Text(
+        "unable to join a member", "has a member that cannot join", PROBLEM_ADVICE
+    ),
+    Fault.RELOAD_REFUSED: Text(
+        "not reloaded", "has refused a reload, and runs on as before", PROBLEM_ADVICE
+    ),
+    Fault.IDLE_RING: Text(
+        "keeping a file for an idle ring",
+        "keeps the last file, because its ring is idle",
+        "The file follows again when a member of the ring is up.",
+        level="note",
+    ),
 }
+
+
+def fault_words(fault: Fault, problem: Problem | None) -> str:
+    """What follows the name of a listener with ``fault``. A ``problem`` adds its tables."""
+    if problem is None or not problem.tables:
+        return TEXTS[fault].words
+    return f"{TEXTS[fault].words}: {some_of(problem.tables, problem.total)}"
 
 
 def troubles(evidence: Evidence) -> Iterator[Finding]:
@@ -186,12 +230,11 @@ def known_to_voters(evidence: Evidence) -> Iterator[Finding]:
     for fault, text in TEXTS.items():
         same = [each for each in reported if each.fault == fault]
         names = sorted({name for each in same for name in each.names})
+        problems = {name: one for each in same for name, one in each.problems.items()}
         code = f"listener_{fault}"
         for name in names:
-            subject = f"listener {name}"
-            yield Finding(
-                "listeners", text.level, subject, text.words, text.advice, code, text.state
-            )
+            subject, words = f"listener {name}", fault_words(fault, problems.get(name))
+            yield Finding("listeners", text.level, subject, words, text.advice, code, text.state)
         total = max((each.total for each in same), default=0)
         if total > len(names):
             words = f"the cluster has {plural(total, 'listener')} {text.state}"
@@ -210,6 +253,23 @@ def known_to_voters(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "listeners", "warn", f"listener {name}", f"has an {child} that {words}", advice,
             f"listener_{port}", f"without a working {child}",
+        )  # fmt: skip
+
+
+def unseen_problems(evidence: Evidence) -> Iterator[Finding]:
+    """Say why problems of agents may be missing from the other findings."""
+    if old := [voter for voter, each in evidence.statuses.items() if not each.knows_problems]:
+        words = f"too old to pass on the problems of agents: {listed(sorted(old))}"
+        yield unchecked("listeners", "cluster", words, "Upgrade the voters.")
+    # A heartbeat lists few of many listeners. A status has the totals, for `known_to_voters`.
+    digests = [each.digest for each in evidence.view.voters if each.digest and not each.silent]
+    known = max((each.listeners.with_problem for each in digests), default=0)
+    seen = [each for each in evidence.listeners if worst_problem(each)]
+    if known > len(seen) and not evidence.statuses:
+        yield Finding(
+            "listeners", "warn", "cluster",
+            f"the voters know {plural(known, 'agent')} with a problem",
+            "`trex listeners` shows them.", "listener_problems",
         )  # fmt: skip
 
 
@@ -258,8 +318,12 @@ def _faulty_listeners(view: Heard, listeners: Iterable[ListenerView]) -> Iterato
             faulty[fault].append(each)
     for fault, which in faulty.items():
         which.sort(key=lambda each: (each.report.applied, each.report.name))
-        text = TEXTS[fault]
-        yield from _listeners(which, f"listener_{fault}", text.state, text.words, text.advice)
+        text, code, words = TEXTS[fault], f"listener_{fault}", partial(_reported_words, fault)
+        yield from _listeners(which, code, text.state, words, text.advice, text.level)
+
+
+def _reported_words(fault: Fault, listener: ListenerView) -> str:
+    return fault_words(fault, problems_of(listener.report).get(fault))
 
 
 def _child_state(listener: ListenerView, port: str) -> int:
@@ -317,12 +381,13 @@ def _listeners(
     state: str,
     words: str | Callable[[ListenerView], str],
     advice: str,
+    level: Level = "warn",
 ) -> Iterator[Finding]:
     describe = words if callable(words) else lambda _: words
     if len(which) > NAMED_MAX:
         worst = which[0]
         yield Finding(
-            "listeners", "warn", "listeners",
+            "listeners", level, "listeners",
             f"{fmt.count(len(which))} are {state}; the worst, {worst.report.name}, "
             f"{describe(worst)}",
             advice,
@@ -331,5 +396,5 @@ def _listeners(
         return
     for each in which:
         yield Finding(
-            "listeners", "warn", f"listener {each.report.name}", describe(each), advice, code, state
+            "listeners", level, f"listener {each.report.name}", describe(each), advice, code, state
         )

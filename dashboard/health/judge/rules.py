@@ -61,6 +61,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     this_machine.clocks,
     listeners.troubles,
     listeners.known_to_voters,
+    listeners.unseen_problems,
     listeners.losses,
     listeners.shared_names,
     listeners.plain_text,

@@ -13,6 +13,7 @@ from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Finding, Level, well
+from trex_paxos.dashboard.health.judge.listeners import PROBLEM_CODES
 from trex_paxos.dashboard.health.judge.rules import apply_rules
 from trex_paxos.dashboard.health.judge.verdict import noteworthy, sum_up
 
@@ -92,6 +93,8 @@ def _verdict(judged: Health, found: list[Finding], checks: list[Finding]) -> tup
         if_healthy = "the voters are healthy; a ring is not"
     elif any(each.check == "partitions" for each in faults):
         if_healthy = "the voters are healthy; a group of workers is not"
+    elif any(each.code in PROBLEM_CODES for each in faults):
+        if_healthy = "the voters are healthy; an agent is not"
     seen = sum_up(judged, noteworthy(found), if_healthy)
     level, words = max(_worst(checks), seen.level, key=LEVELS.index), seen.words
     if faults:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from trex_paxos.core.metadata.nodes.view import named
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.core.stream.census import Counted, Doubt
-from trex_paxos.core.stream.listener_faults import faults_of
+from trex_paxos.core.stream.listener_faults import Fault, faults_of, problems_of, worst_problem
 from trex_paxos.core.stream.roster import FORGET_MS_MIN, LISTENERS_MAX, is_behind, mean_interval_ms
+from trex_paxos.core.wire.messages import Problem, Status
 from trex_paxos.dashboard.fmt import age, one_line, plural
 from trex_paxos.dashboard.health.finding import some_of
 from trex_paxos.dashboard.health.gather.listener_survey import Survey, now_ms
+from trex_paxos.dashboard.health.judge.listeners import PROBLEM_ADVICE
 
 DOUBTS: Final = {
     Doubt.NO_LIST: "No voter has listed its listeners.",
@@ -48,11 +50,36 @@ def rows(survey: Survey, slot: int | None, *, as_json: bool) -> list[dict[str, o
             row["ring_age"] = None if ring_ms is None else age(ring_ms)
             row["reported"] = f"{age(report_ms)} ago"
         row["version"] = report.version if as_json else one_line(report.version)
-        row["trouble"] = list(troubles(listener, survey.level))
+        problems = {} if listener.is_silent else problems_of(report)
+        codes = list(troubles(listener, survey.level))
+        if as_json:
+            row["trouble"] = [code for code in codes if code != Fault.IDLE_RING]  # only a note
+            row["problems"] = [
+                {"kind": each.fault, "tables": list(each.tables), "count": each.total}
+                for each in problems.values()
+            ]
+        else:
+            row["trouble"] = [_with_tables(code, problems.values()) for code in codes]
         if slot is not None:
             row["has_slot"] = survey.census.has_slot(listener, slot)
         found.append(row)
     return found
+
+
+def _with_tables(code: str, problems: Iterable[Problem]) -> str:
+    for each in problems:
+        if each.fault == code and each.tables:
+            return f"{code} ({some_of(each.tables, each.total)})"
+    return code
+
+
+def advice(survey: Survey) -> Iterator[str]:
+    """What to do about the problems of agents, or why the list lacks them."""
+    statuses = [each for each in survey.statuses.values() if isinstance(each, Status)]
+    if any(worst_problem(each.report) for each in survey.census.listeners() if not each.is_silent):
+        yield f"An agent has a problem. {PROBLEM_ADVICE}"
+    elif statuses and not any(each.knows_problems for each in statuses):
+        yield "The voters are too old to pass on the problems of agents."
 
 
 def troubles(listener: Counted, level: int) -> Iterator[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 from typing import Any, ClassVar, Final, TypeAlias
 
 import msgspec
@@ -22,7 +23,13 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 from trex_paxos.core.stream.freshness import STALE_MS
-from trex_paxos.core.stream.listener_faults import has_old_ring, unconfirmed_ms
+from trex_paxos.core.stream.listener_faults import (
+    Fault,
+    has_old_ring,
+    problems_of,
+    unconfirmed_ms,
+    worst_problem,
+)
 from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.dashboard.fmt import age, count, plural
 from trex_paxos.dashboard.health.evidence.heard import (
@@ -31,6 +38,7 @@ from trex_paxos.dashboard.health.evidence.heard import (
     lag_slots,
     listener_silent_ms,
 )
+from trex_paxos.dashboard.health.judge.listeners import TEXTS, fault_words
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.list_pane import ListPane
@@ -68,6 +76,11 @@ class Standing(msgspec.Struct, frozen=True, gc=False):
 
 OVERDUE: Final = Standing(3, "~", "~", "overdue", "note", True)
 """A listener that was at the tip, but whose report of the newer slots is late."""
+PROBLEM_WORDS: Final = {
+    Fault.STALE_FILE: "stale file",
+    Fault.CANNOT_JOIN: "cannot join",
+    Fault.RELOAD_REFUSED: "not reloaded",
+}
 LEGEND: Final = (
     ("·", "ok", "at tip"),
     ("◦", "dim", "starting"),
@@ -94,6 +107,8 @@ def standing(listener: ListenerView, now_ms: int, limit_ms: int, tip_slot: int =
         return Standing(2, "◦", "◦", "starting", "dim", stale)
     by_report = _standing_by_lag if report.age_ms is None else _standing_by_age
     reported = by_report(listener, stale=stale)
+    if report.problems and reported.tone != "bad" and (problem := worst_problem(report)):
+        return Standing(4, "!", "!", PROBLEM_WORDS[problem], "warn", stale)
     if stale and reported.tone == "ok" and report.applied < tip_slot:
         return OVERDUE
     return reported
@@ -326,6 +341,7 @@ commit: what it misses, it repairs by itself. This tab shows what each one last 
 | `! 3.2 s old` | no majority of the voters has confirmed its ring for three seconds |
 | `✗ 12 s old` | over ten seconds: look at its network and load |
 | `! behind 3.2 s` | a listener of 0.5.0 or older, which reports no age, has lacked slots so long |
+| `! stale file`, `! cannot join`, `! not reloaded` | run `trex agent status` on that machine |
 | `~ overdue` | its next report is late, and the cluster has newer slots |
 | `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
 | `◦ starting` | in its first seconds, not yet ready |
@@ -354,7 +370,8 @@ give each listener its own name. `here` marks this dashboard, which is a listene
 
 ## The map
 One character for each listener, in order of name, so that each keeps its place:
-`·` at tip, `◦` starting, `~` overdue, `+` behind, `#` over 3 s, `@` over 10 s, `×` silent.
+`·` at tip, `◦` starting, `~` overdue, `+` behind, `#` over 3 s, `@` over 10 s, `×` silent,
+`!` an agent with a problem.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -515,16 +532,19 @@ One character for each listener, in order of name, so that each keeps its place:
     def _counts(self, everyone: Mapping[Key, Standing]) -> str:
         if not everyone:
             return "no listener was heard of yet" + self._voter_totals(0)
-        ranks = Counter(each.rank for each in everyone.values() if each is not OVERDUE)
-        text = f"{plural(len(everyone), 'listener')}: {count(ranks[1])} at tip"
-        text += f", {count(ranks[3] + ranks[4] + ranks[5])} behind"
-        if ranks[4] + ranks[5]:
-            text += f" ({count(ranks[4] + ranks[5])} over {BEHIND_MS // 1000} s)"
-        text += f", {count(ranks[6])} silent"
-        if overdue := len(everyone) - ranks.total():
-            text += f", {count(overdue)} overdue"
-        if ranks[2]:
-            text += f", {count(ranks[2])} starting"
+        marks = Counter(map(attrgetter("mark"), everyone.values()))
+        text = f"{plural(len(everyone), 'listener')}: {count(marks['·'])} at tip"
+        if marks["!"]:
+            text += f", {count(marks['!'])} with a problem (!)"
+        far_behind = marks["#"] + marks["@"]
+        text += f", {count(marks['+'] + far_behind)} behind"
+        if far_behind:
+            text += f" ({count(far_behind)} over {BEHIND_MS // 1000} s)"
+        text += f", {count(marks['×'])} silent"
+        if marks["~"]:
+            text += f", {count(marks['~'])} overdue"
+        if marks["◦"]:
+            text += f", {count(marks['◦'])} starting"
         text += self._voter_totals(len(everyone))
         listeners = self._view.listeners
         worst = max(everyone, key=lambda key: lag_slots(self._view, listeners[key]))
@@ -581,6 +601,9 @@ One character for each listener, in order of name, so that each keeps its place:
                 lines.append((("no name begins so: escape shows all again", "dim"),))
         else:
             lines.append(self._headline(key, listener, how))
+            for fault, problem in problems_of(listener.report).items():
+                wrapped = wrap(fault_words(fault, problem), width, 2)
+                lines += [((text, TEXTS[fault].level),) for text in wrapped]
             words = _numbers(key, listener, lag_slots(self._view, listener))
             if key[0] in self._twice:
                 words += "; ! another process uses this name too"

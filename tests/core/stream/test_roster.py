@@ -134,11 +134,11 @@ def test_details_take_their_own_turns_so_that_the_other_tips_still_cover_every_l
     roster = Roster()
     for number in range(12):
         roster.heard(report(f"listener-{number:02}", number), 0)
-    names = set()
+    names, one_row = set(), digest_bytes("listener-00")
     for _ in range(12):
-        names |= {row.report.name for row in roster.digest(0, 100).rows}
+        names |= {row.report.name for row in roster.digest(0, one_row).rows}
         for _ in range(11):
-            assert len(roster.digest(0, 100, is_detail=True).rows) == 1
+            assert len(roster.digest(0, one_row, is_detail=True).rows) == 1
     assert len(names) == 12
 
 

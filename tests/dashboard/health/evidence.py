@@ -41,6 +41,7 @@ def status(voter, **changes):
         chain=bytes(CHAIN_BYTES), boot=1, incarnation=voter, journal_bytes=32 << 20, segments=2,
         snapshot_slot=0, free_bytes=90 * GIB, fsync_p50_us=200, fsync_p99_us=2_000,
         quorum_age_ms=20, counters={}, peers=peers, version="1.0", uptime_s=500, time_ms=NOW_MS,
+        knows_problems=True,
     )  # fmt: skip
     return msgspec.structs.replace(told, **changes)
 

@@ -30,6 +30,7 @@ from trex_paxos.core.wire.messages import (
     ListenerReport,
     MissingVote,
     Overload,
+    Problem,
     StreamPart,
     StreamRun,
     StreamTip,
@@ -257,6 +258,21 @@ def test_old_role_changes_never_crowd_out_the_listeners():
         stream.publisher.tip(BALLOT, True, digest, lambda most: roster.digest(0, most))
         (tip,) = stream.sent()
         assert tip.digest.listeners.rows and tip.digest.transitions[-3:] == changes[-3:]
+
+
+def test_old_role_changes_give_way_to_a_report_with_problems():
+    stream, roster = Stream(), Roster()
+    report = ListenerReport("n" * 60, MOST, 7, 7, 7, 0, True, 0, 0, 0, 0, 9, "1.0")
+    roster.heard(replace(report, problems=(Problem("stale_file", 400, ("f" * 72,)),) * 3), 0)
+    assert roster.size(1_000) == 1
+    changes = tuple(
+        Transition(at, 9, "leader", BALLOT, 1, 9, "y" * WHY_CHARS_MAX) for at in range(8)
+    )
+    digest = replace(DIGEST, transitions=changes)
+    for room in ((), (roster.problem_row_bytes,)):
+        stream.publisher.tip(BALLOT, True, digest, lambda most: roster.digest(1_000, most), *room)
+        (tip,) = stream.sent()
+        assert len(tip.digest.listeners.rows) == len(room)
 
 
 def test_listeners_get_the_space_that_is_left_and_take_turns():
