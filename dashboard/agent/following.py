@@ -56,20 +56,19 @@ class Problems:
     """Times the work that ``undone`` gives, and keeps the times in ``folder``. Otherwise an agent
     that is reloaded or restarted twice a minute would never have a problem."""
 
-    def __init__(self, undone: Callable[[], Iterator[Undone]], folder: Path | None) -> None:
+    def __init__(self, undone: Callable[[], Iterator[Undone]], folder: Path) -> None:
         self._undone = undone
-        self._file = folder and folder / "problems.json"
+        self._file = folder / "problems.json"
         self._saved: dict[str, int] = {}
-        if self._file:
-            with suppress(OSError, ValueError):
-                self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
+        with suppress(OSError, ValueError):
+            self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
         self._clock = ProblemClock(self._saved)
 
     def look(self, confirmed_ms: int) -> tuple[Problem, ...]:
         """See :meth:`ProblemClock.look`."""
         problems = self._clock.look(self._undone(), confirmed_ms)
         lasting = {key: ms for key, ms in self._clock.lasted_ms.items() if ms}
-        if self._file and lasting != self._saved:
+        if lasting != self._saved:
             self._saved = lasting
             with suppress(OSError):  # the next program then begins the times again
                 self._file.write_bytes(msgspec.json.encode(lasting))
@@ -89,7 +88,7 @@ class Following:
         sock: socket.socket | None,
         unjoined: Callable[[], list[str]],
         is_refused: Callable[[], bool],
-        folder: Path | None = None,
+        folder: Path,
     ) -> None:
         self._settings = settings
         self._find = find

@@ -68,7 +68,8 @@ def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
 
         async def run() -> None:
             members = Members(settings.members, past.members, folder)
-            await Agent(file, settings, find, members, sockets).run(sockets[_address_in(folder)])
+            agent = Agent(file, settings, find, members, sockets, folder)
+            await agent.run(sockets[_address_in(folder)])
 
         anyio.run(run, backend_options=loop_options())
 
@@ -87,6 +88,7 @@ class Agent:
         find: FindCluster,
         members: Members,
         sockets: dict[str, socket.socket],
+        folder: Path,
     ) -> None:
         self._file = file
         self._http = settings.http
@@ -103,6 +105,7 @@ class Agent:
             sockets.get(settings.http),
             members.unjoined,
             lambda: bool(self._refusal),
+            folder,
         )
         self._over = anyio.Event()
         self._hangup = asyncio.Event()

@@ -33,7 +33,7 @@ ARRIVAL_WAIT_S_MAX: Final = 3.0
 RETRY_S_MIN: Final = 1.0
 RETRY_S_MAX: Final = 30.0
 LOOK_S: Final = 5.0
-"""A deleted file is noticed within this time."""
+"""A deleted file or a switched link is noticed within this time."""
 NOT_YET: Final = "it waits for the voters, or for the end of its first commands"
 
 
@@ -186,13 +186,11 @@ class Renderer:
             is_idle = due_s == math.inf
             with anyio.move_on_after(LOOK_S if is_idle else due_s - anyio.current_time()) as wait:
                 await self._woken.wait()
-            if (
-                is_idle
-                and wait.cancelled_caught
-                and not self._is_taken
-                and await self._is_missing()
-            ):
+            if is_idle and wait.cancelled_caught and await self._needs_writing():
                 return
+
+    async def _needs_writing(self) -> bool:
+        return await self._target.has_moved() or (not self._is_taken and await self._is_missing())
 
     async def _is_missing(self) -> bool:
         return not await call_aside(partial(os.path.exists, self._target.path))

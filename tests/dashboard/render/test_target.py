@@ -131,6 +131,9 @@ async def test_a_new_release_gets_its_file_without_a_change(current, monkeypatch
         await holds(current / "f", "red")
         switch(current, "2")
         await holds(current / "f", "red")
+        (current.parent / "1/f").write_text("outdated")
+        switch(current, "1")
+        await holds(current / "f", "red")
 
 
 async def test_no_command_can_report_to_systemd(file, monkeypatch):
