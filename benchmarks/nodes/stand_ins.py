@@ -34,7 +34,7 @@ def _compute_side_by_side() -> None:
     """The nodes of one event loop take turns to compute their ranges, and each turn takes several
     rounds of the loop. Hundreds would reach the voters one by one, which is no storm."""
     at_thread = partial(asyncio.get_running_loop().run_in_executor, ThreadPoolExecutor(1))
-    patch.multiple(work, _COMPUTING=OWN_LOCK, call_aside=at_thread).start()
+    patch.multiple(work, _COMPUTING=OWN_LOCK, call_in_thread=at_thread).start()
 
 
 def _show_views_seldom() -> None:

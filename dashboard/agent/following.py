@@ -25,7 +25,7 @@ from trex_paxos.core.wire.messages import Problem
 from trex_paxos.dashboard.agent.control import Answer
 from trex_paxos.dashboard.agent.parts import FindCluster, Part
 from trex_paxos.dashboard.agent.settings import Settings
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.process import collect_rarely
 
@@ -104,7 +104,7 @@ class Following:
 
     async def run(self) -> None:
         """Run the thread until :meth:`end`."""
-        await call_aside(partial(anyio.run, self._run, backend_options=loop_options()))
+        await call_in_thread(partial(anyio.run, self._run, backend_options=loop_options()))
         self._has_ended.set()
 
     async def end(self) -> None:

@@ -31,7 +31,7 @@ from trex_paxos.dashboard.agent.parts import LOG, FindCluster
 from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
 from trex_paxos.dashboard.agent.trial import try_settings
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
@@ -152,7 +152,7 @@ class Agent:
             case "unlist":
                 return await self._members.unlisted(name)
             case "reload":
-                if await call_aside(partial(self._has_taken_up, request.get("after_file"))):
+                if await call_in_thread(partial(self._has_taken_up, request.get("after_file"))):
                     return {"is_current": True}
                 await self._begin_reload(tries_first=bool(request.get("try_first")))
                 return {}
@@ -194,9 +194,9 @@ class Agent:
         await self._reloading.acquire()
         self._hangup.clear()
         try:
-            await call_aside(self._check_reload)
+            await call_in_thread(self._check_reload)
             if tries_first and (client := self._members.client):
-                new = await call_aside(partial(read_settings, self._file))
+                new = await call_in_thread(partial(read_settings, self._file))
                 await try_settings(client, self._members.up(), new)
         except Exception as error:  # a damaged installation may raise anything
             self._reloading.release()
@@ -224,7 +224,7 @@ class Agent:
         log_event(LOG, logging.INFO, "agent.reload.started", {})
         await self._following.end()
         await self._members.end_checks()
-        lost_lines = await call_aside(flush_log)  # in a thread, so that leases are still renewed
+        lost_lines = await call_in_thread(flush_log)  # so that leases are still renewed
         # A blocked signal waits for the handlers of the next program.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         await self._members.renew()

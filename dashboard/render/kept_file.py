@@ -17,7 +17,7 @@ from trex_paxos.dashboard.render.renderer import LOG, NOT_YET, Renderer, why_unw
 from trex_paxos.dashboard.render.sources import ListenerSource, follow
 from trex_paxos.dashboard.render.target import TargetFile, on_disk
 from trex_paxos.dashboard.render.template import check_names, load_template
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.process import only
 
@@ -79,8 +79,8 @@ class KeptFile:
 
     async def _follow(self, listener: Listener) -> None:
         options = self._options
-        template = await call_aside(partial(load_template, options))
-        await call_aside(partial(_check_options, options))
+        template = await call_in_thread(partial(load_template, options))
+        await call_in_thread(partial(_check_options, options))
         with closing(await on_disk(partial(TargetFile, options))) as target:
             self._renderer = Renderer(template, target, options.pause_s)
             async with anyio.create_task_group() as tasks:

@@ -20,7 +20,7 @@ from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.dashboard.render.options import IdleRingError, RenderError
 from trex_paxos.dashboard.render.target import TargetFile
 from trex_paxos.dashboard.render.template import Facts, FileTemplate
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.render")
@@ -149,7 +149,7 @@ class Renderer:
         known = self._template.left_out
         self._meanwhile, is_ring_idle = {}, False
         try:
-            return await call_aside(partial(self._template.text, facts))
+            return await call_in_thread(partial(self._template.text, facts))
         except IdleRingError:
             is_ring_idle = True
             raise
@@ -193,7 +193,7 @@ class Renderer:
         return await self._target.has_moved() or (not self._is_taken and await self._is_missing())
 
     async def _is_missing(self) -> bool:
-        return not await call_aside(partial(os.path.exists, self._target.path))
+        return not await call_in_thread(partial(os.path.exists, self._target.path))
 
     async def _turn(self) -> bool:
         """True if nothing has failed."""

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 import anyio
 
 from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.durable import move_whole, sync_path, write_whole
 from trex_paxos.runtime.portable import sync_file, try_lock
 from trex_paxos.runtime.shell import kill_session, start_shell
@@ -28,7 +28,7 @@ T = TypeVar("T")
 async def on_disk(work: Callable[[], T]) -> T:
     """Do ``work`` in a thread. A cancellation waits for it, so that no write outlasts the lock."""
     with anyio.CancelScope(shield=True):
-        result = await call_aside(work)
+        result = await call_in_thread(work)
     return result  # noqa: RET504 - for mypy, a cancel scope may skip a return
 
 
@@ -83,7 +83,7 @@ class TargetFile:
 
     async def has_moved(self) -> bool:
         """True if a link in the path was switched since the last write, as by a deployment."""
-        return await call_aside(lambda: os.path.realpath(self.path)) != str(self._file)
+        return await call_in_thread(lambda: os.path.realpath(self.path)) != str(self._file)
 
     async def write(self, text: bytes) -> bool:
         """Replace the file if ``text`` passes the check. False if the text is not new."""

@@ -24,7 +24,7 @@ from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.changes import Reset, SlotChanges
 from trex_paxos.listeners.following.built_rings import BuiltRings
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 
 STEPS_MAX: Final = 3
 """Steps of work on a ring between two turns of the event loop. A small change takes two."""
@@ -108,7 +108,7 @@ class UsedRings:
         assert view.started is not None
         outcome = view.layout.outcome(view.started)
         with suppress(Exception):  # the view's user gets the error. The listener must go on
-            await call_aside(lambda: outcome.ring)
+            await call_in_thread(lambda: outcome.ring)
         self._futures[view.name] = outcome
 
 

@@ -13,7 +13,7 @@ import sys
 import time
 
 from trex_paxos.partitions.client import pool_threads
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 
 DEADLOCK_S = 20
 
@@ -35,7 +35,7 @@ async def work(in_thread):
 
 
 async def main(looks):
-    ways = [call_aside] * 56 + [asyncio.to_thread] * 8
+    ways = [call_in_thread] * 56 + [asyncio.to_thread] * 8
     tasks = [asyncio.create_task(work(way)) for way in ways]
     for look in range(looks):
         if look % 10 == 0:

@@ -13,7 +13,7 @@ import pytest
 import trex_paxos
 from tests.waiting import SOON_S
 from trex_paxos.etcd.store import slices
-from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_aside
+from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor, call_in_thread
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.testing import open_cluster_blocking
@@ -41,7 +41,7 @@ async def in_a_later_turn(function):
 
 
 WAYS = (
-    call_aside,
+    call_in_thread,
     call_in_pool,
     in_daemon_executor,
     in_workers,

@@ -67,7 +67,7 @@ from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters
 from trex_paxos.node.health.ring_probe import probe_rings
 from trex_paxos.partitions.health.group_probe import probe_groups
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.own_network import loopback_trouble, stream_address
@@ -382,7 +382,7 @@ async def _apart(work: Callable[[], _T], otherwise: _T) -> _T:
     """Run ``work`` in a daemon thread; return ``otherwise`` if it fails or exceeds PROBE_S. A call
     that hangs in the kernel cannot be interrupted, and must not keep the process alive."""
     with anyio.move_on_after(PROBE_S), suppress(Exception):
-        return await call_aside(work)
+        return await call_in_thread(work)
     return otherwise
 
 

@@ -22,7 +22,7 @@ from trex_paxos.node.node import Node, open_node
 from trex_paxos.node.peers import Peer, PeerRequest, finish, not_async, plain, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
 from trex_paxos.node.requests import CALL_S, Request, read_request, with_threads, write_request
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import Closable, LoopThread
 from trex_paxos.runtime.cluster_file import ClusterSource
@@ -154,7 +154,7 @@ def _in_thread(name: str, function: Callable[..., object]) -> Callable[..., Awai
     if iscoroutinefunction(function):
         raise TypeError(not_async(name))
     checked = plain(name, function)
-    return lambda *arguments: call_aside(partial(checked, *arguments))
+    return lambda *arguments: call_in_thread(partial(checked, *arguments))
 
 
 def open_node_blocking(

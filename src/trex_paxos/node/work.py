@@ -30,7 +30,7 @@ from trex_paxos.node.core.part import Part
 from trex_paxos.node.lease import NodeLease, log
 from trex_paxos.node.peers import Peer, answer_of, peer_of, text_of
 from trex_paxos.node.position import BARRIER_S, NodePosition
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.failure_note import error_text
@@ -126,7 +126,7 @@ class NodeWork:
             decide = partial(part.next, me, view, now_ms())
             has_work = view.runner == me.name if part is machine.runner else bool(me.complaints)
             # The moves of a large plan take seconds, in which the lease must still be renewed.
-            return await call_aside(decide) if has_work else actions.Wait()
+            return await call_in_thread(decide) if has_work else actions.Wait()
         view = await self._prepared_view()
         with position.lock:
             action = part.next(me, view, now_ms())
@@ -147,7 +147,7 @@ class NodeWork:
             async with lock:
                 view = position.view
                 if (wanted := machine.preparation(view)) != self._prepared:
-                    if await call_aside(partial(machine.prepare, view)):
+                    if await call_in_thread(partial(machine.prepare, view)):
                         report_soon(position.listener)
                     self._prepared = wanted
         return position.view

@@ -35,7 +35,7 @@ import anyio
 
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.credentials import ExpiredError, NotIssuedError, NotYetValidError
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.files import drop_output
 from trex_paxos.runtime.log_priority import printed_as_error
@@ -160,7 +160,7 @@ async def look_up(cluster: ClusterConfig, host: str = "") -> None:
     if host:
         await resolved(host)
     if cluster.stream.mode == "multicast":
-        await call_aside(lambda: stream_address(cluster))
+        await call_in_thread(lambda: stream_address(cluster))
 
 
 async def _serve(

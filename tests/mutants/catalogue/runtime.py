@@ -235,7 +235,7 @@ MUTANTS = (
         DAEMONS,
         "call_for_future(call)",
         "call()",
-        STOPPED + "[call_aside-subclass]",
+        STOPPED + "[call_in_thread-subclass]",
     ),
     one(
         "stop-iteration-executor",

@@ -16,7 +16,7 @@ from trex_paxos.partitions.client.groups import (
 from trex_paxos.partitions.client.partition import BlockingPartition
 from trex_paxos.partitions.client.runs import Job, Runs
 from trex_paxos.partitions.client.worker import Worker, worker
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.voters.client.base import BaseClient, keeper_of
 from trex_paxos.voters.client.locks import TTL_MS
@@ -60,7 +60,7 @@ class BlockingPartitions:
         check_callable(work)
 
         async def in_thread(partition: BlockingPartition) -> None:
-            await call_aside(lambda: work(partition), awaits_start=False)
+            await call_in_thread(lambda: work(partition), awaits_start=False)
 
         job = Job(in_thread, stop_s, progress_s, restart, in_threads=True)
         thread = self._thread()

@@ -16,7 +16,7 @@ from trex_paxos.core.metadata.partitions.layout import Keys
 from trex_paxos.core.request_errors import Fenced
 from trex_paxos.partitions.client.waiting import despite_cancellation
 from trex_paxos.partitions.core import steps
-from trex_paxos.runtime.aio.daemon_threads import call_aside
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.voters.client.leases import HeldLease
 
 E = TypeVar("E", asyncio.Event, threading.Event)
@@ -98,7 +98,7 @@ class Partition(BasePartition[asyncio.Event]):
             self.ensure()
         await anyio.lowlevel.checkpoint_if_cancelled()
         context = copy_context()
-        call = call_aside(lambda: context.run(function, *args, **kwargs), awaits_start=False)
+        call = call_in_thread(lambda: context.run(function, *args, **kwargs), awaits_start=False)
         thread = asyncio.create_task(call)
         self._grant.threads.add(thread)
         thread.add_done_callback(self._grant.threads.discard)

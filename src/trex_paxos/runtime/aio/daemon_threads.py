@@ -21,7 +21,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def call_aside(call: Callable[[], T], *, awaits_start: bool = True) -> T:
+async def call_in_thread(call: Callable[[], T], *, awaits_start: bool = True) -> T:
     """Run ``call`` in a new daemon thread, and return the result or raise the exception. If the
     caller is cancelled, the thread is abandoned. Raises ``RuntimeError`` if the program is exiting.
 
