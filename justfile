@@ -60,8 +60,8 @@ times *args:
 test-lowest *args:
     .venv/bin/python -m tests.lowest {{args}}
 
-# the tests of services on the image's Python and on the newest one; or the tests named
-test-other-pythons *args="tests/service":
+# the tests of a service's class on the image's Python and on the newest one; or the tests named
+test-other-pythons *args="tests/service/test_*.py tests/service/comparing tests/service/objects tests/service/replays tests/service/watching":
     .venv/bin/python -m tests.pythons -n 2 --dist worksteal {{args}}
 
 # what must hold before anything lands (the tests apart)

@@ -66,10 +66,18 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)  # a child inherits no handler
 
 
+def is_in_e2e_folder(item: pytest.Item) -> bool:
+    """All tests in such a folder start real processes."""
+    return "/e2e/" in item.nodeid.partition("::")[0]
+
+
 @pytest.hookimpl(tryfirst=True)  # before -m selects by markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tiers that were not asked for, and spread the files of tests/e2e evenly among
-    the others. They wait more than they compute, so no worker should have them all at the end."""
+    """Leave out the tiers that were not asked for, and spread the files of each folder ``e2e``
+    evenly among the others. They wait more than they compute, so no worker should have them all at
+    the end."""
+    for item in filter(is_in_e2e_folder, items):
+        item.add_marker("e2e")
     mark_tiers(items)
     unwanted = set() if config.getoption("--long") else {"long"}
     if config.getoption("--quick") and config.args_source is not pytest.Config.ArgsSource.ARGS:
@@ -87,7 +95,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     places: dict[Path, float] = {}
     for waits in (True, False):
-        some = [item for item in items if ("e2e" in item.path.parts) == waits]
+        some = [item for item in items if is_in_e2e_folder(item) == waits]
         for number, item in enumerate(some):
             places.setdefault(item.path, number / len(some))
     items.sort(key=lambda item: places[item.path])

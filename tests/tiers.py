@@ -56,40 +56,19 @@ ALWAYS_IN_GATE = (
 """The beginnings of the names of tests that the gate runs however long they take. The gate also
 runs the test of each feature, and each test of the backbone that a mutant names."""
 ADD_ONS = (
-    # Stores
     "tests/node/",
-    "tests/dashboard/tui/test_members_nodes.py",
     "tests/e2e/ring_store/",
-    "tests/voters/client/test_holds.py",
-    "tests/writes/test_may_stop.py",
-    "tests/writes/test_nodes.py",
-    "tests/writes/test_stamped_nodes.py",
-    # Workers
     "tests/partitions/",
-    "tests/dashboard/cli/test_partitions.py",
-    "tests/listeners/http/test_partitions.py",
-    # Services
     "tests/service/",
-    "tests/dashboard/cli/test_call.py",
-    "tests/dashboard/cli/test_groups.py",
-    "tests/dashboard/cli/test_rehearse.py",
-    "tests/dashboard/cli/test_shards.py",
-    "tests/dashboard/tui/test_service_tab.py",
-    "tests/listeners/service/",
-    "tests/testing/test_determinism.py",
-    "tests/testing/test_ported_classes.py",
-    "tests/testing/test_services.py",
-    "tests/testing/test_sharded.py",
-    "tests/voters/client/test_proxies.py",
-    "tests/voters/server/test_service_",
-    "tests/voters/shards/",
-    "tests/writes/test_calls.py",
-    # etcd's API
     "tests/etcd/",
-    "tests/dashboard/importers/test_etcd_roles.py",
 )
 """The same for the tests of the add-ons. Their code is frozen, so a change seldom breaks it: the
 gate has only their quick tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
+AS_BACKBONE = (
+    "tests/node/test_ring_vitals.py",
+    "tests/service/voter/test_long_calls.py",
+)
+"""Files of add-ons whose tests get their tiers as those of the backbone do."""
 
 
 def function_of(node_id: str) -> str:
@@ -122,7 +101,7 @@ def tier_of(function: str, seconds: float) -> str:
         return "quick"
     if function.startswith(ALWAYS_IN_GATE):
         return "slow"
-    if function.startswith(ADD_ONS):
+    if function.startswith(ADD_ONS) and not function.startswith(AS_BACKBONE):
         return "full"
     return "slow" if seconds <= SLOW_S_MAX or function in functions_of_mutants() else "full"
 

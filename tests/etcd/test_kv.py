@@ -11,8 +11,8 @@ import pytest
 
 from tests.etcd.here import PATIENT_S, Here, endpoint_of, open_here
 from tests.etcd.lagging import late_outcome, paused, refusal
+from tests.service.testing.test_services import Dice
 from tests.testing.test_cluster import Tally
-from tests.testing.test_services import Dice
 from trex_paxos.core import request_errors as errors
 from trex_paxos.core.access import Grant
 from trex_paxos.core.metadata import commands

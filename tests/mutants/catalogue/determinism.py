@@ -5,7 +5,7 @@ from tests.mutants.tree import one
 CHECK = "src/trex_paxos/service/testing/determinism.py"
 REPLAY = "src/trex_paxos/service/testing/replay.py"
 SURROUNDINGS = "src/trex_paxos/service/testing/surroundings.py"
-TESTS = "testing/test_determinism.py"
+TESTS = "service/testing/test_determinism.py"
 LUCK = f"{TESTS}::test_what_two_processes_may_have_alike_by_luck_is_found"
 
 MUTANTS = (

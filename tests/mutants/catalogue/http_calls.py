@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 CALLS = "src/trex_paxos/service/listener/http_calls.py"
 RIGHTS = "listeners/writes/rights.py"
-OF_CALLS = "writes/test_calls.py::test_"
+OF_CALLS = "service/http/test_calls.py::test_"
 
 MUTANTS = (
     one(

@@ -60,7 +60,7 @@ _WITH_STAMPS = (
 )  # fmt: skip
 
 MUTANTS = tuple(
-    one(f"http-node-{name}", rule, file, old, new, f"writes/{tests}.py::test_{test}")
+    one(f"http-node-{name}", rule, file, old, new, f"node/http/{tests}.py::test_{test}")
     for tests, edits in (("test_nodes", _WITHOUT_STAMPS), ("test_stamped_nodes", _WITH_STAMPS))
     for name, rule, file, old, new, test in edits
 )

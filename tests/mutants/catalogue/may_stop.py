@@ -4,7 +4,7 @@ from tests.mutants.tree import one
 
 SHOWING = "src/trex_paxos/node/core/showing.py"
 OF_THE_PART = "core/node/test_showing.py::test_"
-OVER_HTTP = "writes/test_may_stop.py::test_an_open_request_for_work_is_no_sign_of_work"
+OVER_HTTP = "node/http/test_may_stop.py::test_an_open_request_for_work_is_no_sign_of_work"
 
 MUTANTS = (
     one(

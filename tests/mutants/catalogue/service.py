@@ -38,7 +38,7 @@ _ROWS = (
         "machine.py",
         "if crc32(name.encode()) in hashes:",
         "if False:",
-        "voters/server/test_service_levels.py::test_a_leader_refuses_a_call_that_would_stop_an_older_voter",
+        "service/voter/test_service_levels.py::test_a_leader_refuses_a_call_that_would_stop_an_older_voter",
     ),
     (
         "time-goes-back",

@@ -20,7 +20,7 @@ MUTANTS = (
         "src/trex_paxos/service/voter/long_calls.py",
         "client not in self._commands and not is_long",
         "not is_long",
-        "voters/server/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",
+        "service/voter/test_long_calls.py::test_the_loop_answers_while_a_call_is_read",
     ),
     one(
         "constraints-in-the-log",

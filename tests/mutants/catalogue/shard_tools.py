@@ -3,8 +3,8 @@
 from tests.mutants.tree import one
 
 COMMANDS = "src/trex_paxos/service/cli/shards.py"
-FAULTS = "dashboard/cli/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
-GROUPS = "dashboard/cli/test_groups.py::test_"
+FAULTS = "service/tools/test_shards.py::test_faults_are_noticed_and_repaired_only_with_consent"
+GROUPS = "service/tools/test_groups.py::test_"
 
 MUTANTS = (
     one(
@@ -45,6 +45,6 @@ MUTANTS = (
         "src/trex_paxos/service/listener/read_replica.py",
         "found := machine.instance_of(bucket), Moved",
         "found := machine.instance.instances.get(bucket) or machine.instance_of(bucket), Moved",
-        "testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",
+        "service/testing/test_sharded.py::test_a_replica_answers_only_while_its_group_serves_the_bucket",
     ),
 )

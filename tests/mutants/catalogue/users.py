@@ -31,7 +31,7 @@ BOTH = UNIT + "a_certificate_and_a_password_can_both_be_demanded"
 UNSET = UNIT + "nobody_is_a_user_whose_password_is_not_set_yet"
 WAYS = "e2e/security/test_cert_auth.py::test_every_way_in_needs_both"
 ROLES = "src/trex_paxos/etcd/importer/roles.py"
-NO_WIDER = "dashboard/importers/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
+NO_WIDER = "etcd/tools/test_etcd_roles.py::test_no_right_is_wider_and_each_loss_is_named"
 
 # fmt: off
 MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (

@@ -7,7 +7,7 @@ JOB = "dashboard/cli/wrapper/job.py"
 KEEPER = "dashboard/cli/wrapper/keeper.py"
 TREES = "src/trex_paxos/partitions/cli/trees.py"
 TESTS = "dashboard/cli/test_locks.py"
-PARTITIONS = "dashboard/cli/test_partitions.py"
+PARTITIONS = "partitions/tools/test_partitions.py"
 
 MUTANTS = (
     one(
@@ -64,6 +64,6 @@ MUTANTS = (
         TREES,
         "if not lease.held:",
         "if False:",
-        "dashboard/cli/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
+        "partitions/tools/test_partition_views.py::test_sigkill_comes_before_a_lost_lease_ends",
     ),
 )

@@ -67,7 +67,7 @@ MUTANTS = (
         "src/trex_paxos/node/http/without_voters.py",
         "view.slot < ticket.peer_stamp",
         "False",
-        "writes/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",
+        "node/http/test_stamped_nodes.py::test_a_node_whose_listener_is_cut_off_learns_so_from_a_peer",
     ),
     one(
         "views-read-waits-for-silent-owner",

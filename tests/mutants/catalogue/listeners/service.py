@@ -6,10 +6,10 @@ REPLICA = "listeners/replica.py"
 READ = "src/trex_paxos/service/listener/read_replica.py"
 BLOCKING = "src/trex_paxos/service/listener/blocking_replica.py"
 MACHINES = "listeners/machines.py"
-IN_A_LOOP = "listeners/service/test_read_replica.py::"
-IN_THREADS = "listeners/service/test_blocking_replica.py::"
-NO_CLASS = "listeners/service/test_without_class.py::"
-DIFFERENCES = "listeners/service/test_differences.py::"
+IN_A_LOOP = "service/listener/test_read_replica.py::"
+IN_THREADS = "service/listener/test_blocking_replica.py::"
+NO_CLASS = "service/listener/test_without_class.py::"
+DIFFERENCES = "service/listener/test_differences.py::"
 
 MUTANTS = (
     one(
@@ -148,7 +148,7 @@ MUTANTS = (
         "src/trex_paxos/service/listener/read_replica.py",
         "max(self._machine.request_slot, self._aimed_slot)",
         "self._machine.request_slot",
-        "listeners/service/test_wait_changed.py::test_a_snapshot_is_a_change",
+        "service/listener/test_wait_changed.py::test_a_snapshot_is_a_change",
         "DeadlineError",
     ),
     one(

@@ -5,8 +5,8 @@ from tests.mutants.tree import one
 MOVER = "src/trex_paxos/service/shards/mover.py"
 ROUTER = "src/trex_paxos/service/shards/router.py"
 
-TEST_MOVER = "voters/shards/test_mover.py::"
-TEST_ROUTER = "voters/shards/test_router.py::"
+TEST_MOVER = "service/shards/test_mover.py::"
+TEST_ROUTER = "service/shards/test_router.py::"
 HIGHEST = TEST_ROUTER + "test_the_highest_epoch_wins_also_if_its_group_answers_last"
 
 MUTANTS = (
