@@ -87,7 +87,7 @@ async def test_a_name_is_looked_up_again(site, monkeypatch):
 
 
 async def test_a_link_to_a_machine_that_has_vanished_ends(site, monkeypatch):
-    monkeypatch.setattr(connection, "GONE_S", 0.5)
+    monkeypatch.setattr(connection, "DEAD_PEER_S", 0.5)
     addresses = {1: "127.0.0.1:7001", 2: "10.0.0.2:7002"}
     with own_network():
         ip("address add 10.0.0.2/32 dev lo")
@@ -104,7 +104,7 @@ async def test_a_link_to_a_machine_that_has_vanished_ends(site, monkeypatch):
 async def test_a_voter_that_returns_replaces_its_dead_link_at_once(
     site, monkeypatch, stays, has_dialled
 ):
-    monkeypatch.setattr(connection, "GONE_S", 10 * SOON_S)
+    monkeypatch.setattr(connection, "DEAD_PEER_S", 10 * SOON_S)
     leaves = 3 - stays
     relay = await site.relay(leaves if has_dialled else stays)
     staying = await site.network(stays)
@@ -127,7 +127,7 @@ async def test_a_voter_that_returns_replaces_its_dead_link_at_once(
 
 
 async def test_a_reader_that_stalls_takes_bounded_memory_and_delays_no_other(site, monkeypatch):
-    monkeypatch.setattr(connection, "GONE_S", 10 * SOON_S)
+    monkeypatch.setattr(connection, "DEAD_PEER_S", 10 * SOON_S)
     relay = await site.relay(2)
     one, two, three = [await site.network(voter) for voter in VOTERS]
     await passes(one, two)

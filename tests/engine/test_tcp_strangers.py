@@ -94,7 +94,7 @@ async def test_a_silent_connection_is_closed_and_a_proved_one_is_not(site, monke
 
 async def test_the_oldest_unproved_connection_gives_way_and_never_a_voter(site, monkeypatch):
     monkeypatch.setattr(connection, "GREETING_S", SOON_S)
-    monkeypatch.setattr(tcp, "UNPROVED_MAX", 3)
+    monkeypatch.setattr(tcp, "UNAUTHENTICATED_MAX", 3)
     one, two, three = [await site.network(voter) for voter in VOTERS]
     await passes(one, two)
     link, readers = two._links[1], []
@@ -149,7 +149,7 @@ async def test_a_thousand_connections_without_the_key_cost_no_commit(site):
             await asyncio.sleep(0.1)
         calls.cancel_scope.cancel()
     assert all(link.is_ready for link in links)
-    assert 0 < most <= tcp.UNPROVED_MAX + 8  # some are being accepted or closed
+    assert 0 < most <= tcp.UNAUTHENTICATED_MAX + 8  # some are being accepted or closed
 
 
 @pytest.mark.usefixtures("many_files")
@@ -187,7 +187,7 @@ async def test_a_connection_ends_at_a_record_that_its_voter_has_not_sent(site, f
     }[fault]
     relay.change = lambda _: record
     await one.send(2, b"replaced")
-    await until_async(lambda: link.why_closed)
+    await until_async(lambda: link.close_reason)
     relay.change = bytes
     assert await passes_in_the_end(one, two) == []
 

@@ -1,8 +1,8 @@
-"""Changes of the voters, and hand-overs, that were asked for at this engine (P6).
+"""Changes of the voters, and hand-overs, that this engine's caller has requested (P6).
 
 The caller names voters by id. The engine probes them, and so learns which storage runs under each
 id now, and whether the new voters could serve. Only then does it ask the leader. A repeated or late
-request does no harm, because a change names the change before it (E2).
+request does no harm, because each change names its predecessor (E2).
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ import msgspec
 
 from trex_paxos.core.engine.messages import AskChange, AskHandOver, Outbox, Probe, Probed
 from trex_paxos.core.engine.requests import Requests
-from trex_paxos.core.engine.status import named
+from trex_paxos.core.engine.status import name_voters
 from trex_paxos.core.eras import why_no_effect
 from trex_paxos.core.paxos.state import State
 from trex_paxos.core.request_errors import OutcomeUnknown, Rejected
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, EraChange, Eras, Seat
 
-FRESH_TICKS: Final = 50
-"""The reply to a probe counts for this long after the probe was sent."""
+PROBE_VALID_TICKS: Final = 50
+"""The reply to a probe is valid for this long after the probe was sent."""
 HAND_OVER_TICKS: Final = 150
-"""A hand-over is tried for this long, because commits pause during each try."""
+"""A hand-over is retried for only this long, because commits pause during each attempt."""
 
 
-class _Heard(msgspec.Struct, frozen=True):
+class _ProbeReply(msgspec.Struct, frozen=True):
     """A voter's newest reply to a probe, from the storage ``incarnation``."""
 
     incarnation: int
@@ -44,9 +44,9 @@ class VoterChange:
         self._add = add
         self._remove = remove
         self._since_tick = state.tick
-        self._goal = max(1, state.fixed)
+        self._goal_slot = max(1, state.fixed)
         """A voter counts as up to date if it has this slot."""
-        self._heard: dict[int, _Heard] = {}
+        self._replies: dict[int, _ProbeReply] = {}
         self._change: EraChange | None = None
 
     @property
@@ -54,29 +54,29 @@ class VoterChange:
         """True if the request may take effect."""
         return self._change is not None
 
-    def hear(self, voter: int, incarnation: int, reply: Probed) -> None:
+    def on_probed(self, voter: int, incarnation: int, reply: Probed) -> None:
         """Take the reply to a probe, unless it is older than this request or the last reply."""
-        known = self._heard.get(voter)
+        known = self._replies.get(voter)
         if reply.tick <= (known.reply.tick if known else self._since_tick):
             return
         if known is None:
-            self._goal = max(self._goal, reply.fixed)
-        self._heard[voter] = _Heard(incarnation, reply)
+            self._goal_slot = max(self._goal_slot, reply.fixed)
+        self._replies[voter] = _ProbeReply(incarnation, reply)
 
-    def go_on(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
-        """Take the next step, which may be the answer."""
+    def advance(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
+        """Take the next step, and answer the request if it is finished."""
         eras = state.eras
         if eras is None:
             return
         for voter in sorted({*eras.now.voters, *self._add}):
             outbox.send(voter, Probe(state.tick))
         fresh = {
-            voter: heard
-            for voter, heard in self._heard.items()
-            if state.tick - heard.reply.tick <= FRESH_TICKS
+            voter: probed
+            for voter, probed in self._replies.items()
+            if state.tick - probed.reply.tick <= PROBE_VALID_TICKS
         }
         # A voter that is not added yet gets no heartbeats.
-        leader = max([leader, *(heard.reply.leader for heard in fresh.values())])
+        leader = max([leader, *(probed.reply.leader for probed in fresh.values())])
         if self._change is None and leader != NO_BALLOT:
             self._change = self._prepared(state, eras, fresh, requests)
         if self._change is None:
@@ -86,43 +86,43 @@ class VoterChange:
             if leader != NO_BALLOT:
                 outbox.send(leader.voter, AskChange(leader, self._change))
         elif newest.seats != self._change.seats:
-            why = f"Another request has changed the voters meanwhile, to {newest.voters}"
-            requests.answer(self._request, error=OutcomeUnknown(why, None))
+            reason = f"Another request has changed the voters meanwhile, to {newest.voters}"
+            requests.answer(self._request, error=OutcomeUnknown(reason, None))
         elif state.fixed >= newest.first:  # the old voters are no longer needed
             requests.answer(self._request)
 
     def _prepared(
-        self, state: State, eras: Eras, fresh: dict[int, _Heard], requests: Requests
+        self, state: State, eras: Eras, fresh: dict[int, _ProbeReply], requests: Requests
     ) -> EraChange | None:
         """The change, if it can be made now."""
-        if eras.coming is not None or state.fixed < self._goal:
+        if eras.coming is not None or state.fixed < self._goal_slot:
             self.waits_for = "Another change of the voters is under way, or this voter is behind"
             return None
         disks = {seat.id: seat.incarnation for seat in eras.now.seats}
         for voter in self._remove:
-            disks.pop(voter, None)  # it may be gone: a caller repeats after OutcomeUnknown
+            disks.pop(voter, None)  # perhaps gone: a caller retries after OutcomeUnknown
         for voter in self._add:
             disks[voter] = fresh[voter].incarnation if voter in fresh else 0
         change = EraChange(eras.now.slot, tuple(Seat(*disk) for disk in sorted(disks.items())))
-        if why := why_no_effect(eras, change):
-            requests.answer(self._request, error=Rejected("invalid", why))
+        if reason := why_no_effect(eras, change):
+            requests.answer(self._request, error=Rejected("invalid", reason))
             return None
-        able = {
+        ready = {
             voter
-            for voter, heard in fresh.items()
-            if heard.incarnation == disks.get(voter) and heard.reply.fixed >= self._goal
+            for voter, probed in fresh.items()
+            if probed.incarnation == disks.get(voter) and probed.reply.fixed >= self._goal_slot
         }
-        if able.issuperset(self._add) and 2 * len(able) > len(disks):
+        if ready.issuperset(self._add) and 2 * len(ready) > len(disks):
             return change
         self.waits_for = (
             "Each added voter, and a majority of the new voters, must run and have the log. "
-            f"Start or wait for {named(disks.keys() - able)}"
+            f"Start or wait for {name_voters(disks.keys() - ready)}"
         )
         return None
 
 
 class LeaderChange:
-    """One request that voter ``to`` shall lead, or with 0, another voter than ``me``."""
+    """One request to make voter ``to`` the leader. With 0, any voter but ``me`` will do."""
 
     def __init__(self, request: int, me: int, to: int) -> None:
         self.waits_for = ""
@@ -132,18 +132,20 @@ class LeaderChange:
         self._to = to
         self._until_tick = 0
 
-    def go_on(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
-        """Take the next step, which may be the answer."""
+    def advance(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
+        """Take the next step, and answer the request if it is finished."""
         voters = set(state.eras.now.voters) if state.eras else set()
         wanted = voters & {self._to} if self._to else voters - {self._me}
         if leader.voter in wanted:
             requests.answer(self._request)
         elif voters and not wanted and not self.was_sent:
-            why = f"There is no such voter to hand over to. The cluster has {named(voters)}"
-            requests.answer(self._request, error=Rejected("invalid", why))
+            reason = (
+                f"There is no such voter to hand over to. The cluster has {name_voters(voters)}"
+            )
+            requests.answer(self._request, error=Rejected("invalid", reason))
         elif self.was_sent and state.tick >= self._until_tick:
-            why = "No successor has taken over yet. It must run, and have the log"
-            requests.answer(self._request, error=OutcomeUnknown(why, None))
+            reason = "No successor has taken over yet. It must run, and have the log"
+            requests.answer(self._request, error=OutcomeUnknown(reason, None))
         elif leader != NO_BALLOT:
             self.was_sent = True
             self._until_tick = self._until_tick or state.tick + HAND_OVER_TICKS

@@ -4,8 +4,8 @@ The algorithm chooses whom to ask, and assumes a reliable connection. This modul
 and reports a silent voter early. A reply is used if it brings progress, however late it is. Other
 replies cause no request, so repeats do not multiply.
 
-Each request costs a large reply. So a voter is asked again only once it has answered a later probe,
-whose reply would have waited behind the large one (S2).
+Each request costs a large reply. So a voter is asked again only once it has answered a later probe.
+That answer would queue behind the large reply, so it shows that the reply was lost (S2).
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from trex_paxos.core.engine.messages import (
 from trex_paxos.core.pacing import Backoff
 from trex_paxos.core.paxos.state import CatchupFailed, Learn, State
 
-PATIENCE_TICKS: Final = 2 * RETRY_TICKS
+TIMEOUT_TICKS: Final = 2 * RETRY_TICKS
 """The next voter is asked if a reply is overdue for this long."""
-DOWNLOAD_PATIENCE_TICKS: Final = 5 * RETRY_TICKS
-"""The same during a download, which would have to begin again at another voter. It doubles with
-each download that is given up, so that a voter's pauses cannot prevent all of them."""
+DOWNLOAD_TIMEOUT_TICKS: Final = 5 * RETRY_TICKS
+"""The timeout during a download is longer, because another voter would have to start it over. It
+doubles with each abandoned download, so that a voter's pauses cannot abort all of them."""
 WAIT_TICKS_MAX: Final = 400
 
 
@@ -45,7 +45,7 @@ class _Request(msgspec.Struct):
 
 
 class _Download(msgspec.Struct):
-    """The parts so far of the snapshot that ``voter`` has at ``slot``."""
+    """The parts received so far of ``voter``'s snapshot at ``slot``."""
 
     voter: int
     slot: int
@@ -80,9 +80,9 @@ class CatchingUp:
             self._ask(state, voter)
 
     def ask_unknown(self, state: State, voter: int) -> None:
-        """Ask a voter that the algorithm does not know, unless it was asked just now."""
+        """Ask a voter that the algorithm does not know, unless it was asked recently."""
         if self._running() is None and state.tick >= self._unknown_ticks.get(voter, 0):
-            self._unknown_ticks[voter] = state.tick + RETRY_TICKS + PATIENCE_TICKS
+            self._unknown_ticks[voter] = state.tick + RETRY_TICKS + TIMEOUT_TICKS
             self._ask(state, voter)
 
     def tick(self, state: State) -> CatchupFailed | None:
@@ -91,25 +91,25 @@ class CatchingUp:
             self._download = None
         overdue = state.tick - self._since_tick - self._backoff.wait(0)
         if download := self._running():
-            if overdue < min(DOWNLOAD_PATIENCE_TICKS << self._downloads_given_up, WAIT_TICKS_MAX):
+            if overdue < min(DOWNLOAD_TIMEOUT_TICKS << self._downloads_given_up, WAIT_TICKS_MAX):
                 self._repeat(state, download.voter)
                 return None
             download.is_overdue = True
         if state.chase is None or not state.chase.asked:
             return None
-        if overdue >= PATIENCE_TICKS:
+        if overdue >= TIMEOUT_TICKS:
             return CatchupFailed(state.chase.asked)
         self._repeat(state, state.chase.asked)
         return None
 
     def on_probed(self, sender: int, reply: Probed) -> None:
-        """Take the reply to a probe. If it has overtaken a request's reply, that one was lost."""
+        """Take the reply to a probe. If an earlier request is unanswered, its reply was lost."""
         request = self._requests.get(sender)
         if request is not None and reply.tick > request.tick:
             request.is_lost = True
 
     def on_entries(self, state: State, sender: int, entries: Entries) -> Learn | None:
-        """The event for a reply with the next slot, or that says that the sender lacks it (R8)."""
+        """The event for a reply that has the next slot, or shows that the sender lacks it (R8)."""
         request = self._requests.pop(sender, None)
         if not entries.first <= self._next(state) < entries.first + max(1, len(entries.values)):
             return None

@@ -1,13 +1,13 @@
 """The commands that were submitted at this engine (P5).
 
-Each start of an engine has one session (``core.sessions``). The engine forwards its commands to the
+Each instance has one session (``core.sessions``). The engine forwards its commands to the
 leader until it sees them in the log. No reply carries a result: the local machine computes it.
 
-A command gets its sequence number when it is first sent. Until then it surely has not run.
+A command gets its sequence number when it is first sent. Until then it cannot have run.
 
 A storage that has gone back in time repeats a boot number, and so finds the session of an earlier
-start. So the first command waits until all slots from before this start are applied, and a command
-in the session that this start has not sent halts the voter (P9).
+instance. So the first command waits until all slots from before the start are applied. If the
+session then has a command that this instance has not sent, the voter halts (P9).
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from trex_paxos.core.engine.messages import (
     PROBE_TICKS,
     AskRead,
     Forward,
-    Life,
+    InstanceId,
     OpenSession,
     Outbox,
     Probe,
     Probed,
 )
 from trex_paxos.core.engine.requests import Requests
-from trex_paxos.core.engine.standings import WENT_BACK
+from trex_paxos.core.engine.storage_checks import WENT_BACK
 from trex_paxos.core.machine import message_of
 from trex_paxos.core.pacing import SMALL_BYTES
 from trex_paxos.core.paxos.state import State
@@ -66,13 +66,13 @@ class _Sent(msgspec.Struct, gc=False):
 
 
 class Commands:
-    """Numbers, forwards, repeats and answers the commands of the start ``me``."""
+    """Numbers, forwards, repeats and answers the commands of the instance ``me``."""
 
-    def __init__(self, me: Life, requests: Requests, outbox: Outbox) -> None:
+    def __init__(self, me: InstanceId, requests: Requests, outbox: Outbox) -> None:
         self.session = 0
-        """The id of this start's session; 0 while none is open."""
+        """The id of this instance's session; 0 while none is open."""
         self.start_slot: int | None = None
-        """The slot of this start's first linearizable read, once the leader has named it."""
+        """The slot of this instance's first linearizable read, once the leader has named it."""
         self._is_current = False
         """True once that slot is applied."""
         self._me = me
@@ -84,7 +84,7 @@ class Commands:
         self._sent_bytes = 0
         self._next = 1
         self._ballot = NO_BALLOT
-        """The leader that was sent the numbers below ``_cursor``."""
+        """The leader to which the commands below ``_cursor`` were sent."""
         self._cursor = 1
         self._must_open = False
         self._tick = 0
@@ -107,7 +107,7 @@ class Commands:
         return False
 
     def tick(self, state: State) -> None:
-        """Make :meth:`send` repeat everything, if that seems to be lost."""
+        """Make :meth:`send` resend all unanswered commands, if they seem to be lost."""
         self._tick = tick = state.tick
         if self._ballot == NO_BALLOT or (self.session and self._is_current and not self._sent):
             return
@@ -211,11 +211,11 @@ class Commands:
         elif outcome.status == OutcomeStatus.FAILED:
             self._requests.answer(sent.request, error=_failure(outcome, cause))
         else:
-            why = "The command ran. This voter caught up by a snapshot, which lacks the result"
-            self._requests.answer(sent.request, error=Compacted(why))
+            reason = "The command ran. This voter caught up by a snapshot, which lacks the result"
+            self._requests.answer(sent.request, error=Compacted(reason))
 
     def use_sessions(self, sessions: Sessions) -> None:
-        """Look at ``sessions`` after one was opened or closed, or a snapshot was installed."""
+        """Check ``sessions``. Call this after one opens or closes, or a snapshot is installed."""
         if self.session not in sessions.open:
             self._change_session(sessions)
         if (session := sessions.open.get(self.session)) is None:
@@ -227,15 +227,15 @@ class Commands:
 
     def _change_session(self, sessions: Sessions) -> None:
         for sent in self._sent.values():
-            why = "This voter was removed from the cluster. The command may have run before that"
-            self._requests.answer(sent.request, error=OutcomeUnknown(why, None))
+            reason = "This voter was removed from the cluster. The command may have run before that"
+            self._requests.answer(sent.request, error=OutcomeUnknown(reason, None))
         self._sent, self._sent_bytes, self._next, self._cursor = {}, 0, 1, 1
         self._forwarding = Forwarding(self._tick)
         owners = {name: OWNER.unpack(each.owner) for name, each in sessions.open.items()}
         if any(owner[:2] == self._me[:2] and owner > self._me for owner in owners.values()):  # P9
             raise HaltedError(_USED_BEFORE)
         own = [name for name, owner in owners.items() if owner == self._me]
-        self.session = min(own, default=0)  # the leader closes those of repeated requests
+        self.session = min(own, default=0)  # the leader closes duplicates, which retries open
 
 
 def _fitting(sent: Iterable[_Sent]) -> tuple[bytes | None, ...]:

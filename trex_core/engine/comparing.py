@@ -1,7 +1,7 @@
-"""Whether the machines of the voters give the same results (``monitoring.comparison``).
+"""Divergence detection: whether all machines give the same results (``monitoring.comparison``).
 
-Only equal states prove that a difference is gone, so states are hashed while there is one. Unequal
-bytes prove nothing, since the snapshots of equal machines may differ.
+Only equal states prove that a divergence has ended, so states are hashed while it lasts. Unequal
+hashes of states prove nothing, since the snapshots of equal machines may differ.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import hashlib
 from contextlib import suppress
 from typing import Final
 
-from trex_paxos.core.engine.messages import Hashes, Life
+from trex_paxos.core.engine.messages import Hashes, InstanceId
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.monitoring.comparison import VoterComparison
 from trex_paxos.core.replica import MachineReplica
@@ -22,9 +22,9 @@ QUIET_PERIODS_MAX: Final = 64
 
 
 class Comparing:
-    """The comparison of the start ``me`` with the other voters."""
+    """The comparison of the instance ``me`` with the other voters."""
 
-    def __init__(self, me: Life, replica: MachineReplica[Machine]) -> None:
+    def __init__(self, me: InstanceId, replica: MachineReplica[Machine]) -> None:
         self.hash_slots = 0
         """The state is hashed after each multiple of this power of two; 0: never."""
         self._replica = replica
@@ -36,11 +36,11 @@ class Comparing:
 
     @property
     def differs_from(self) -> tuple[int, ...]:
-        """The voters whose results have differed, and whose states were not equal since."""
+        """The voters whose results have differed, and whose states have not been equal since."""
         divergence = self._comparison.divergence()
         return () if divergence is None or divergence.only_bytes else divergence.voters
 
-    def hear(self, sender: Life, hashes: Hashes) -> None:
+    def on_hashes(self, sender: InstanceId, hashes: Hashes) -> None:
         """Take another voter's hashes."""
         self._comparison.hear(sender[:2], sender[2], hashes.fingerprints, hashes.compared)
         self._comparison.compare()

@@ -1,4 +1,4 @@
-"""The public class of the engine. It checks the arguments, and makes errors final (P7)."""
+"""The public class of the engine. It checks the arguments, and makes errors permanent (P7)."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class Engine:
     def stored(self, number: int) -> None:
         """Report that the write ``number`` is durable. If a write fails, discard the engine."""
         self._raise_failure()
-        if not self._node.store.has_given(number):
+        if not self._node.store.has_issued(number):
             raise ValueError(f"This engine has given out no write with the number {number!r}")
         self._call(self._node.stored, number)
         if self._has_last_write and not self._node.store.is_writing:
@@ -117,8 +117,8 @@ class Engine:
         self._raise_failure()
         status = self._node.status()
         if self._halted:
-            why = f"This voter has halted: {self._halted}"
-            return msgspec.structs.replace(status, leader=None, why_no_leader=why)
+            reason = f"This voter has halted: {self._halted}"
+            return msgspec.structs.replace(status, leader=None, why_no_leader=reason)
         return status
 
     def _take_work(self) -> EngineWork:
@@ -131,7 +131,7 @@ class Engine:
         return EngineWork([], [], store.take_writes())
 
     def _advance(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T | None:
-        """Call a ``function`` that runs the algorithm. Returns None once that has halted."""
+        """Call a ``function`` that runs the algorithm. Returns None after a halt."""
         if not self._halted:
             try:
                 return function(*args)
@@ -142,7 +142,7 @@ class Engine:
     def _call(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T:
         self._raise_failure()
         if self._is_in_call:
-            # Final, because an error inside `apply` would become a result at only this voter.
+            # Fatal, because an error inside `apply` would become a result at only this voter.
             self._failure = EngineFailedError(
                 "The engine was called during another of its calls. Use it from one thread, and "
                 "never from its machine"
@@ -151,9 +151,9 @@ class Engine:
         self._is_in_call = True
         try:
             result = function(*args)
-        except BaseException as error:  # also after Ctrl-C, a step is only half done
-            why = f"{type(error).__name__}: {message_of(error)}"
-            self._failure = EngineFailedError(f"The engine has stopped after {why}")
+        except BaseException as error:  # Ctrl-C too leaves a step half done
+            reason = f"{type(error).__name__}: {message_of(error)}"
+            self._failure = EngineFailedError(f"The engine has stopped after {reason}")
             if isinstance(error, Exception):
                 raise self._failure from error
             raise

@@ -1,4 +1,4 @@
-"""When an engine's commands go to the leader, and when they go again.
+"""Flow control and retries for the commands that an engine forwards to the leader.
 
 The engine's votes and its answers to heartbeats wait behind its commands. So commands have a window
 (S1), and large ones are repeated only if the replies to probes suggest a loss (S2).
@@ -24,7 +24,7 @@ class _Batch(NamedTuple):
 
 
 class Forwarding:
-    """The commands that are on their way to one leader, and the wait for their results."""
+    """The commands in flight to one leader, and the wait for their results."""
 
     def __init__(self, tick: int) -> None:
         self.window: Final = Window(hops=2)
@@ -42,7 +42,7 @@ class Forwarding:
         """The leader's last committed slot, a round trip after the commands should have arrived."""
 
     def sent(self, tick: int, last: int, size: int) -> None:
-        """Record a batch, whose ``size`` was added to the window's flying bytes."""
+        """Record a batch, whose ``size`` was added to the window's bytes in flight."""
         self._batches.append(_Batch(tick, last, size))
 
     def applied(self, tick: int, sequence: int, sent_tick: int) -> None:
@@ -55,8 +55,8 @@ class Forwarding:
             self.begin_wait(tick)
 
     def on_probed(self, tick: int, reply: Probed) -> None:
-        """Take the leader's reply to a probe: all that was sent before has arrived, or is lost. The
-        reply to a probe after that comes behind the Accepts of the commands that did arrive."""
+        """Take the leader's reply to a probe. Commands sent before that probe have arrived, or are
+        lost. The reply to the next probe follows the Accepts of those that did arrive."""
         while self._batches and self._batches[0].tick < reply.tick:
             self._arrive(tick)
         if reply.tick <= self._probe_after or self._leader_fixed is not None:
@@ -74,7 +74,7 @@ class Forwarding:
         return self._leader_fixed is not None and self._leader_fixed <= fixed
 
     def repeat(self, tick: int) -> None:
-        """Give up the batches on their way."""
+        """Treat the batches in flight as lost."""
         self._batches.clear()
         self.window.flying = 0
         self._repeats += 1

@@ -1,4 +1,4 @@
-"""What an engine does for all engines, itself included, while it leads under one ballot.
+"""The leader's part: it serves the requests of all engines, its own included, under one ballot.
 
 All of this is dropped with the leadership: the engines repeat their requests to the next leader.
 """
@@ -15,7 +15,7 @@ from trex_paxos.core.engine.messages import (
     AskHandOver,
     AskRead,
     Forward,
-    Life,
+    InstanceId,
     OpenSession,
     Outbox,
     ReadSlot,
@@ -31,13 +31,13 @@ from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, en
 
 PROPOSALS_MAX: Final = 1
 """Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
-further commands wait and share one. A proposal that has filled the followers' windows is full
-already, so the next does not wait for its commit."""
+further commands wait and share one. The exception is a proposal that has filled the followers'
+windows: batches cannot get larger, so the next one does not wait for its commit."""
 STALL_TICKS: Final = 400
-"""A leader gives way if it can commit nothing for this long. Its heartbeats may still arrive, as on
-a path that loses only large messages."""
+"""A leader steps down if it can commit nothing for this long. Its heartbeats may still arrive, as
+on a path that loses only large messages."""
 READS_MAX: Final = 4096
-"""Maximum number of questions about reads that wait. The senders repeat further ones."""
+"""Maximum number of waiting read requests. Further ones are dropped, and their senders retry."""
 
 
 class _Inbox:
@@ -74,15 +74,15 @@ class Leading:
         """By voter, in the order in which they are served."""
         self._others: dict[bytes, int] = {}
         """The values to propose that are not commands, each with the voter that waits for it."""
-        self._reads: deque[tuple[ReadIndex, Life, int]] = deque()
+        self._reads: deque[tuple[ReadIndex, InstanceId, int]] = deque()
         self._awaited: deque[int] = deque()
-        """The last slots of the proposals of whose commit a follower waits to hear."""
+        """The last slot of each proposal whose commit a follower is waiting for."""
         self._fixed = self._stalled_ticks = 0
         self._was_full = self._may_have_values = False
 
     @property
     def is_stalled(self) -> bool:
-        """True if this leader should give way."""
+        """True if this leader should step down."""
         return self._stalled_ticks >= STALL_TICKS
 
     def tick(self, state: State) -> None:
@@ -92,7 +92,7 @@ class Leading:
         self._fixed = state.fixed
 
     def take(
-        self, state: State, role: Leader, sender: Life, message: ToLeader
+        self, state: State, role: Leader, sender: InstanceId, message: ToLeader
     ) -> StartHandOver | None:
         """Take a request. Returns an event for the algorithm, if the request needs one."""
         voter, incarnation, _ = sender
@@ -106,7 +106,7 @@ class Leading:
             case Forward(session=session):
                 if voter not in self._inboxes or self._inboxes[voter].session < session:
                     self._inboxes[voter] = _Inbox(session)
-                if self._inboxes[voter].session == session:  # else it is of an earlier start
+                if self._inboxes[voter].session == session:  # else it is from an earlier instance
                     self._inboxes[voter].add(message)
                     self._may_have_values = True
             case AskRead(request=request):
@@ -122,7 +122,7 @@ class Leading:
         return None
 
     def _could_lead(self, state: State, role: Leader, voter: int) -> bool:
-        """P6: commits pause during a hand-over, so none begins to a silent or lagging voter."""
+        """P6: commits pause during a hand-over, so its target must not be silent or behind."""
         return any(
             ack.voter == voter
             and state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
@@ -131,7 +131,7 @@ class Leading:
         )
 
     def close_unused(self, sessions: Sessions, era: Era) -> None:
-        """Close all sessions but one for each voter: the first of its newest start."""
+        """Close all sessions but one for each voter: the first of its newest instance."""
         in_use: dict[int, tuple[int, int]] = {}
         for name in sorted(sessions.open):
             voter, incarnation, boot = OWNER.unpack(sessions.open[name].owner)
@@ -187,7 +187,9 @@ class Leading:
         for value in list(self._others):
             yield self._others.pop(value), value
         for voter in list(self._inboxes):
-            inbox = self._inboxes[voter] = self._inboxes.pop(voter)  # next time, it is the last
+            inbox = self._inboxes[voter] = self._inboxes.pop(
+                voter
+            )  # round robin: move it to the end
             while inbox.next in inbox.values:
                 inbox.next += 1
                 yield voter, inbox.values.pop(inbox.next - 1)

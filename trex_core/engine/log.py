@@ -54,7 +54,7 @@ def size_of(values: tuple[bytes, ...] | list[bytes]) -> int:
 
 
 class Log:
-    """``snapshot``, which is ``decoded`` in parts, and the committed slots that follow."""
+    """A ``snapshot`` and the committed slots that follow it. ``decoded`` is the same snapshot."""
 
     def __init__(self, snapshot: EncodedSnapshot, decoded: Snapshot) -> None:
         self.snapshot = snapshot
@@ -96,7 +96,7 @@ class Log:
             yield LearnedRecord(first, values, self._chains[slot - self._before])
 
     def serve(self, asked: AskLog, bytes_max: int) -> Entries | SnapshotPart:
-        """The reply to a voter that catches up, with about ``bytes_max`` bytes if it has slots."""
+        """The reply to a voter that catches up. One with slots has about ``bytes_max`` bytes."""
         slot, snapshot = asked.first - 1, self.snapshot
         if slot >= self.last:
             return Entries(asked.first, b"", (), self.last)

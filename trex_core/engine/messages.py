@@ -1,7 +1,8 @@
 """The messages between engines, and their envelope.
 
 An envelope is a frame (``wire.frames``) of the channel ENGINE, whose body is an array of messages.
-The frame's ``counter`` is the receiver's id, and its ``salt`` the sender's *founding mark*.
+The frame's ``counter`` is the receiver's id, and its ``salt`` the sender's *founding code*:
+FOUNDED, JOINING, or a hash of the voters with which the sender waits to found the cluster.
 """
 
 import zlib
@@ -37,21 +38,21 @@ RETRY_TICKS: Final = 10
 PROBE_TICKS: Final = 4
 """The interval of the probes that find out whether a large message was lost."""
 FEW_ITEMS: Final = 4
-"""So many items nearly always fit one array, so they are tried at once."""
+"""Up to this number of items nearly always fit one array, so that is tried first."""
 FOUNDED: Final = 0
-"""The founding mark of an engine that has the cluster's first slot."""
+"""The founding code of an engine that has the cluster's first slot."""
 JOINING: Final = 1
-"""The founding mark of a joining engine that lacks the first slot."""
+"""The founding code of a joining engine that lacks the first slot."""
 
-Life: TypeAlias = tuple[int, int, int]
-"""One start of one storage: voter, incarnation and boot (P3)."""
-NOBODY: Final[Life] = (0, 0, 0)
+InstanceId: TypeAlias = tuple[int, int, int]
+"""The id of one run of an engine: voter, incarnation and boot (P3)."""
+NO_INSTANCE: Final[InstanceId] = (0, 0, 0)
 Position: TypeAlias = tuple[Number, Number, Number]
-"""How far a storage was written: the boot, its replacement, and the number of records (P9)."""
+"""How far a storage was written: boot, number of replacements, and number of records (P9)."""
 
 
-class Standing(msgspec.Struct, frozen=True, array_like=True):
-    """What the sender's storage belongs to, and what it knows of the receiver's (``standings``)."""
+class StorageInfo(msgspec.Struct, frozen=True, array_like=True):
+    """The sender's history, and what it knows of the receiver's storage (``storage_checks``)."""
 
     history: bytes
     first_state: bytes
@@ -59,15 +60,15 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     first_chain: bytes
     """The hash chain from which the sender would found the cluster; empty once it is founded."""
     loaded: Position | None
-    """Where the sender's start began, until the receiver has said what it remembers."""
+    """The position that the sender loaded at its start. None once the receiver has answered."""
     your_incarnation: int
     your_position: Position
     your_loaded: Position | None
-    """The ``loaded`` that this answers. A late answer to an earlier start may know too little."""
+    """The ``loaded`` that this answers. A late answer to an earlier instance may be outdated."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Asks the leader of ``ballot`` to open a session for the sender's start."""
+    """Asks the leader of ``ballot`` to open a session for the sender's instance."""
 
     ballot: Ballot
 
@@ -91,14 +92,15 @@ class AskRead(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class ReadSlot(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """The reply to the :class:`AskRead` of ``asker``. With NOBODY as the asker, it is the *notice*
-    that begins an envelope. 0.7.0 ignores that, but would drop an envelope with a new message."""
+    """The reply to the :class:`AskRead` of ``asker``. With NO_INSTANCE as the asker, it is the
+    *notice* that begins an envelope. The notice has no type of its own, because 0.7.0 would drop an
+    envelope with an unknown message, while it ignores a reply for another asker."""
 
-    asker: Life
+    asker: InstanceId
     request: Number
     slot: Number
     position: Position | None = None
-    standing: Standing | None = None
+    storage_info: StorageInfo | None = None
 
 
 class AskChange(msgspec.Struct, frozen=True, array_like=True, tag=24):
@@ -117,7 +119,7 @@ class AskHandOver(msgspec.Struct, frozen=True, array_like=True, tag=25):
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag=26):
     """Asks which storage runs under the receiver's id. ``tick`` is the sender's time. The reply
-    also shows that earlier messages, and their replies, are no longer on their way."""
+    also shows that earlier messages, and their replies, are no longer in flight."""
 
     tick: Number
 
@@ -125,7 +127,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=26):
 class Probed(msgspec.Struct, frozen=True, array_like=True, tag=27):
     """The reply to the :class:`Probe` of ``asker``: the last committed slot, and the leader."""
 
-    asker: Life
+    asker: InstanceId
     tick: Number
     fixed: Number
     leader: Ballot
@@ -174,14 +176,14 @@ Message: TypeAlias = (
 _decoder: Final = msgspec.msgpack.Decoder(tuple[Message, ...])
 
 
-def founding_mark(voters: tuple[int, ...]) -> int:
-    """The mark of an engine that waits to found a cluster of ``voters``."""
+def founders_code(voters: tuple[int, ...]) -> int:
+    """The founding code of an engine that waits to found a cluster of ``voters``."""
     return max(JOINING + 1, zlib.crc32(encode_body(voters)))
 
 
 def bodies(items: Sequence[object], *head: object) -> list[bytes]:
-    """``items`` as few encoded arrays, each of which begins with ``head``. Only an array of one
-    item exceeds RUN_BYTES_MAX by much."""
+    """Encode ``items`` in as few arrays as possible, each of which begins with ``head``. Only an
+    array of one item exceeds RUN_BYTES_MAX by much."""
     if not (items or head):
         return []
     if len(items) <= FEW_ITEMS and len(whole := encode_body([*head, *items])) <= RUN_BYTES_MAX:
@@ -203,13 +205,13 @@ def open_envelope(data: bytes, me: Identity) -> tuple[Frame, ReadSlot | None, tu
     if header.counter != me.sender:
         raise FrameError("receiver")
     messages = decoded(_decoder, header.body)
-    if messages and type(messages[0]) is ReadSlot and messages[0].asker == NOBODY:
+    if messages and type(messages[0]) is ReadSlot and messages[0].asker == NO_INSTANCE:
         return header, messages[0], messages[1:]
     return header, None, messages
 
 
 class Outbox:
-    """The messages that the engine ``me`` has yet to give out, or to deliver to itself."""
+    """The messages that the engine ``me`` has yet to pass to its caller, or to itself."""
 
     def __init__(self, me: Identity) -> None:
         self._me = me
@@ -225,9 +227,9 @@ class Outbox:
         self.waiting.setdefault(to, [])
 
     def take_envelopes(
-        self, mark: int, notice: Callable[[int], ReadSlot]
+        self, code: int, notice: Callable[[int], ReadSlot]
     ) -> list[tuple[int, bytes]]:
-        """Remove all messages, and return them in envelopes with the founding ``mark`` and the
+        """Remove all messages, and return them in envelopes with the founding ``code`` and the
         ``notice`` for their receiver."""
         envelopes: list[tuple[int, bytes]] = []
         before, encoded = None, list[bytes]()
@@ -235,7 +237,7 @@ class Outbox:
             if (contents := (notice(to), messages)) != before:  # most often, followers get the same
                 before, encoded = contents, bodies(messages, contents[0])
             envelopes += [
-                (to, frame(self._me, Channel.ENGINE, body, salt=mark, counter=to))
+                (to, frame(self._me, Channel.ENGINE, body, salt=code, counter=to))
                 for body in encoded
             ]
         self.waiting.clear()

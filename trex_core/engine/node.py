@@ -22,7 +22,7 @@ from trex_paxos.core.engine.messages import (
     RETRY_TICKS,
     AskLog,
     Entries,
-    Life,
+    InstanceId,
     Message,
     Outbox,
     Probe,
@@ -34,10 +34,10 @@ from trex_paxos.core.engine.messages import (
 )
 from trex_paxos.core.engine.queries import Queries
 from trex_paxos.core.engine.records import Stored
-from trex_paxos.core.engine.replays import Replays
+from trex_paxos.core.engine.replays import ReplayFilter
 from trex_paxos.core.engine.requests import Requests
-from trex_paxos.core.engine.standings import Standings
 from trex_paxos.core.engine.status import Peers
+from trex_paxos.core.engine.storage_checks import StorageChecks
 from trex_paxos.core.engine.store import Store, recover
 from trex_paxos.core.engine.values import EngineStatus, EngineWork
 from trex_paxos.core.machine import Machine
@@ -70,7 +70,8 @@ from trex_paxos.core.wire.messages import (
 )
 
 ELECTION_TICKS_MIN: Final = 50
-"""Twice a voter's timeout, because the application and its snapshots share the engine's thread."""
+"""Twice the timeout of ``trex-voter``, because the application and its snapshots share the engine's
+thread."""
 ELECTION_TICKS_MAX: Final = 75
 PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
@@ -83,7 +84,7 @@ NO_LEVELS: Final = (
 )
 
 
-def _is_before(message: Message, state: State) -> bool:
+def _is_cluster_behind(message: Message, state: State) -> bool:
     """P8: true if a running cluster has not reached the slot at which this storage would begin."""
     if type(message) is Poll:
         return message.fixed < state.fixed
@@ -91,11 +92,11 @@ def _is_before(message: Message, state: State) -> bool:
 
 
 class Node:
-    """One start of the voter whose records are ``stored``. ``Engine`` describes the calls."""
+    """One instance of the voter whose records are ``stored``. ``Engine`` describes the calls."""
 
     def __init__(self, machine: Machine, stored: Stored) -> None:
         me = self._me = msgspec.structs.replace(stored.writer, boot=stored.writer.boot + 1)  # P3
-        self._life: Life = me.sender, me.incarnation, me.boot
+        self._instance_id: InstanceId = me.sender, me.incarnation, me.boot
         self._raised: dict[int, Exception] = {}
         """The machine's newest exception, by its slot."""
         self._replica = MachineReplica(
@@ -119,13 +120,13 @@ class Node:
         self._peers = Peers(config, stored.founding)
         self._catching_up = CatchingUp(self._outbox, lacks_first_state=stored.founding.is_joining)
         self._has_copied_state = False
-        self._standings = Standings(me, stored.position, self.store, self._outbox)
-        self._replays: defaultdict[tuple[int, int], Replays] = defaultdict(Replays)
-        self._commands = Commands(self._life, self.requests, self._outbox)
+        self._storage_checks = StorageChecks(me, stored.position, self.store, self._outbox)
+        self._replay_filters: defaultdict[tuple[int, int], ReplayFilter] = defaultdict(ReplayFilter)
+        self._commands = Commands(self._instance_id, self.requests, self._outbox)
         self._queries = Queries(me.cluster_id, self._replica, self.requests, self._outbox)
         self._changes: dict[int, VoterChange | LeaderChange] = {}
         self._leading: Leading | None = None
-        self._comparing = Comparing(self._life, self._replica)
+        self._comparing = Comparing(self._instance_id, self._replica)
         self._warnings = [NO_LEVELS] if isinstance(machine, Leveled) else []
         self._dropped: Counter[str] = Counter()
         self._newest_leader = NO_BALLOT
@@ -163,7 +164,7 @@ class Node:
 
     def give_up(self, request: int) -> None:
         """P5: end a request, with an error that says whether it may still run."""
-        why = self._why_no_leader() or (
+        reason = self._why_no_leader() or (
             "The voters have not answered in time. If this lasts, check their storages, and that "
             "the network carries MESSAGE_BYTES_MAX in both directions"
         )
@@ -172,12 +173,12 @@ class Node:
         if change := self._changes.pop(request, None):
             may_run = change.was_sent
             if change.waits_for and not may_run:
-                why = change.waits_for
+                reason = change.waits_for
         if may_run:
-            summary = f"The request may have run, or may run later. {why}"
+            summary = f"The request may have run, or may run later. {reason}"
             self.requests.answer(request, error=OutcomeUnknown(summary, None))
         else:
-            self.requests.answer(request, error=NoQuorum(f"The request did not run. {why}"))
+            self.requests.answer(request, error=NoQuorum(f"The request did not run. {reason}"))
 
     # --- input ------------------------------------------------------------------------------
 
@@ -195,7 +196,7 @@ class Node:
             self._leading.tick(state)
         if state.tick % RETRY_TICKS == 0:
             for request, change in list(self._changes.items()):
-                change.go_on(state, self.leader(), self.requests, self._outbox)
+                change.advance(state, self.leader(), self.requests, self._outbox)
                 if request not in self.requests.waiting:
                     del self._changes[request]
         if state.tick % PERIOD_TICKS == 0:
@@ -203,8 +204,8 @@ class Node:
 
     def _each_period(self, state: State) -> None:
         others = self._peers.others(state)
-        for voter in sorted({*others, *self._standings.foreign(state)}):
-            self._standings.tell(voter)
+        for voter in sorted({*others, *self._storage_checks.foreign(state)}):
+            self._storage_checks.send_info(voter)
         if state.eras is None:
             return
         state_bytes = sum(map(len, self.store.log.snapshot.parts))
@@ -223,9 +224,9 @@ class Node:
             self._dropped[error.reason] += 1
             self._peers.dropped(state, error.reason)
             return
-        if self.store.pauses_voter or not self._standings.admits(state, header, notice):
+        if self.store.pauses_voter or not self._storage_checks.admits(state, header, notice):
             return
-        self._peers.hear(state, header)
+        self._peers.on_envelope(state, header)
         is_founded = header.salt == FOUNDED
         is_unknown = header.sender not in voters_now(self._gate.config, state)
         if is_founded and is_unknown and self.leader() == NO_BALLOT:
@@ -235,26 +236,26 @@ class Node:
         for message in messages:
             if type(message) is SnapshotPart and not is_founded:
                 continue  # P8: only a cluster's state is copied, not what one machine began with
-            if state.genesis is None and is_founded and _is_before(message, state):
-                self._standings.mark_foreign(state, (header.sender, header.incarnation))
+            if state.genesis is None and is_founded and _is_cluster_behind(message, state):
+                self._storage_checks.ignore_foreign(state, (header.sender, header.incarnation))
                 return
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
 
     def stored(self, number: int) -> None:
-        """Take the end of a write."""
+        """Note that a write is durable."""
         self._send(self.store.stored(number))
 
-    def _dispatch(self, sender: Life, message: Message) -> None:
+    def _dispatch(self, sender: InstanceId, message: Message) -> None:
         state = self._gate.state
         if isinstance(message, PeerMessage):
-            if not self._drops(sender, message):
+            if not self._should_drop(sender, message):
                 self._step(Receive(*sender, message))
         elif isinstance(message, ToLeader):
             if self._leading is not None and isinstance(state.role, Leader):
                 self._step(self._leading.take(state, state.role, sender, message))
         elif isinstance(message, ReadSlot | Probed):
-            if message.asker == self._life:  # P3: else it is for an earlier start or storage
+            if message.asker == self._instance_id:  # P3: else it is for an earlier instance
                 self._on_reply(sender, message)
         elif isinstance(message, AskLog):
             self._outbox.send(sender[0], self.store.serve(sender[0], message))
@@ -266,17 +267,17 @@ class Node:
         elif isinstance(message, Probe):
             self._outbox.send(sender[0], Probed(sender, message.tick, state.fixed, self.leader()))
         else:
-            self._comparing.hear(sender, message)
+            self._comparing.on_hashes(sender, message)
 
-    def _drops(self, sender: Life, message: PeerMessage) -> bool:
+    def _should_drop(self, sender: InstanceId, message: PeerMessage) -> bool:
         """True if ``message`` is treated as lost, which is always safe."""
         if type(message) is HeartbeatAck:  # R9: without these, the leader steps down
             return self._leading is not None and self._leading.is_stalled
         state = self._gate.state
         if type(message) is Heartbeat:
-            return self._replays[sender[:2]].is_old(state, message)
+            return self._replay_filters[sender[:2]].is_old(state, message)
         return type(message) is Accept and (
-            self._replays[sender[:2]].is_old(state, message)
+            self._replay_filters[sender[:2]].is_old(state, message)
             or message.first > state.fixed + AHEAD_SLOTS_MAX
             or self._needs_first_state(message.values)
         )
@@ -292,15 +293,15 @@ class Node:
         self._catching_up.lacks_first_state = True
         return True
 
-    def _on_entries(self, sender: Life, entries: Entries) -> None:
+    def _on_entries(self, sender: InstanceId, entries: Entries) -> None:
         state = self._gate.state
         is_next = entries.values and entries.first == state.fixed + 1
         if is_next and state.genesis is not None and entries.chain_before != state.chain:  # P8
-            self._standings.mark_foreign(state, sender[:2])
+            self._storage_checks.ignore_foreign(state, sender[:2])
         self._needs_first_state(entries.values)
         self._step(self._catching_up.on_entries(state, sender[0], entries))
 
-    def _on_reply(self, sender: Life, reply: ReadSlot | Probed) -> None:
+    def _on_reply(self, sender: InstanceId, reply: ReadSlot | Probed) -> None:
         if isinstance(reply, ReadSlot):
             self._queries.confirm(reply)
             if self._commands.start_slot is None:
@@ -310,7 +311,7 @@ class Node:
         self._catching_up.on_probed(sender[0], reply)
         for change in self._changes.values():
             if isinstance(change, VoterChange):
-                change.hear(*sender[:2], reply)
+                change.on_probed(*sender[:2], reply)
 
     # --- the algorithm and its effects ------------------------------------------------------
 
@@ -351,12 +352,12 @@ class Node:
     def _note_raised(self, _method: str, slot: int, error: Exception) -> None:
         self._raised = {slot: error}
 
-    def _install(self, sender: Life, encoded: EncodedSnapshot) -> None:
+    def _install(self, sender: InstanceId, encoded: EncodedSnapshot) -> None:
         snapshot, state = decode_snapshot(b"".join(encoded.parts)), self._gate.state
         is_first_state = (snapshot.slot, snapshot.chain) == (state.fixed, state.chain)
         is_own_history = state.genesis is None or snapshot.formed == state.genesis
         if not (is_own_history and (is_first_state or snapshot.slot > state.fixed)):  # P8
-            self._standings.mark_foreign(state, sender[:2])
+            self._storage_checks.ignore_foreign(state, sender[:2])
             return
         self._catching_up.lacks_first_state, self._has_copied_state = False, True
         self._replica.restore(snapshot)
@@ -380,17 +381,17 @@ class Node:
         state = self._gate.state
         messages = []
         if self._outbox.waiting:
-            notice = partial(self._standings.notice, state)
-            messages = self._outbox.take_envelopes(self._peers.mark(state), notice)
+            notice = partial(self._storage_checks.notice, state)
+            messages = self._outbox.take_envelopes(self._peers.founding_code(state), notice)
         return EngineWork(messages, self.requests.take_answers(), self.store.take_writes())
 
     def _settle(self) -> None:
-        """Deliver the messages to this voter itself, and lead, until nothing is left to do."""
+        """Deliver this voter's messages to itself, and run the leader's part, until all is done."""
         is_busy, waiting, me = True, self._outbox.waiting, self._me.sender
         while is_busy:
             while messages := waiting.pop(me, None):
                 for message in messages:
-                    self._dispatch(self._life, message)
+                    self._dispatch(self._instance_id, message)
             state, event = self._gate.state, None
             if self._leading is not None and isinstance(state.role, Leader):
                 event = self._leading.next_event(state, state.role)
@@ -411,7 +412,7 @@ class Node:
         if self.store.pauses_voter:
             return "This voter waits for its storage: a write has not been reported as stored"
         state = self._gate.state
-        return self._peers.why_no_leader(state, self._standings.other_starts(state))
+        return self._peers.why_no_leader(state, self._storage_checks.other_first_states(state))
 
     def status(self) -> EngineStatus:
         """This engine's view of itself and its cluster."""
@@ -429,5 +430,5 @@ class Node:
             differs_from=self._comparing.differs_from,
             snapshot_error=self.store.snapshot_error,
             dropped=dict(self._dropped),
-            warnings=(*self._warnings, *self._standings.warnings(state)),
+            warnings=(*self._warnings, *self._storage_checks.warnings(state)),
         )

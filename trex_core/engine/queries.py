@@ -48,8 +48,8 @@ class Queries:
         self._confirmed.pop(request, None)
 
     def send(self, leader: Ballot, tick: int) -> None:
-        """Ask the ``leader`` if it or a query is new, or if the reply is late. Question and
-        reply are a few bytes for any number of queries, so the repeats need no back-off."""
+        """Ask for the read slot after a change of ``leader``, a new query or a timeout. Request
+        and reply are a few bytes for any number of queries, so retries need no back-off."""
         if not self._unconfirmed:
             return
         asked = AskRead(leader, next(reversed(self._unconfirmed)))
@@ -58,7 +58,7 @@ class Queries:
             self._outbox.send(leader.voter, asked)
 
     def confirm(self, reply: ReadSlot) -> None:
-        """Take a reply. It says nothing about queries that were made after the question."""
+        """Take a reply. It says nothing about queries that were made after its request."""
         while self._unconfirmed and next(iter(self._unconfirmed)) <= reply.request:
             request, query = self._unconfirmed.popitem(last=False)
             self._confirmed[request] = reply.slot, query

@@ -48,7 +48,8 @@ class Founding(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The first of the ``records`` of a replacement. The next ``parts`` are a snapshot."""
+    """The first record of a replacement, which has ``records`` records in all. The next ``parts``
+    records are a snapshot."""
 
     founding: Founding
     parts: int
@@ -56,9 +57,9 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Halt(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """The mark of an engine that the algorithm has stopped permanently (P7)."""
+    """The last record of an engine that the algorithm has stopped permanently (P7)."""
 
-    why: str
+    reason: str
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -88,7 +89,7 @@ def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:
     return tuple(sorted(given))
 
 
-def formatted(
+def initial_records(
     me: Identity, voters: Iterable[int], *, is_joining: bool, parts: Sequence[bytes] = ()
 ) -> list[bytes]:
     """The records of a new storage, with the ``parts`` of its first snapshot if there is one.
@@ -158,11 +159,11 @@ def read_records(records: Sequence[bytes]) -> Stored:
         tuple(each.body for each in frames[1 : 1 + head.parts]),
         [record for record in contents if not isinstance(record, Halt)],
         (first.boot, first.salt, len(frames)),
-        next((record.why for record in contents if isinstance(record, Halt)), ""),
+        next((record.reason for record in contents if isinstance(record, Halt)), ""),
     )
 
 
-def readable(records: Sequence[bytes]) -> int:
+def count_readable(records: Sequence[bytes]) -> int:
     """The number of records before the first that is damaged, foreign or out of order."""
     origins = set()
     for position, data in enumerate(records):

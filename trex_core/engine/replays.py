@@ -1,7 +1,7 @@
-"""A leader's old messages are no sign of life (P4).
+"""Replay protection: a leader's old messages do not show that it is alive (P4).
 
-A network may repeat a message for ever, and so may whoever has recorded one. If each copy counted,
-followers would follow a dead leader.
+A network may repeat a message for ever, and so may an attacker who has recorded one. If each copy
+counted, followers would follow a dead leader.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from trex_paxos.core.paxos.state import State
 from trex_paxos.core.wire.messages import NO_BALLOT, Accept, Heartbeat
 
 REPEAT_TICKS: Final = 25
-"""Repeated Accepts count for this long after the leader's last new message. The first counts at
-any time, because it may have been long on a slow link."""
+"""Repeated Accepts count for this long after the leader's last new message. The first repeat
+counts at any time, because a slow link may have delayed it."""
 
 
-class Replays:
-    """The newest that this engine has heard from one storage as leader."""
+class ReplayFilter:
+    """The newest heartbeat and Accept that this engine has received from one leader's storage."""
 
     def __init__(self) -> None:
         self._beat = NO_BALLOT, 0, 0
@@ -28,7 +28,7 @@ class Replays:
     def is_old(self, state: State, message: Accept | Heartbeat) -> bool:
         """Note ``message``. True if it has nothing new, and is to be treated as lost."""
         if message.ballot < state.promised:
-            return False  # the algorithm refuses it, which tells a deposed leader
+            return False  # the algorithm refuses it, and so informs the deposed leader
         if isinstance(message, Heartbeat):
             beat = message.ballot, message.beat, message.tip.fixed  # S3: a newer tip may follow
             if beat <= self._beat:

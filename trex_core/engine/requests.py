@@ -30,11 +30,13 @@ class Requests:
         self.waiting[request] = size
         self._bytes += size
         if size > COMMAND_BYTES_MAX:
-            why = f"The request has {size:,} bytes, and the limit is {COMMAND_BYTES_MAX:,}"
-            self.answer(request, error=TooLarge(f"{why}. Split it"))
+            reason = f"The request has {size:,} bytes, and the limit is {COMMAND_BYTES_MAX:,}"
+            self.answer(request, error=TooLarge(f"{reason}. Split it"))
         elif len(self.waiting) > WAITING_MAX or self._bytes > WAITING_BYTES_MAX:
-            why = f"At most {WAITING_MAX:,} requests of {WAITING_BYTES_MAX:,} bytes may wait"
-            self.answer(request, error=Unavailable(f"{why}. This one did not run. Retry it later"))
+            reason = f"At most {WAITING_MAX:,} requests of {WAITING_BYTES_MAX:,} bytes may wait"
+            self.answer(
+                request, error=Unavailable(f"{reason}. This one did not run. Retry it later")
+            )
         return request
 
     def answer(self, request: int, result: bytes = b"", error: TrexError | None = None) -> None:

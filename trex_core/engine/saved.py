@@ -1,7 +1,7 @@
 """Saved states: a machine's snapshot with its last slot, from which a new cluster is founded.
 
 A saved state is a snapshot (``core.snapshot``) without voters and sessions. Its chain names the
-cluster. So it is one string of bytes, with a checksum, and its slot cannot be forgotten.
+cluster. It is one string of bytes with a checksum, so the slot cannot be separated from the data.
 """
 
 from __future__ import annotations

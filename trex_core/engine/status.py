@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from trex_paxos.core.engine.messages import FOUNDED, JOINING, founding_mark
+from trex_paxos.core.engine.messages import FOUNDED, JOINING, founders_code
 from trex_paxos.core.engine.records import Founding
 from trex_paxos.core.paxos.state import Config, Polling, State, voters_now
 from trex_paxos.core.wire.frames import Frame
@@ -21,7 +21,7 @@ _STRAY: Final = {
 }
 
 
-def named(voters: Iterable[int]) -> str:
+def name_voters(voters: Iterable[int]) -> str:
     """The ``voters`` for a message, such as "voters 1, 2 and 3"."""
     *most, last = map(str, sorted(voters))
     return f"voters {', '.join(most)} and {last}" if most else f"voter {last}"
@@ -32,13 +32,13 @@ class Peers:
 
     def __init__(self, config: Config, founding: Founding) -> None:
         self._config = config
-        self._mark = JOINING if founding.is_joining else founding_mark(founding.voters)
+        self._code = JOINING if founding.is_joining else founders_code(founding.voters)
         self._heard_ticks: dict[int, int] = {}
-        self._marks: dict[int, int] = {}
+        self._codes: dict[int, int] = {}
         self._stray_ticks: dict[str, int] = {}
         """When a message was last dropped, by the reason."""
         self._electing_tick = 0
-        """Since when enough voters have been heard for an election, but no leader."""
+        """The tick since which enough voters for an election have been reachable, but no leader."""
 
     def tick(self, state: State, *, has_leader: bool) -> None:
         """Note whether this engine knows a leader."""
@@ -49,27 +49,27 @@ class Peers:
         """Note a message that was damaged, or not meant for this engine."""
         self._stray_ticks[reason] = state.tick
 
-    def mark(self, state: State) -> int:
-        """This engine's founding mark."""
-        return self._mark if state.genesis is None else FOUNDED
+    def founding_code(self, state: State) -> int:
+        """This engine's founding code."""
+        return self._code if state.genesis is None else FOUNDED
 
-    def may_vote_with(self, state: State, mark: int) -> bool:
-        """P3, E9: true if the algorithm may hear a sender with this founding mark. Founders with
-        different lists of voters could otherwise count two majorities."""
+    def may_vote_with(self, state: State, code: int) -> bool:
+        """P3, E9: true if the algorithm may get messages with this founding code. Founders with
+        different lists of voters could otherwise form two majorities."""
         if state.genesis is not None:
             return True
-        return self._mark != JOINING and mark in (self._mark, FOUNDED)
+        return self._code != JOINING and code in (self._code, FOUNDED)
 
-    def hear(self, state: State, header: Frame) -> None:
-        """Note a message, unless it is of a storage that does not vote."""
+    def on_envelope(self, state: State, header: Frame) -> None:
+        """Note a message, unless it is from a storage that does not vote."""
         if state.eras is None or state.eras.now.has(header.sender, header.incarnation):
             self._heard_ticks[header.sender] = state.tick
-            self._marks[header.sender] = header.salt
+            self._codes[header.sender] = header.salt
 
     def is_voting(self, state: State) -> bool:
         """True if this engine's storage is one of the voters."""
         if state.eras is None:
-            return self._mark != JOINING
+            return self._code != JOINING
         return state.eras.now.has(self._config.voter, self._config.incarnation)
 
     def others(self, state: State) -> list[int]:
@@ -85,15 +85,15 @@ class Peers:
         silent = len(self.silent(state))
         return silent > 0 if state.eras is None else 2 * silent >= len(state.eras.now.voters)
 
-    def why_no_leader(self, state: State, other_starts: list[int]) -> str:
+    def why_no_leader(self, state: State, other_first_states: list[int]) -> str:
         """The likely reason why this engine, whose storage works, knows no leader.
-        ``other_starts`` are the voters that were formatted with another state."""
-        for reason, why in _STRAY.items():
+        ``other_first_states`` are the voters that were formatted with another state."""
+        for reason, advice in _STRAY.items():
             if state.tick - self._stray_ticks.get(reason, -SILENT_TICKS) < SILENT_TICKS:
-                return why
+                return advice
         silent = self.silent(state)
-        unheard = f". No message has come lately from {named(silent)}" if silent else ""
-        if state.eras is None and self._mark == JOINING:
+        unheard = f". No message has come lately from {name_voters(silent)}" if silent else ""
+        if state.eras is None and self._code == JOINING:
             return f"This voter is joining, and waits for the log of a running cluster{unheard}"
         if not self.is_voting(state):
             return (
@@ -101,8 +101,8 @@ class Peers:
                 f"call change_voters(add=[{self._config.voter}]). That cannot succeed without a "
                 "majority of the old voters"
             )
-        if state.eras is None and (why := self._why_not_founded(state, other_starts)):
-            return why + unheard
+        if state.eras is None and (reason := self._why_not_founded(state, other_first_states)):
+            return reason + unheard
         if isinstance(state.role, Polling) and any(hears for _, hears in state.role.answers):
             return f"Other voters have a leader whose messages do not reach this voter{unheard}"
         if self._lacks_voters(state):
@@ -115,17 +115,17 @@ class Peers:
             )
         return f"An election is under way{unheard}"
 
-    def _why_not_founded(self, state: State, other_starts: list[int]) -> str:
-        marks = {voter: self._marks.get(voter, FOUNDED) for voter in self.others(state)}
-        if odd := [voter for voter, mark in marks.items() if not self.may_vote_with(state, mark)]:
+    def _why_not_founded(self, state: State, other_first_states: list[int]) -> str:
+        codes = {voter: self._codes.get(voter, FOUNDED) for voter in self.others(state)}
+        if odd := [voter for voter, code in codes.items() if not self.may_vote_with(state, code)]:
             return (
                 "All founders must be formatted with the same voters, and without joining=True. "
-                f"This voter differs from {named(odd)}"
+                f"This voter differs from {name_voters(odd)}"
             )
-        if other_starts:
+        if other_first_states:
             return (
                 "All founders must be formatted with the same state. This voter differs from "
-                f"{named(other_starts)}. Format the wrong storages again"
+                f"{name_voters(other_first_states)}. Format the wrong storages again"
             )
         if self._lacks_voters(state):
             return "The first start of a cluster waits for all voters"

@@ -37,12 +37,13 @@ from trex_paxos.core.wire.messages import NO_BALLOT, RUN_BYTES_MAX, VOTERS_MAX
 SNAPSHOT_AFTER_BYTES: Final = 2 << 20
 """A snapshot is due when the log has grown by this much, and by the size of the last snapshot."""
 PARTS_PER_TICK: Final = 4
-"""A large snapshot is encoded in steps, so that heartbeats and commits go on."""
+"""A large snapshot is encoded in steps, so that heartbeats and commits continue."""
 SNAPSHOT_RETRY_TICKS: Final = 500
 SERVING_TICKS: Final = 500
 SERVING_FACTOR: Final = 4
-"""A new snapshot makes a download begin again, and removes the slots before the last one. So for
-SERVING_TICKS after either was asked for, the log may grow this many times as much."""
+"""A new snapshot restarts other voters' downloads, and removes the slots before the previous one.
+So for SERVING_TICKS after a request for the snapshot or those slots, the log may grow larger by
+this factor."""
 UNWRITTEN_MAX: Final = 1 << 15
 """Maximum number of records and votes that wait behind a slow write."""
 UNWRITTEN_BYTES_MAX: Final = 128 << 20
@@ -97,7 +98,7 @@ class Store:
         self._gate = gate
         self._writes: list[EngineWrite] = []
         self._before_first = me.boot << 40
-        """Each start has its own numbers, so a late report for a discarded engine is refused."""
+        """Each instance has its own write numbers, so a late report for an old one is refused."""
         self._made = self._stored = self._before_first
         """The numbers of the newest write, and of the newest durable one."""
         self._generation = self._position = 0
@@ -139,17 +140,17 @@ class Store:
             self._gate.write(self._store)
         return self._gate.release(self._stored)
 
-    def write_halt(self, why: str) -> None:
+    def write_halt(self, reason: str) -> None:
         """P7: make the last write."""
-        self._add_write(bodies([Halt(why)]), replaces=False)
+        self._add_write(bodies([Halt(reason)]), replaces=False)
 
     def take_writes(self) -> list[EngineWrite]:
         """Remove and return the writes that the caller does not have yet."""
         writes, self._writes = self._writes, []
         return writes
 
-    def has_given(self, number: int) -> bool:
-        """True if the caller has got the write ``number``."""
+    def has_issued(self, number: int) -> bool:
+        """True if this instance has issued the write ``number``."""
         return self._before_first < number <= self._made
 
     def stored(self, number: int) -> list[Send]:
@@ -188,7 +189,7 @@ class Store:
 
     def serve(self, voter: int, asked: AskLog) -> Entries | SnapshotPart:
         """The reply to ``voter``, which catches up. Heartbeats wait behind the reply, so its size
-        follows how quickly the voter has asked for more (S1)."""
+        depends on how quickly the voter has asked for more (S1)."""
         tick = self._gate.state.tick
         window, sent_tick = self._served.get(voter) or (Window(), tick)
         if window.flying:
@@ -203,8 +204,8 @@ class Store:
         return reply
 
     def install(self, encoded: EncodedSnapshot, snapshot: Snapshot) -> None:
-        """Go on from another voter's snapshot. Later votes wait for the replacement. After a crash
-        before that, the old records still hold all that this voter has voted for."""
+        """Continue from another voter's snapshot. Later votes wait for the replacement. After a
+        crash before that, the old records still hold all that this voter has voted for."""
         self.log = Log(encoded, snapshot)
         self._draft = None
         self._must_replace = True

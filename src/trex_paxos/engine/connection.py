@@ -22,11 +22,11 @@ from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.net.keepalive import keep_alive
 
 GREETING_S: Final = 5.0
-"""A connection that has not proved its key and greeted by then is closed."""
-GONE_S: Final = 10.0
+"""A connection is closed if its TLS handshake and its greeting take longer than this."""
+DEAD_PEER_S: Final = 10.0
 """A connection is closed if the other machine acknowledges nothing for this long."""
 BUFFERED_BYTES_MAX: Final = 2 << 20
-"""Above this many unsent bytes, further messages wait."""
+"""Above this number of unsent bytes, further messages wait."""
 _GREETING: Final = struct.Struct(">6sHH")
 _MAGIC: Final = b"TxNet\x01"
 _RECORD_BYTES: Final = 16 << 10
@@ -73,7 +73,7 @@ class Connection(asyncio.Protocol):
         self.peer = peer
         self.is_dialled: Final = peer != 0
         self.is_ready = self.is_writable = False
-        self.why_closed = ""
+        self.close_reason = ""
         self.changed: Final = asyncio.Event()
         """Set whenever the connection becomes writable, is replaced, or ends."""
         self._me = me
@@ -92,10 +92,10 @@ class Connection(asyncio.Protocol):
         self._tls.write(len(data).to_bytes(4) + data)
         self._transport.write(self._outgoing.read())
 
-    def close(self, why: str) -> None:
+    def close(self, reason: str) -> None:
         """End the connection at once."""
-        if not self.why_closed:
-            self.why_closed, self.is_ready, self.is_writable = why, False, False
+        if not self.close_reason:
+            self.close_reason, self.is_ready, self.is_writable = reason, False, False
             self._timer.cancel()
             self._transport.abort()
             self.changed.set()
@@ -105,30 +105,30 @@ class Connection(asyncio.Protocol):
         """Begin the handshake."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(BUFFERED_BYTES_MAX)
-        keep_alive(transport, GONE_S)
+        keep_alive(transport, DEAD_PEER_S)
         keep_socket_from_children(transport.get_extra_info("socket"))
-        why = (
+        reason = (
             f"it has not answered within {GREETING_S:g} s. Check the address, and the voter's load"
         )
-        self._timer = asyncio.get_running_loop().call_later(GREETING_S, self.close, why)
+        self._timer = asyncio.get_running_loop().call_later(GREETING_S, self.close, reason)
         self._on_change(self)
         self.data_received(b"")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Note the end."""
-        why = str(exc or "it has closed the connection")
-        self.close(why if self.is_ready else f"{why}. Check the address and the keys")
+        """Note that the connection has ended."""
+        reason = str(exc or "it has closed the connection")
+        self.close(reason if self.is_ready else f"{reason}. Check the address and the keys")
 
     def eof_received(self) -> None:
         """Note the end now, since a transport that is closing takes no more data."""
         self.connection_lost(None)
 
     def pause_writing(self) -> None:
-        """Let messages wait."""
+        """Stop sending, because the buffer is full."""
         self.is_writable = False
 
     def resume_writing(self) -> None:
-        """Let messages go on."""
+        """Resume sending."""
         self.is_writable = self.is_ready
         self.changed.set()
 
@@ -137,17 +137,17 @@ class Connection(asyncio.Protocol):
         incoming = self._incoming
         incoming.write(data)
         try:
-            if not (self._is_encrypted or self.why_closed):
+            if not (self._is_encrypted or self.close_reason):
                 self._shake_hands()
-            while incoming.pending and not self.why_closed:
+            while incoming.pending and not self.close_reason:
                 plain = self._tls.read(_RECORD_BYTES)
                 if not plain:
                     self.connection_lost(None)
                 for frame in self._frames.feed(plain):
                     if self.is_ready:
                         self._on_message(self, frame)
-                    elif not self.why_closed:
-                        self._greet(frame)
+                    elif not self.close_reason:
+                        self._on_greeting(frame)
         except ssl.SSLWantReadError:
             pass
         except OSError as error:
@@ -156,12 +156,12 @@ class Connection(asyncio.Protocol):
     def _shake_hands(self) -> None:
         try:
             self._tls.do_handshake()
-        finally:  # also an alert, which tells the other end why
+        finally:  # after a failure, this sends the TLS alert with the reason
             self._transport.write(self._outgoing.read())
         self._is_encrypted = True
         self.send(_GREETING.pack(_MAGIC, self._me, self.peer))
 
-    def _greet(self, frame: bytes) -> None:
+    def _on_greeting(self, frame: bytes) -> None:
         magic = sender = receiver = None
         with suppress(struct.error):
             magic, sender, receiver = _GREETING.unpack_from(frame)

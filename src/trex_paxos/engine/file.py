@@ -15,7 +15,7 @@ from typing import Final, Self
 from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine import file_format
-from trex_paxos.engine.lock_file import LockFile, advice_for, shortened
+from trex_paxos.engine.lock_file import LockFile, advice_for, shortened_error
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.portable import sync_data
 
@@ -40,7 +40,7 @@ class FileStorage:
         self._path = Path(path).resolve()
         self._id = self._writes = self._end = self._size = 0
         self._descriptor: int | None = None
-        """The file, once this object has written it whole. What was there before may be torn, or
+        """None until this object has rewritten the whole file. The earlier content may be torn, or
         readable but not durable."""
         self._opened = ExitStack()
         self._writing = threading.RLock()
@@ -69,8 +69,8 @@ class FileStorage:
         except ValueError as error:
             raise EngineStorageError(f"Cannot use {self._path}. {error}") from None
         if content.damage or lost:
-            why = content.damage or f"lacks its last {lost:,} writes. It was damaged or restored"
-            raise shortened(f"{self._path} {why}", content.records)
+            reason = content.damage or f"lacks its last {lost:,} writes. It was damaged or restored"
+            raise shortened_error(f"{self._path} {reason}", content.records)
         self._id, self._writes = content.storage_id, content.writes
         return content.records
 
@@ -87,8 +87,8 @@ class FileStorage:
             self._replace(records)
 
     def close(self) -> None:
-        """Close and unlock the file, unless a write hangs in another thread. That write would go
-        on with descriptors that belong to other files by then."""
+        """Close and unlock the file, unless a write hangs in another thread. That write could
+        otherwise resume with descriptors that other files have reused."""
         if self._writing.acquire(blocking=False):
             try:
                 self._close()
@@ -125,7 +125,7 @@ class FileStorage:
     def _replace(self, records: Sequence[bytes]) -> None:
         self._check_open()
         if not self._id:
-            self.load()  # never write over damage, or over a file of something else
+            self.load()  # never write over damage, or over an unrelated file
         pieces = chain(file_format.new_file(self._id, self._writes + 1, records), [_PAGE])
         try:
             self._size = write_whole(self._path, pieces, only_writer=True)

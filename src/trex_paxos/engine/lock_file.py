@@ -46,17 +46,17 @@ class LockFile:
 
     def check_process(self) -> None:
         """Raise :class:`EngineStorageError` in a forked process, where two engines would write."""
-        if why := why_not_here("storage", self._process):
-            raise EngineStorageError(f"{why} A storage serves one engine at a time")
+        if reason := why_not_here("storage", self._process):
+            raise EngineStorageError(f"{reason} A storage serves one engine at a time")
 
     def note(self, storage_id: int, writes: int) -> None:
-        """Record that the storage has synced so many writes."""
+        """Record the number of writes that the storage has synced."""
         copy = _COPY.pack(storage_id, writes)
         with suppress(OSError):  # an old copy is only a weaker check
             os.pwrite(self._descriptor, copy + zlib.crc32(copy).to_bytes(4), 0)
 
     def lost_writes(self, storage_id: int, writes: int) -> int:
-        """How many more than ``writes`` the storage is known to have had."""
+        """The number of writes that the storage has lost, if it now has ``writes``."""
         data = os.pread(self._descriptor, _COPY.size + 4, 0)
         copy, checksum = data[: _COPY.size], data[_COPY.size :]
         if checksum != zlib.crc32(copy).to_bytes(4):
@@ -65,9 +65,9 @@ class LockFile:
         return max(0, noted_writes - writes) if noted_id == storage_id else 0
 
 
-def shortened(why: str, records: list[bytes]) -> ShortenedError:
+def shortened_error(reason: str, records: list[bytes]) -> ShortenedError:
     """The error for a storage of which only ``records`` are left."""
-    error = ShortenedError(f"{why}. {REPLACE_IT}")
+    error = ShortenedError(f"{reason}. {REPLACE_IT}")
     error.records = records
     return error
 

@@ -19,7 +19,7 @@ QUEUED_MAX: Final = 256
 QUEUED_BYTES_MAX: Final = 16 << 20
 SEND_S_MAX: Final = 10.0
 """A send that takes longer is cancelled, so that a dead connection does not last for ever."""
-AFTER_ERROR_S: Final = 0.05
+RECEIVE_RETRY_S: Final = 0.05
 """The pause after a receive has raised."""
 RECEIVES_PER_PASS: Final = 64
 CAUSES_MAX: Final = 4
@@ -27,7 +27,7 @@ CAUSES_MAX: Final = 4
 
 
 class EngineNetwork(Protocol):
-    """One voter's way to the others. It must authenticate and encrypt, since the engine does
+    """One voter's link to the others. It must authenticate and encrypt, since the engine does
     neither. It may lose, repeat, delay and reorder messages. Its exceptions are logged.
 
     Two optional methods save a task and a queue for each message. ``send_now(voter, data)`` sends
@@ -43,7 +43,7 @@ class EngineNetwork(Protocol):
         """Wait for the next message from any voter, and return it whole."""
 
 
-class OwnPort(AbstractAsyncContextManager[object]):
+class ManagedNetwork(AbstractAsyncContextManager[object]):
     """A shipped network, which ``open_engine`` opens and closes. A user's network is never entered,
     since its owner may do that."""
 
@@ -58,7 +58,7 @@ class Mailbox:
         self._bytes = 0
         self._filled = asyncio.Event()
         self.is_idle = False
-        """True while the queue is empty and its reader waits, so a message may pass it by."""
+        """True while the queue is empty and its reader waits, so a message may bypass it."""
         self.failure = ""
         """Why the last message could not be sent, or ""."""
 
@@ -125,7 +125,7 @@ class _Endpoint:
 async def send_all(network: EngineNetwork, voter: int, mailbox: Mailbox) -> None:
     """Send the messages of ``mailbox`` to ``voter``, until cancelled. A failed one is lost."""
     logged: set[str] = set()
-    """The causes since the last success. One may give way to another, such as a wrong key."""
+    """The causes logged since the last success. The cause may change, such as to a wrong key."""
     while True:
         data = await mailbox.get()
         try:
@@ -157,7 +157,7 @@ async def receive_all(network: EngineNetwork, deliver: Callable[[bytes], None]) 
                 if not is_failing:
                     log_event(LOG, logging.WARNING, "engine.receive.failed", {"why": repr(error)})
                 is_failing = True
-                await anyio.sleep(AFTER_ERROR_S)
+                await anyio.sleep(RECEIVE_RETRY_S)
             else:
                 is_failing = False
                 deliver(data)
@@ -165,6 +165,6 @@ async def receive_all(network: EngineNetwork, deliver: Callable[[bytes], None]) 
 
 
 def _is_cancelled(error: BaseException) -> bool:
-    """True if this task was cancelled, and not only something that the network has waited for."""
+    """True if this task was cancelled, and not just something that the network awaited."""
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0

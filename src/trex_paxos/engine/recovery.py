@@ -1,4 +1,4 @@
-"""The way back after a lost majority: a saved state from the storages that are left."""
+"""Recovery after a lost majority: a saved state from the storages that are left."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run
-from trex_paxos.core.engine.records import read_records, readable, refusal
+from trex_paxos.core.engine.records import count_readable, read_records, refusal
 from trex_paxos.core.engine.saved import saved_state
 from trex_paxos.core.engine.store import state_after
 from trex_paxos.core.engine.values import EngineStorageError
@@ -20,7 +20,7 @@ from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.seed import Seed, SeedError, SeedTail, merge
 from trex_paxos.core.snapshot import SnapshotError, decode_snapshot
 from trex_paxos.engine.logs import LOG
-from trex_paxos.engine.storage import EngineStorage, ShortenedError, finished
+from trex_paxos.engine.storage import EngineStorage, ShortenedError, require_blocking
 from trex_paxos.runtime.logs import log_event
 
 
@@ -39,10 +39,10 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
             if seed := _seed(storage):
                 seeds.append(seed)
         except EngineStorageError as error:
-            why = str(error).partition(". ")[0]  # the advice that follows is for a start
+            reason = str(error).partition(". ")[0]  # the advice that follows is for a start
             raise EngineStorageError(
-                f"Storage {place} of {len(storages)} cannot be salvaged. {why}. Leave it out, or "
-                "use a backup"
+                f"Storage {place} of {len(storages)} cannot be salvaged. {reason}. Leave it out, "
+                "or use a backup"
             ) from error
     # A new disk that was formatted with a state has high slots, and would count as the newest.
     seeds = [seed for seed in seeds if seed.snapshot.formed or seed.tail.accepted] or seeds
@@ -72,7 +72,7 @@ def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
         raise TypeError("salvage takes storages, such as FileStorage(path), and not their paths")
     doubt = ""
     try:
-        records = list(finished(storage.load()) if hasattr(storage, "load") else storage)
+        records = list(require_blocking(storage.load()) if hasattr(storage, "load") else storage)
     except ShortenedError as error:
         records, doubt = error.records, "has lost its newest writes"
     if not records:
@@ -80,7 +80,7 @@ def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
     if not all(isinstance(record, bytes | bytearray | memoryview) for record in records):
         raise TypeError("Each storage must be an open storage, or a list of its records")
     records = list(map(bytes, records))
-    if 0 < (count := readable(records)) < len(records):
+    if 0 < (count := count_readable(records)) < len(records):
         records, doubt = records[:count], f"is damaged from record {count} on"
     stored = read_records(records)
     voter, fixed = stored.writer.sender, list[bytes]()
@@ -120,5 +120,5 @@ def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
     return Seed(f"voter {voter}", snapshot, tail)
 
 
-def _warn(why: str) -> None:
-    log_event(LOG, logging.WARNING, "engine.salvage.doubt", {"why": why})
+def _warn(reason: str) -> None:
+    log_event(LOG, logging.WARNING, "engine.salvage.doubt", {"why": reason})

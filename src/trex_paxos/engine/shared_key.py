@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
 KEY_BYTES_MIN: Final = 32
-"""Whoever connects sees the public key, and could try to guess a short key at leisure."""
+"""Anyone who connects sees the public key, and could guess a short key offline."""
 
 
 def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContext]:

@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
-from trex_paxos.engine.lock_file import FULL, IN_USE, LockFile, advice_for, shortened
+from trex_paxos.engine.lock_file import FULL, IN_USE, LockFile, advice_for, shortened_error
 
 _SET_UP: Final = """
     -- Not locking_mode = EXCLUSIVE: the exit of a forked child would then delete the WAL.
@@ -73,11 +73,11 @@ class SqliteStorage:
             raise self._refusal(error) from error
         records = [data for (data,) in rows]
         if self._lost_writes:
-            why = (
+            reason = (
                 f"{self._path} lacks its last {self._lost_writes:,} writes. Its -wal file was "
                 "damaged or deleted, or the file was restored from a backup"
             )
-            raise shortened(why, records)
+            raise shortened_error(reason, records)
         return records
 
     def append(self, records: Sequence[bytes]) -> None:

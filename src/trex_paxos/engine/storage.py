@@ -11,7 +11,7 @@ from uuid import UUID
 
 from trex_paxos.core.chain import chain_start
 from trex_paxos.core.engine.log import parts_of
-from trex_paxos.core.engine.records import formatted
+from trex_paxos.core.engine.records import initial_records
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.core.replica import Capture
 from trex_paxos.core.seed import first_slot_after
@@ -27,9 +27,9 @@ class EngineStorage(Protocol):
     """A durable list of byte strings, which serves one engine at a time.
 
     The methods may block: :func:`open_engine` calls them in a thread of its own, one at a time. A
-    method that raises ends the voter. ``trex_paxos.testing.check_storage`` tries a storage.
+    method that raises ends the voter. ``trex_paxos.testing.check_storage`` tests a storage.
 
-    A storage whose lock can end by itself also has ``check_lock()``, which raises if it has.
+    A storage whose lock can end by itself also has ``check_lock()``, which raises once it has.
     :func:`open_engine` calls that every second, since an idle voter writes nothing.
     """
 
@@ -78,11 +78,11 @@ def first_records(
     if joining and state is not None:
         raise ValueError("A joining voter copies the state from the cluster. Leave out `state`")
     parts = () if state is None else tuple(parts_of(_first_state(me.cluster_id, state)))
-    return formatted(me, voters, is_joining=bool(joining), parts=parts)
+    return initial_records(me, voters, is_joining=bool(joining), parts=parts)
 
 
 def _first_state(cluster_id: bytes, state: object) -> Capture:
-    """The snapshot with which a cluster begins that is founded from ``state``."""
+    """The first snapshot of a cluster that is founded from ``state``."""
     if not isinstance(state, bytes | bytearray | memoryview):
         raise TypeError(f"state must be bytes, not {type(state).__name__}")
     data, last_slot = bytes(state), 0
@@ -119,7 +119,7 @@ def format_storage(
     """Store the :func:`first_records` of a new voter. Raises :class:`EngineStorageError` if
     ``storage`` is not empty."""
     records = first_records(cluster_id, voter=voter, voters=voters, joining=joining, state=state)
-    if list(finished(storage.load())):
+    if list(require_blocking(storage.load())):
         raise EngineStorageError(
             "The storage is not empty, so it was not formatted: a voter must never forget its "
             "votes. Start the engine with this storage, or format another one"
@@ -132,13 +132,13 @@ def write_to(storage: EngineStorage, records: list[bytes], *, replaces: bool) ->
     write: Callable[[list[bytes]], object] = storage.replace if replaces else storage.append
     if (result := write(records)) is None:
         return
-    if inspect.isgenerator(finished(result)) or inspect.isasyncgen(result):
+    if inspect.isgenerator(require_blocking(result)) or inspect.isasyncgen(result):
         raise TypeError("A method of the storage is a generator, so it has written nothing")
 
 
-def finished(result: _T) -> _T:
+def require_blocking(result: _T) -> _T:
     """The ``result`` of a storage's method. Raises ``TypeError`` for a coroutine or a future,
-    whose records would be taken for durable too early."""
+    whose records would count as durable too early."""
     if inspect.iscoroutine(result):
         result.close()
     if inspect.isawaitable(result) or hasattr(result, "add_done_callback"):

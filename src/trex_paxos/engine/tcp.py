@@ -17,20 +17,20 @@ from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.engine.records import voter_ids
 from trex_paxos.engine.connection import GREETING_S, Connection
-from trex_paxos.engine.network import Mailbox, OwnPort
+from trex_paxos.engine.network import Mailbox, ManagedNetwork
 from trex_paxos.engine.shared_key import contexts
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
 from trex_paxos.runtime.net.sockets import server_socket
 
-UNPROVED_MAX: Final = 64
-"""Maximum number of accepted connections that have not proved their key. The oldest gives way."""
+UNAUTHENTICATED_MAX: Final = 64
+"""Maximum number of unauthenticated connections. Beyond it, the oldest is closed."""
 ACCEPT_S: Final = 0.005
 """The pause after each accepted connection, which bounds the time that handshakes take."""
 BACKLOG: Final = 128
-"""Connections that may wait to be accepted. Behind many more, a voter's dial would always end
-before its turn, so whoever keeps the queue full would lock it out."""
+"""Connections that may wait to be accepted. In a much longer queue, a voter's connection would
+time out before its turn, so anyone who kept the queue full could lock that voter out."""
 REDIAL_S_MIN: Final = 0.05
 REDIAL_S_MAX: Final = 1.0
 
@@ -41,8 +41,8 @@ def _address(text: object) -> _Address:
     found = split_port(text.strip()) if isinstance(text, str) else None
     if found is None or "/" in found[0]:
         raise ValueError(f'An address is "HOST:PORT" or "[IPv6]:PORT", not {text!r}')
-    if why := why_no_host(found[0]):
-        raise ValueError(f"The host in {text!r} {why}")
+    if reason := why_no_host(found[0]):
+        raise ValueError(f"The host in {text!r} {reason}")
     return found
 
 
@@ -51,7 +51,7 @@ class _Acceptor(Acceptor):
         await asyncio.sleep(ACCEPT_S)
 
 
-class TcpNetwork(OwnPort):
+class TcpNetwork(ManagedNetwork):
     """The :class:`EngineNetwork` of ``voter``. ``addresses`` has each voter's ``"HOST:PORT"``, and
     the voter listens at its own, or at ``listen``. :func:`open_engine` opens and closes the port,
     and raises ``OSError`` if it is taken. Without that, use the network in an ``async with`` block.
@@ -96,12 +96,12 @@ class TcpNetwork(OwnPort):
             try:
                 listening = server_socket(address_to_bind(await resolved(host)), port, BACKLOG)
             except OSError as error:
-                why = (
+                reason = (
                     f"Voter {self.voter} cannot listen at {with_port(host, port)}: "
                     f"{error.strerror or error}. The address must be this machine's, and no other "
                     "program may use the port"
                 )
-                raise (OSError(error.errno, why) if error.errno else OSError(why)) from None
+                raise (OSError(error.errno, reason) if error.errno else OSError(reason)) from None
             self._mailbox = Mailbox()
             self._deliver: Callable[[bytes], None] = self._mailbox.put
             self._acceptor = _Acceptor(listening, partial(self._connection, 0))
@@ -154,15 +154,15 @@ class TcpNetwork(OwnPort):
         if voter not in self._addresses:
             raise ConnectionError(f"The address of voter {voter} is unknown. Call set_address")
         now_s = asyncio.get_running_loop().time
-        why, pause_s, until_s = self._failures.get(voter, ("", 0.0, -math.inf))
+        reason, pause_s, until_s = self._failures.get(voter, ("", 0.0, -math.inf))
         if now_s() >= until_s:
             host, port = self._addresses[voter]
             if not (cause := await self._connect(voter, host, port)) or voter in self._links:
                 return
-            why = f"Voter {voter} is not reached at {with_port(host, port)}: {cause}"
+            reason = f"Voter {voter} is not reached at {with_port(host, port)}: {cause}"
             pause_s = min(max(2 * pause_s, REDIAL_S_MIN), REDIAL_S_MAX)
-            self._failures[voter] = why, pause_s, now_s() + pause_s
-        raise ConnectionError(why)
+            self._failures[voter] = reason, pause_s, now_s() + pause_s
+        raise ConnectionError(reason)
 
     async def _connect(self, voter: int, host: str, port: int) -> str:
         """Make a connection. Returns why that has failed, or ""."""
@@ -181,7 +181,7 @@ class TcpNetwork(OwnPort):
         except OSError as error:
             return str(error)
         await connection.changed.wait()
-        return connection.why_closed
+        return connection.close_reason
 
     def _connection(self, peer: int) -> Connection:
         context = self._client if peer else self._server
@@ -195,7 +195,7 @@ class TcpNetwork(OwnPort):
     def _on_change(self, connection: Connection) -> None:
         peer, connections = connection.peer, self._connections
         others = [it for it in connections if it.peer == peer and it is not connection]
-        if connection.why_closed:
+        if connection.close_reason:
             connections.pop(connection, None)
             if self._links.get(peer) is connection:
                 del self._links[peer]
@@ -212,5 +212,5 @@ class TcpNetwork(OwnPort):
             connection.close("the network is closed")
         else:
             connections[connection] = None
-            if not peer and len(others) >= UNPROVED_MAX:
+            if not peer and len(others) >= UNAUTHENTICATED_MAX:
                 others[0].close("too many connections have not proved their key")

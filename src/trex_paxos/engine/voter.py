@@ -25,8 +25,8 @@ from trex_paxos.core.engine.values import (
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.engine.logs import LOG
-from trex_paxos.engine.network import EngineNetwork, Mailbox, OwnPort, receive_all, send_all
-from trex_paxos.engine.storage import EngineStorage, finished, write_to
+from trex_paxos.engine.network import EngineNetwork, Mailbox, ManagedNetwork, receive_all, send_all
+from trex_paxos.engine.storage import EngineStorage, require_blocking, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
@@ -111,7 +111,7 @@ class _Runner:
     def receive(self, data: bytes) -> None:
         self._input(self._engine.receive, data)
 
-    async def keep_time(self, tick_s: float) -> None:
+    async def run_ticks(self, tick_s: float) -> None:
         while True:
             self._guarded(self._report)
             for _ in range(REPORT_TICKS):
@@ -124,19 +124,19 @@ class _Runner:
     def stop(self) -> None:
         self._is_running = False
         self._tasks.cancel_scope.cancel()
-        why = self.failure or "The voter has stopped"
+        reason = self.failure or "The voter has stopped"
         for waiter in self._waiters.values():
             if not waiter.answer.done():
-                error = OutcomeUnknown(f"The request may have run. {why}", None)
+                error = OutcomeUnknown(f"The request may have run. {reason}", None)
                 error.__cause__ = self.failure
                 waiter.answer.set_exception(error)
         self._waiters.clear()
 
     def send_failures(self) -> str:
-        """Why other voters are not reached, in sentences, or ""."""
+        """Why other voters cannot be reached, in sentences, or ""."""
         failures = {voter: each.failure for voter, each in sorted(self._mailboxes.items())}
         return ". ".join(
-            f"Sending to {voter} fails: {why}" for voter, why in failures.items() if why
+            f"Sending to {voter} fails: {reason}" for voter, reason in failures.items() if reason
         )
 
     def _tick(self) -> None:
@@ -147,7 +147,7 @@ class _Runner:
                 self._engine.give_up(request)
 
     def _report(self) -> None:
-        """Log the faults that need a person, since nobody may ask for the status."""
+        """Log the faults that need a person, since the program may never ask for the status."""
         before, now = self._reported, self._engine.status()
         self._reported = now
         if now.differs_from and now.differs_from != before.differs_from:
@@ -156,9 +156,9 @@ class _Runner:
         if now.snapshot_error and not before.snapshot_error:
             fields = {"voter": now.voter, "why": now.snapshot_error}
             log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
-        for why in now.warnings:
-            if why not in before.warnings:
-                fields = {"voter": now.voter, "why": why}
+        for reason in now.warnings:
+            if reason not in before.warnings:
+                fields = {"voter": now.voter, "why": reason}
                 log_event(LOG, logging.WARNING, "engine.mistake.found", fields)
 
     def _input(self, call: Callable[..., None], *args: object) -> None:
@@ -204,9 +204,9 @@ class _Runner:
         for write in work.writes:
             is_quick = self._append_s < QUICK_APPEND_S and not write.replaces
             if not (self._append_in_loop and is_quick) or self._is_checking_lock:
-                self._thread.submit(partial(self._write_aside, write))
+                self._thread.submit(partial(self._write_in_thread, write))
             elif self._write(write):
-                # Later, so that the commands of the callers that were just answered go along.
+                # The next work is deferred, so callers that were just answered join its batch.
                 self._input(self._engine.stored, write.number)
 
     def _send(self, voter: int, data: bytes) -> None:
@@ -222,7 +222,7 @@ class _Runner:
         self._tasks.start_soon(send_all, self._network, voter, self._mailboxes[voter])
         return self._mailboxes[voter]
 
-    def _write_aside(self, write: EngineWrite) -> None:
+    def _write_in_thread(self, write: EngineWrite) -> None:
         """Runs in the storage's thread."""
         if self._write(write):
             tell(self._loop, partial(self._input, self._engine.stored, write.number))
@@ -296,8 +296,8 @@ class EngineVoter:
         """As :meth:`Engine.status`. ``why_no_leader`` also has the network's errors."""
         status = self._runner.engine.status()
         if status.why_no_leader and (failures := self._runner.send_failures()):
-            why = f"{status.why_no_leader}. {failures}"
-            return msgspec.structs.replace(status, why_no_leader=why)
+            reason = f"{status.why_no_leader}. {failures}"
+            return msgspec.structs.replace(status, why_no_leader=reason)
         return status
 
 
@@ -329,20 +329,20 @@ async def open_engine(
     if not (hasattr(network, "send") and hasattr(network, "receive")):
         raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
     async with _thread_for(storage) as thread, AsyncExitStack() as opened:
-        if isinstance(network, OwnPort):
+        if isinstance(network, ManagedNetwork):
             if voter not in (None, network.voter):
                 raise ValueError(f"The network is that of voter {network.voter}, not {voter}")
             voter = network.voter
         records = await thread.run(_load, storage, abandon_on_cancel=True)
         engine = Engine(machine, records, voter=voter)
         del records
-        if isinstance(network, OwnPort):
+        if isinstance(network, ManagedNetwork):
             await opened.enter_async_context(network)
         async with anyio.create_task_group() as tasks:
             runner = _Runner(engine, storage, thread, network, tasks, append_in_loop=append_in_loop)
             if hasattr(network, "deliver_to"):
                 network.deliver_to(runner.receive)
-            tasks.start_soon(runner.keep_time, tick_s)
+            tasks.start_soon(runner.run_ticks, tick_s)
             tasks.start_soon(receive_all, network, runner.receive)
             try:
                 yield EngineVoter(runner)
@@ -353,7 +353,7 @@ async def open_engine(
 
 
 def _load(storage: EngineStorage) -> list[bytes]:
-    return list(finished(storage.load()))
+    return list(require_blocking(storage.load()))
 
 
 @asynccontextmanager

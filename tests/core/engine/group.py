@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 
 from trex_paxos.core.engine.messages import open_envelope
-from trex_paxos.core.engine.records import formatted, read_records
+from trex_paxos.core.engine.records import initial_records, read_records
 from trex_paxos.core.wire.frames import Channel, Identity, encode_body, frame
 from trex_paxos.engine import Engine, EngineFailedError, first_records
 
@@ -84,7 +84,9 @@ class Group:
         self.incarnation += 1  # not drawn, because it seeds the elections
         me = Identity(self.cluster.bytes, voter, self.incarnation)
         parts = read_records(first_records(self.cluster, voter=1, voters=[1], state=state)).snapshot
-        self.disks[voter] = formatted(me, voters or self.founders, is_joining=joining, parts=parts)
+        self.disks[voter] = initial_records(
+            me, voters or self.founders, is_joining=joining, parts=parts
+        )
         self.start(voter, machine)
 
     def start(self, voter, machine=None):

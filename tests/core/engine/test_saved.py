@@ -6,7 +6,7 @@ import pytest
 
 from tests.core.engine.group import CLUSTER, NEW_CLUSTER, Group, Tape, founded_from, serving
 from trex_paxos.core.engine.messages import Entries
-from trex_paxos.core.engine.records import readable
+from trex_paxos.core.engine.records import count_readable
 from trex_paxos.core.wire.messages import Accept
 from trex_paxos.engine import EngineStorageError, Failed, first_records, salvage
 
@@ -143,7 +143,7 @@ def test_a_storage_is_read_up_to_its_first_bad_record(fault, caplog):
     group.submit(1, b"b")
     group.submit(1, b"c")
     disk = list(group.disks[3])
-    assert readable(disk) == len(disk)
+    assert count_readable(disk) == len(disk)
     bad = {"damaged": [disk[count][:-1]], "missing": [], "foreign": [group.disks[2][count]]}
     disk[count : count + 1] = bad[fault]
     assert content(salvage(Tape(), disk)) == b"a"

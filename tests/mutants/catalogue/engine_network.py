@@ -80,7 +80,7 @@ MUTANTS = (
         "tcp-strangers-without-a-limit",
         "only so many connections may wait without having proved their key",
         TCP,
-        "if not peer and len(others) >= UNPROVED_MAX:",
+        "if not peer and len(others) >= UNAUTHENTICATED_MAX:",
         "if False:",
         _GIVES_WAY,
     ),

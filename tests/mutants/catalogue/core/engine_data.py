@@ -10,7 +10,7 @@ RECORDS = "trex_core/engine/records.py"
 RECOVERY = "src/trex_paxos/engine/recovery.py"
 REPLAYS = "trex_core/engine/replays.py"
 SQLITE = "src/trex_paxos/engine/sqlite.py"
-STANDINGS = "trex_core/engine/standings.py"
+STORAGE_CHECKS = "trex_core/engine/storage_checks.py"
 STORAGE = "src/trex_paxos/engine/storage.py"
 VOTER = "src/trex_paxos/engine/voter.py"
 
@@ -42,7 +42,7 @@ MUTANTS = (
     one(
         "engine-data-first-states-are-not-compared",
         "P8: founders whose machines differ are reported",
-        STANDINGS,
+        STORAGE_CHECKS,
         "if others and mine:",
         "if False:",
         "core/engine/test_histories.py::test_founders_with_different_machines_are_reported_and_serve",
@@ -50,7 +50,7 @@ MUTANTS = (
     one(
         "engine-data-unknown-first-state-differs",
         "P8: an unknown first state proves nothing",
-        STANDINGS,
+        STORAGE_CHECKS,
         "if others and mine:",
         "if others:",
         "core/engine/test_histories.py::test_a_founder_that_no_longer_has_its_first_state_reports_no_difference",
@@ -83,15 +83,15 @@ MUTANTS = (
     one(
         "engine-data-foreign-history-is-heard",
         "P8: a notice names its history",
-        STANDINGS,
-        'standing.history not in (b"", _history(state))',
+        STORAGE_CHECKS,
+        'info.history not in (b"", _history(state))',
         "False",
         "core/engine/test_histories.py::test_a_sole_founder_that_is_formatted_again_is_reported_on_both_sides",
     ),
     one(
         "engine-data-restored-storage-goes-on",
         "P9: a storage that has gone back in time halts",
-        STANDINGS,
+        STORAGE_CHECKS,
         "known > self._loaded and not is_of_this_start",
         "False",
         "core/engine/test_going_back.py::test_a_restored_storage_halts_and_the_others_serve",
@@ -99,7 +99,7 @@ MUTANTS = (
     one(
         "engine-data-twin-is-taken-for-this-start",
         "P9: a start knows which positions it has announced",
-        STANDINGS,
+        STORAGE_CHECKS,
         " and known <= announced",
         "",
         "core/engine/test_going_back.py::test_a_twin_of_an_idle_start_halts",
@@ -107,7 +107,7 @@ MUTANTS = (
     one(
         "engine-data-halts-for-its-own-writes",
         "P9: a start never judges by its own positions",
-        STANDINGS,
+        STORAGE_CHECKS,
         " and not is_of_this_start",
         "",
         "core/engine/test_going_back.py::test_a_write_that_was_not_reported_may_be_lost",
@@ -116,8 +116,8 @@ MUTANTS = (
     one(
         "engine-data-halts-for-another-disk",
         "P9: only positions of the same storage count",
-        STANDINGS,
-        "standing.your_incarnation != self._me.incarnation",
+        STORAGE_CHECKS,
+        "info.your_incarnation != self._me.incarnation",
         "False",
         "core/engine/test_going_back.py::test_late_messages_of_all_earlier_starts_halt_nobody",
         dies_of="EngineFailedError",
@@ -125,7 +125,7 @@ MUTANTS = (
     one(
         "engine-data-announces-an-unstored-write",
         "P9: a position is announced only once it is stored",
-        STANDINGS,
+        STORAGE_CHECKS,
         "= self._store.position",
         "= (*self._store.position[:2], self._store._position)",
         "core/engine/test_going_back.py::test_a_write_that_was_not_reported_may_be_lost",
@@ -134,7 +134,7 @@ MUTANTS = (
     one(
         "engine-data-stray-copy-is-heard",
         "P9: a stray copy does not halt the original",
-        STANDINGS,
+        STORAGE_CHECKS,
         "return not is_outdated",
         "return True",
         "core/engine/test_going_back.py::test_a_stray_copy_halts_and_the_original_does_not",

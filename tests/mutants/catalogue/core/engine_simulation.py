@@ -67,8 +67,8 @@ MUTANTS = (
         "engine-seeds-reply-of-earlier-start",
         "P3: a reply counts only for the start that has asked",
         ENGINE + "node.py",
-        "message.asker == self._life",
-        "message.asker[:2] == self._life[:2]",
+        "message.asker == self._instance_id",
+        "message.asker[:2] == self._instance_id[:2]",
         SEEDS,
     ),
     one(
@@ -171,7 +171,7 @@ MUTANTS = (
         "engine-seeds-change-without-probe",
         "P6: the voters never change to ones that cannot serve",
         ENGINE + "admin.py",
-        "if able.issuperset(self._add) and 2 * len(able) > len(disks):",
+        "if ready.issuperset(self._add) and 2 * len(ready) > len(disks):",
         "if True:",
         SEEDS,
     ),
@@ -186,7 +186,7 @@ MUTANTS = (
     one(
         "engine-seeds-other-history-heard",
         "P8: a storage of another history is ignored and reported",
-        ENGINE + "standings.py",
+        ENGINE + "storage_checks.py",
         'from now on."""\n        self._foreign[disk] = state.tick',
         'from now on."""',
         CARELESS + "[OldDiskReturns]",
@@ -194,7 +194,7 @@ MUTANTS = (
     one(
         "engine-seeds-lost-end-runs-on",
         "P9: a storage that has gone back in time halts",
-        ENGINE + "standings.py",
+        ENGINE + "storage_checks.py",
         "if known > self._loaded and not is_of_this_start:",
         "if False:",
         CARELESS + "[LostEnd]",

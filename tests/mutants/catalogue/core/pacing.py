@@ -265,7 +265,7 @@ MUTANTS = (
         "pacing-engine-waits-for-a-dead-voter",
         "a download leaves a dead voter soon",
         CATCHUP,
-        "DOWNLOAD_PATIENCE_TICKS << self._downloads_given_up",
+        "DOWNLOAD_TIMEOUT_TICKS << self._downloads_given_up",
         "WAIT_TICKS_MAX",
         _ENGINE + "a_download_from_a_dead_voter_goes_on_at_another_within_two_seconds",
     ),

@@ -79,7 +79,7 @@ class BackInTime(CarelessWorld):
         if data not in self._later:
             self._told[host] = max(told, notice.position or NOWHERE)
             return
-        loaded = notice.standing and notice.standing.loaded
+        loaded = notice.storage_info and notice.storage_info.loaded
         if told > self._left and loaded is None:
             self._told.pop(host)
             self._gap = self._gap or "it took a late message for a witness's reply"
