@@ -1,4 +1,4 @@
-"""The steps S1 to S5 of a move, with every command delayed and repeated at will: never two groups
+"""The steps BK1 to BK5 of a move, with every command delayed and repeated at will: never two groups
 serve a bucket, and no write is lost."""
 
 import itertools

@@ -169,7 +169,7 @@ def test_the_error_follows_the_cause_once_a_minute(fleet):
     for health in ("says no", "fails") * 5 + ("hangs",):
         fleet.machines["a"].health = health
         fleet.clock.run(5)
-    assert fleet.voters.state.slot <= slot + 1, "rule 12"
+    assert fleet.voters.state.slot <= slot + 1, "MS12"
     fleet.settle()
 
 

@@ -2,7 +2,7 @@
 
 - T1. No member of a ring serves, although one should. A ring whose members were all stopped or
   drained is only *idle*.
-- T2. A ring ignores the health of its members (``serving``, S2).
+- T2. A ring ignores the health of its members (``serving``, SV2).
 - T3. Many members of a ring were *lost* within RECENT_MS: their leases have expired. A clean stop
   is no loss. Once most have returned, the loss is only worth knowing.
 - T4. A member has failed or fallen silent OFTEN times within RECENT_MS. As many clean stops are

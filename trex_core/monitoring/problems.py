@@ -1,10 +1,10 @@
 """When the problems of an agent, or of ``trex render``, count. The listener's report carries them.
 
-- P1. A problem counts once it has lasted for COUNTS_MS.
-- P2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.
-- P3. The time of a pause that the operator has asked for does not count.
-- P4. A success begins the time again, so a file that changes all the time is no problem.
-- P5. A report names the first tables of each kind, and counts the others. It has no error's text,
+- AP1. A problem counts once it has lasted for COUNTS_MS.
+- AP2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.
+- AP3. The time of a pause that the operator has asked for does not count.
+- AP4. A success begins the time again, so a file that changes all the time is no problem.
+- AP5. A report names the first tables of each kind, and counts the others. It has no error's text,
   which may hold secrets.
 
 Pure: the caller passes the time, in milliseconds of any monotonic clock.
@@ -45,22 +45,22 @@ class ProblemClock:
     def look(self, undone: Iterable[Undone], confirmed_ms: int) -> tuple[Problem, ...]:
         """The problems that count. The voters have last confirmed the state at ``confirmed_ms``."""
         step_ms = 0 if self._looked_ms is None else confirmed_ms - self._looked_ms
-        if step_ms > OLD_MS:  # P2
+        if step_ms > OLD_MS:  # AP2
             step_ms = 0
         before, self.lasted_ms, self._looked_ms = self.lasted_ms, {}, confirmed_ms
         tables: dict[Fault, list[str]] = {}
         for each in undone:
             key, lasted_ms = f"{each.fault} {each.table}", 0
-            if key in before and each.successes == self._successes.get(key, 0):  # P4
-                lasted_ms = min(before[key] + (0 if each.is_paused else step_ms), COUNTS_MS)  # P3
+            if key in before and each.successes == self._successes.get(key, 0):  # AP4
+                lasted_ms = min(before[key] + (0 if each.is_paused else step_ms), COUNTS_MS)  # AP3
             self.lasted_ms[key], self._successes[key] = lasted_ms, each.successes
-            if lasted_ms >= COUNTS_MS:  # P1
+            if lasted_ms >= COUNTS_MS:  # AP1
                 tables.setdefault(each.fault, []).append(each.table)
         return tuple(_problem(fault, tables[fault]) for fault in PROBLEMS if fault in tables)
 
 
 def _problem(fault: Fault, tables: list[str]) -> Problem:
     names = [one_line(each, TABLES_BYTES_MAX) for each in sorted(tables)[:TABLES_MAX] if each]
-    while len("".join(names).encode()) > TABLES_BYTES_MAX:  # P5
+    while len("".join(names).encode()) > TABLES_BYTES_MAX:  # AP5
         names.pop()
     return Problem(fault.value, len(tables), tuple(names))

@@ -19,8 +19,7 @@ R4  A voter accepts an Accept at or above its promised ballot, for slots above `
 R5  Votes (Prepare, Promise, Accepted) are sent only after all earlier records are synced. This
     includes a voter's votes to itself. Accepts do not wait for the local disk. PMS §2.5.
 R6  A slot is committed when an accept quorum has accepted one ballot in that slot. A leader
-    announces slots in order, and only slots whose votes it counted at its own ballot (I8).
-    PMS §2.3.
+    announces slots in order, and only slots whose votes it counted at its own ballot. PMS §2.3.
 R7  A follower learns a slot from an announcement only if it holds exactly that (slot, ballot), or
     if the hash chain over its values equals the announced chain. Otherwise the follower catches up.
 R8  A value learned from a peer is committed. Such a value never counts as accepted, and has no

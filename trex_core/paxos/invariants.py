@@ -1,9 +1,26 @@
 """Safety invariants, checked after every step, also in production.
 
-A violation raises before any effect leaves the process, even under ``python -O``. I1 to I15 keep
-their numbers from the implementations that TRex derives from, and are restated for early Accepts,
-suffix Prepares, pre-vote and snapshot installation. I16 to I20 concern the set of voters
-(``eras``).
+A violation raises before any effect leaves the process, even under ``python -O``.
+
+- I1. The committed slot never goes back. Slots are delivered in order, without a gap.
+- I2. A voter's promise only rises.
+- I3. Only a Prepare, an Accept or the voter's own candidacy raises the promise.
+- I5. A step delivers exactly the slots that it commits, unless a snapshot replaces them.
+- I6. No value is accepted at a ballot above the promise: accepting raises the promise too.
+- I7. Only the voter that a ballot names uses that ballot, and for one value in each slot.
+- I10. A step gives out a journal record for all that it promises, accepts, commits or installs.
+
+These concern the set of voters (``eras``):
+
+- I16. A candidate or leader has a seat in the current era, and a ballot of that era.
+- I17. A leader proposes only in slots whose voters it knows.
+- I18. A voter promises and accepts only ballots of the current era.
+- I19. The eras follow from the committed slots alone.
+- I20. Only a leader counts votes, and it commits only with a majority of the seats.
+
+Source: the invariants up to I10 follow those of trex-paxos/trex-paxos-jvm on GitHub (Java,
+Apache-2.0). They are restated for early Accepts, suffix Prepares, pre-vote and snapshots.
+The numbers have gaps. Errors name these tags, so they are not numbered again.
 """
 
 from __future__ import annotations

@@ -5,19 +5,19 @@ The pipeline uses no socket, clock or task.
 
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 
-1. A command gets the next sequence number when it is first sent. An unsent command uses none.
-2. If a copy was *surely not proposed* (refused, or committed behind a gap), that command and all
-   later commands are sent again in order (go-back-N). First one command is sent alone, and each
-   answer doubles the number in flight (slow start), so that a busy leader is not flooded.
-3. When a connection ends, each unanswered command is sent again in order under the same
-   (session, sequence). The result may come from any copy.
-4. If a command is given up and no copy can still be applied, a SKIP takes the sequence number, so
-   that later commands are not blocked. If a copy can still be applied, the command stays unchanged,
-   with an unknown outcome.
-5. When a session expires, a command whose earlier copy may have been applied ends as unknown. All
-   others move, in order, to a new session.
-6. In a *pinned* session (used by imports), rule 4 makes no SKIP and rule 5 moves nothing: a
-   sequence belongs to its command for ever.
+- PL1. A command gets the next sequence number when it is first sent. An unsent command uses none.
+- PL2. If a copy was *surely not proposed* (refused, or committed behind a gap), that command and
+  all later commands are sent again in order (go-back-N). First one command is sent alone, and each
+  answer doubles the number in flight (slow start), so that a busy leader is not flooded.
+- PL3. When a connection ends, each unanswered command is sent again in order under the same
+  (session, sequence). The result may come from any copy.
+- PL4. If a command is given up and no copy can still be applied, a SKIP takes the sequence number,
+  so that later commands are not blocked. If a copy can still be applied, the command stays
+  unchanged, with an unknown outcome.
+- PL5. When a session expires, a command whose earlier copy may have been applied ends as unknown.
+  All others move, in order, to a new session.
+- PL6. In a *pinned* session (used by imports), PL4 makes no SKIP and PL5 moves nothing: a sequence
+  belongs to its command for ever.
 """
 
 from __future__ import annotations
@@ -301,7 +301,7 @@ class Pipeline:
 
     def _fill(self, call: PendingCommand) -> None:
         """Replace ``call``, which will never be sent again, by a SKIP with the same sequence
-        number, so that later commands are not blocked (rule 4)."""
+        number, so that later commands are not blocked (PL4)."""
         skip = PendingCommand(Kind.SKIP, b"", session=call.session, sequence=call.sequence)
         if self._pending.get(call.sequence) is call:
             self._pending[call.sequence] = skip

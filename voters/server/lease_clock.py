@@ -3,22 +3,22 @@
 The module is pure: the caller passes in the time, and the heartbeat rounds that an accept quorum
 has acknowledged. Rules (docs/internals/protocol.md, "Leases"):
 
-1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. The
-   clock then counts the real time since the last advance. But a long round may have been a pause,
-   in which no holder could renew. So for each lease a round counts no more than the longest earlier
-   round since the lease's renewal, and no more than half of the lease's time to live. The longest
-   pause is thus left out, while the many long rounds of a busy leader count.
-2. A new leader resets every lease to the full time once the leader's own session is open. Opening
-   that session voids every expiry of an earlier leader that is not committed yet
-   (``sessions.LEADER``). Until then the leader answers no renewal, because such an expiry could be
-   recovered later and end a renewed lease.
-3. A renewal counts from the arrival at the leader, which is later than the client's sending. The
-   renewal is answered once a later heartbeat round is acknowledged, so a deposed leader renews
-   nothing.
-4. A lease whose expiry was proposed can no longer be renewed, unless the proposal is withdrawn
-   (:meth:`LeaseClock.give_up`) before ever being sent.
-5. A lease ends only when the leader has read all that arrived within the lease's time, because a
-   renewal may wait behind other work (:meth:`LeaseClock.expire`, :meth:`LeaseClock.postpone`).
+- LC1. The clock advances only when an accept quorum has acknowledged a *newer* heartbeat round. The
+  clock then counts the real time since the last advance. But a long round may have been a pause, in
+  which no holder could renew. So for each lease a round counts no more than the longest earlier
+  round since the lease's renewal, and no more than half of the lease's time to live. The longest
+  pause is thus left out, while the many long rounds of a busy leader count.
+- LC2. A new leader resets every lease to the full time once the leader's own session is open.
+  Opening that session voids every expiry of an earlier leader that is not committed yet
+  (``sessions.LEADER``). Until then the leader answers no renewal, because such an expiry could be
+  recovered later and end a renewed lease.
+- LC3. A renewal counts from the arrival at the leader, which is later than the client's sending.
+  The renewal is answered once a later heartbeat round is acknowledged, so a deposed leader renews
+  nothing.
+- LC4. A lease whose expiry was proposed can no longer be renewed, unless the proposal is withdrawn
+  (:meth:`LeaseClock.give_up`) before ever being sent.
+- LC5. A lease ends only when the leader has read all that arrived within the lease's time, because
+  a renewal may wait behind other work (:meth:`LeaseClock.expire`, :meth:`LeaseClock.postpone`).
 
 No wall clock is read, and nothing here is replicated. A lease ends only through the command that
 the leader proposes.
@@ -63,7 +63,7 @@ class LeaseClock:
 
     def __init__(self, heartbeat_ms: int, leases: Mapping[int, int], now_ms: int) -> None:
         """``leases`` maps each lease that exists to its time to live; a new leader gives each lease
-        the full time (rule 2)."""
+        the full time (LC2)."""
         self._short_round_ms = SHORT_ROUND_HEARTBEATS * heartbeat_ms
         self._advanced_ms = now_ms
         self._round = 0
@@ -110,7 +110,7 @@ class LeaseClock:
     def advance(self, now_ms: int, acked_round: int) -> None:
         """Count the time up to ``now_ms`` against the leases, but only if ``acked_round``, the
         newest heartbeat round that a quorum has acknowledged, is newer than at the last advance
-        (rule 1)."""
+        (LC1)."""
         if acked_round <= self._round:
             return
         self._round = acked_round
@@ -147,8 +147,8 @@ class LeaseClock:
 
     def expire(self, count_max: int, read_ms: int) -> tuple[int, ...]:
         """Return up to ``count_max`` leases that have run out and were not returned before,
-        earliest first. From now on they cannot be renewed (rule 4). Only leases that had run out by
-        ``read_ms`` count, because a renewal that arrived later may still be unread (rule 5)."""
+        earliest first. From now on they cannot be renewed (LC4). Only leases that had run out by
+        ``read_ms`` count, because a renewal that arrived later may still be unread (LC5)."""
         due: list[int] = []
         queue = self._queue
         until_ms = min(self._advanced_ms, read_ms)
@@ -167,7 +167,7 @@ class LeaseClock:
 
     def postpone(self, lease: int) -> None:
         """Take back ``lease``, which :meth:`expire` has just returned, until the next heartbeat
-        round. A renewal of the lease may be waiting (rule 5).
+        round. A renewal of the lease may be waiting (LC5).
         """
         term = self._terms[lease]
         self._note_uncounted(term.end_ms)

@@ -1,4 +1,4 @@
-"""A node that knows its view to be stale is not current, and an idle one asks a peer (rule 16)."""
+"""A node that knows its view to be stale is not current, and an idle one asks a peer (ST16)."""
 
 from __future__ import annotations
 

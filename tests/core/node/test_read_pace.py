@@ -1,4 +1,4 @@
-"""A read asks the next owner after a short time, and remembers who was silent (rule 17)."""
+"""A read asks the next owner after a short time, and remembers who was silent (ST17)."""
 
 from __future__ import annotations
 

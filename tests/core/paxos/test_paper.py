@@ -1,8 +1,8 @@
 """One test for each rule of Paxos Made Simple that the code follows, and for TRex's own rules.
 
-A test gives a state, one or a few steps, and the expected result. Its docstring states the rule and
-its source. Single steps use the notation of ``tests/core/scenarios.py`` (by default voter 2 of 1,
-2, 3, fixed up to slot 10, promised 5.1). Longer histories use ``tests/simulator/table.py``.
+A test gives a state, one or a few steps, and the expected result. Its docstring states the rule,
+and any source. Single steps use the notation of ``tests/core/scenarios.py`` (by default voter 2 of
+1, 2, 3, fixed up to slot 10, promised 5.1). Longer histories use ``tests/simulator/table.py``.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def kinds(sends: list[list[Any]]) -> set[str]:
 
 
 def test_p1_the_first_proposal_received_is_accepted():
-    """An acceptor must accept the first proposal that it receives. PMS §2.2 (P1)."""
+    """An acceptor must accept the first proposal that it receives. PMS §2.2."""
     got = one_step(
         {"promised": "0.0"}, {"from": 1, "Accept": ["1.1", 11, ["a"], [10, "@10", 11]]}, "accepted"
     )
@@ -469,12 +469,12 @@ def test_commands_are_executed_in_order():
     assert got.fixed == [[11, ["a", "b"]]], "then both, in order"
 
 
-# --- the plan's own rules -------------------------------------------------------------------
+# --- TRex's own rules -----------------------------------------------------------------------
 
 
 def test_early_accept_needs_no_local_disk():
     """Only votes wait for the sync; an Accept needs no local disk, so leader and peers write in
-    parallel; the leader's own vote waits like any other. DESIGN §3, R5."""
+    parallel; the leader's own vote waits like any other. R5."""
     table = begin()
     table.drop()
     table.autosync = False
@@ -489,7 +489,7 @@ def test_early_accept_needs_no_local_disk():
 
 
 def test_a_promise_to_oneself_waits_for_the_sync():
-    """A vote for oneself travels as an ordinary message after the sync. DESIGN §3, R5."""
+    """A vote for oneself travels as an ordinary message after the sync. R5."""
     table = begin()
     table.drop()
     table.autosync = False
@@ -510,7 +510,7 @@ def test_a_promise_to_oneself_waits_for_the_sync():
 
 
 def test_a_prepare_at_or_below_fixed_is_refused_with_that_slot():
-    """A voter whose fixed slot is at or above first_slot refuses with that slot. DESIGN §3, R2."""
+    """A voter whose fixed slot is at or above first_slot refuses with that slot. R2."""
     for first in (9, 10):
         got = one_step({}, {"from": 3, "Prepare": ["6.3", first]}, "promised")
         assert got.sends == [[3, "Refused", "6.3", "5.1", 10]]
@@ -519,7 +519,7 @@ def test_a_prepare_at_or_below_fixed_is_refused_with_that_slot():
 
 def test_a_candidate_that_was_behind_stands_again_under_its_ballot():
     """The candidate catches up and stands again, under the same ballot with a higher first_slot as
-    long as it proposed nothing under it. DESIGN §3."""
+    long as it proposed nothing under it."""
     got = one_step(standing(), {"from": 1, "Refused": ["6.2", "5.1", 11]}, "role", "chase")
     assert got.then == {"role": "candidate", "chase": ["CatchupState", 0, 1, 11, 0, 102]}
     given = {**standing(), "chase": [1, 1, 11, 1, 999]}
@@ -530,7 +530,7 @@ def test_a_candidate_that_was_behind_stands_again_under_its_ballot():
 
 def test_a_promise_in_parts_counts_when_complete():
     """A part names the range it covers, the last part every slot above it; missing ranges are asked
-    for again. DESIGN §3, R3."""
+    for again. R3."""
     given = standing(parts=[[2, [[11, 0]], []], [3, [[14, 0]], []]], since_tick=97)
     got = one_step(given, {"Tick": []}, "role")
     assert [3, "Prepare", "6.2", 11] in got.sends and [2, "Prepare", "6.2", 11] not in got.sends
@@ -542,7 +542,7 @@ def test_a_promise_in_parts_counts_when_complete():
 
 def test_values_are_fetched_of_exactly_the_pair():
     """The candidate fetches only the values it lacks; a voter that named the pair answers the value
-    of exactly that (slot, ballot), or "promised higher", or that it is fixed. DESIGN §3."""
+    of exactly that (slot, ballot), or "promised higher", or that it is fixed."""
     given = standing(parts=[[2, [[11, 0]], []]])
     got = one_step(given, {"from": 3, "Promise": ["6.2", 11, 0, [[11, 11, "4.3"]]]}, "role")
     assert got.then["role"] == "candidate"
@@ -560,8 +560,7 @@ def test_values_are_fetched_of_exactly_the_pair():
 
 
 def test_the_promise_of_a_silent_holder_is_dropped():
-    """From a silent one its promise is dropped: another promise quorum, or a new ballot.
-    DESIGN §3."""
+    """From a silent one its promise is dropped: another promise quorum, or a new ballot."""
     given = standing(
         parts=[[1, [[11, 0]], [[11, 11, "4.3"]]], [2, [[11, 0]], []]],
         plan=[[11, 11, "4.3"]],
@@ -585,7 +584,7 @@ def test_the_promise_of_a_silent_holder_is_dropped():
 
 def test_pre_vote_nobody_stands_while_others_hear_a_leader():
     """A follower that hears nothing first polls; peers that still hear a leader say so; one behind
-    gets catch-up instead. DESIGN §3, R9."""
+    gets catch-up instead. R9."""
     got = one_step({"deadline": 101}, {"Tick": []}, "role", "promised")
     assert got.then == {"role": "polling", "promised": "5.1"}
     assert got.sends == [[1, "Poll", 101, 10], [3, "Poll", 101, 10]] and not got.records
@@ -603,7 +602,7 @@ def test_pre_vote_nobody_stands_while_others_hear_a_leader():
 
 def test_check_quorum_a_leader_without_answers_steps_down_and_is_silent():
     """A leader that hears no accept quorum for an election timeout steps down and falls silent; its
-    heartbeats carry the age of the last quorum answer. DESIGN §3, R9."""
+    heartbeats carry the age of the last quorum answer. R9."""
     got = one_step(leading(quorum_tick=76), {"Tick": []}, "role")
     assert got.then["role"] == "leader"
     got = one_step(leading(quorum_tick=75), {"Tick": []}, "role", "leader")
@@ -613,7 +612,7 @@ def test_check_quorum_a_leader_without_answers_steps_down_and_is_silent():
 
 
 def test_one_that_hears_only_an_old_quorum_hears_no_leader():
-    """…so a leader that a quorum has left does not keep a follower waiting. DESIGN §3, R9."""
+    """…so a leader that a quorum has left does not keep a follower waiting. R9."""
     for age, leader in ((24, "5.1"), (25, "0.0")):
         when = {"from": 1, "Heartbeat": ["5.1", 3, [10, "@10", 11], age]}
         assert one_step({}, when, "leader").then["leader"] == leader
@@ -635,7 +634,7 @@ def test_a_leader_whose_process_has_ended_is_succeeded_at_once():
 
 def test_what_is_learned_is_journalled_as_fixed_never_as_an_accept():
     """A learned entry is journalled as fixed in one record, never as an accept; no step reads a
-    ballot from a fixed record. DESIGN §3, R8."""
+    ballot from a fixed record. R8."""
     got = one_step({}, {"Learn": [1, 11, "@10", ["a", "b"], 12]}, "promised", "accepted", "fixed")
     assert got.records == [["LearnedRecord", 11, ["a", "b"], "@10+a+b"]]
     assert got.then == {"promised": "5.1", "accepted": [], "fixed": 12}
@@ -645,7 +644,7 @@ def test_what_is_learned_is_journalled_as_fixed_never_as_an_accept():
 
 def test_an_accept_at_or_below_fixed_is_refused_and_the_leader_catches_up():
     """An Accept at or below a voter's fixed slot is refused with that slot; the leader catches up
-    and stays leader. DESIGN §3, R4."""
+    and stays leader. R4."""
     got = one_step({}, {"from": 1, "Accept": ["5.1", 10, ["b"], [9, "@9", 9]]}, "fixed", "accepted")
     assert got.sends == [[1, "Refused", "5.1", "5.1", 10]] and not got.records
     got = one_step(leading(), {"from": 1, "Refused": ["6.2", "6.2", 12]}, "role", "chase")
@@ -659,7 +658,7 @@ def test_an_accept_at_or_below_fixed_is_refused_and_the_leader_catches_up():
 
 def test_a_tip_fixes_the_very_pair_or_by_chain():
     """Fixed is learned where the voter holds exactly the announced (slot, ballot), or by tip where
-    the chain over the values it holds equals the tip's. DESIGN §3, R7."""
+    the chain over the values it holds equals the tip's. R7."""
     told = {"from": 1, "Heartbeat": ["5.1", 3, [12, "@10+a+b", 11], 0]}
     by_ballot = one_step({"accepted": [[11, "5.1", ["a"]]]}, told, "fixed")
     assert by_ballot.then["fixed"] == 11 and by_ballot.records == [["FixedRecord", 11, "@10+a"]]
@@ -669,15 +668,14 @@ def test_a_tip_fixes_the_very_pair_or_by_chain():
 
 def test_a_leader_announces_only_what_it_counted():
     """A leader announces under its ballot only what it counted at that ballot: below ``counted``
-    the ballot proves nothing. DESIGN §3, R6 (I8)."""
+    the ballot proves nothing. R6."""
     told = {"from": 1, "Heartbeat": ["5.1", 3, [12, "@10+c+b", 12], 0]}
     got = one_step({"accepted": [[11, "5.1", ["a"]]]}, told, "fixed", "chase")
     assert got.then["fixed"] == 10 and got.then["chase"] is not None
 
 
 def test_told_of_an_accept_above_its_last_a_leader_fills_up():
-    """A new leader, or one told of an accepted slot above its last, fills up with no-ops.
-    DESIGN §3."""
+    """A new leader, or one told of an accepted slot above its last, fills up with no-ops."""
     given = leading()
     got = one_step(given, {"from": 3, "HeartbeatAck": ["6.2", 1, 10, 14, True]}, "role.next_slot")
     assert got.records == [["AcceptRecord", "6.2", 13, ["noop", "noop"]]]
@@ -685,7 +683,7 @@ def test_told_of_an_accept_above_its_last_a_leader_fills_up():
 
 
 def test_handover_drains_and_the_heir_skips_the_poll():
-    """Handover: drain, stop proposing, the most up-to-date peer skips the poll. DESIGN §3."""
+    """Handover: drain, stop proposing, the most up-to-date peer skips the poll."""
     acks = [[1, 1, 10, 10], [3, 1, 10, 12]]
     got = one_step(leading(acks=acks), {"StartHandOver": [0]}, "role.handover")
     assert got.then["role.handover"][0] == 3, "it holds the most"
@@ -703,14 +701,14 @@ def test_handover_drains_and_the_heir_skips_the_poll():
 
 
 def test_an_old_leader_resumes_if_nobody_takes_over():
-    """If no higher ballot appears within an election timeout the old leader resumes. DESIGN §3."""
+    """If no higher ballot appears within an election timeout the old leader resumes."""
     for until, handover in ((101, None), (102, [1, 102])):
         given = leading(handover=[1, until])
         assert one_step(given, {"Tick": []}, "role.handover").then["role.handover"] == handover
 
 
 def test_a_split_vote_is_lost():
-    """WIN, LOSE, WAIT; a split vote is a LOSE. DESIGN §3."""
+    """WIN, LOSE, WAIT; a split vote is a LOSE."""
     four = Majority((1, 2, 3, 4))
     assert four.promise({1, 2}, {3, 4}) is Tally.LOSE
     assert four.promise({1, 2}, {3}) is Tally.WAIT
@@ -718,8 +716,7 @@ def test_a_split_vote_is_lost():
 
 
 def test_the_first_election_needs_every_voter():
-    """Until slot 1 is fixed every voter must promise; slot 1 records all incarnations. DESIGN §4,
-    R10."""
+    """Until slot 1 is fixed every voter must promise; slot 1 records all incarnations. E9."""
     given = {
         "fixed": 0,
         "promised": "6.2",
@@ -730,6 +727,14 @@ def test_the_first_election_needs_every_voter():
     given["role"]["candidate"]["parts"].append([2, [[1, 0]], []])
     got = one_step(given, {"from": 3, "Promise": ["6.2", 1, 0, []]}, "role")
     assert got.records == [["AcceptRecord", "6.2", 1, ["genesis"]]]
+
+
+def test_a_vote_of_an_older_boot_counts_for_nothing():
+    """A message is ignored if its sender was heard with a higher boot number before. R10."""
+    given = {**leading(flights=[[11, 12, [2]]]), "boots": [[3, 4]]}
+    for boot, fixed in ((3, 10), (4, 12)):
+        when = {"from": 3, "boot": boot, "Accepted": ["6.2", 11, 12]}
+        assert one_step(given, when, "fixed").then["fixed"] == fixed
 
 
 def test_a_foreign_incarnation_counts_for_nothing():
@@ -745,7 +750,7 @@ def test_a_foreign_incarnation_counts_for_nothing():
 def test_a_promise_of_a_disk_that_slot_1_does_not_know_counts_no_more():
     """Slots 1 and 2 are fixed by voters 1 and 2; then 2 is formatted again, and voter 3, which
     knows of nothing yet, has its promise. Once it learns slot 1, and with it who 2 was, that
-    promise says nothing of slot 2: it does not lead before voter 1 told of it. DESIGN §4, R10."""
+    promise says nothing of slot 2: it does not lead before voter 1 told of it. E5."""
     config = Config(voter=3, voters=(1, 2, 3), incarnation=103, boot=1)
     state = first_state(bytes(16))
     genesis = msgspec.msgpack.encode(Genesis((1, 2, 3), (101, 102, 103)))
@@ -771,7 +776,7 @@ def test_a_promise_of_a_disk_that_slot_1_does_not_know_counts_no_more():
 
 def test_a_no_op_is_its_own_kind():
     """A no-op is its own kind, never delivered to the state machine: the kind can be told without
-    decoding. DESIGN §3."""
+    decoding."""
     table = begin()
     table.propose(1, "x")
     table.drop()

@@ -1,4 +1,4 @@
-"""Nodes that are cut off from the voters (rule 16), and reads beside a silent owner (rule 17)."""
+"""Nodes that are cut off from the voters (ST16), and reads beside a silent owner (ST17)."""
 
 from __future__ import annotations
 

@@ -66,14 +66,14 @@ class Judge:
     def _begins(self, call):
         name, token = call.grant
         if call.grant not in self._taken_away:
-            self._expect(token == self.token_of(name), f"rule 1: {call} begins without its grant")
-            self._expect(token >= self._newest_tokens.get(name, 0), f"rule 2: {call} is older")
+            self._expect(token == self.token_of(name), f"W1: {call} begins without its grant")
+            self._expect(token >= self._newest_tokens.get(name, 0), f"W2: {call} is older")
             self._newest_tokens[name] = token
         for other in self.running:
             if other.partition.name == name:
                 # One of them has lost its lease. `_grant_ends` has judged how.
                 is_excused = other.process is not call.process and other.grant != call.grant
-                self._expect(is_excused, f"rule 1: {call} begins beside {other}")
+                self._expect(is_excused, f"W1: {call} begins beside {other}")
                 self._world.seen["a function begins while that of a former owner runs"] += 1
         self.running.append(call)
         self.calls.append(call)
@@ -84,7 +84,7 @@ class Judge:
         grant = partition.name, partition.token
         is_former = partition.token != self.token_of(partition.name)
         if process.is_alive and is_former and grant not in self._taken_away:
-            self._expect(not partition.held, f"rule 1: {process} still holds {partition}")
+            self._expect(not partition.held, f"W1: {process} still holds {partition}")
 
     def has_run(self, process):
         """``process`` has done all that is due. After a pause, that includes telling its functions
@@ -93,7 +93,7 @@ class Judge:
         for call in self.running:
             if call.process is process and not call.partition.stopping.is_set():
                 is_owner = call.partition.token == self.token_of(call.partition.name)
-                assert is_owner or call.grant in self._taken_away, f"rule 1: {call} works on"
+                assert is_owner or call.grant in self._taken_away, f"W1: {call} works on"
 
     def has_died(self, process):
         self.running = [call for call in self.running if call.process is not process]
@@ -111,9 +111,9 @@ class Judge:
             self._world.trace(sender, change.kind, change.key, change.new)
             if change.key.startswith(CHECKPOINTS):
                 token = self.token_of(change.key.removeprefix(CHECKPOINTS))
-                assert change.new.value == str(token), f"rule 2: a former owner writes {change}"
+                assert change.new.value == str(token), f"W2: a former owner writes {change}"
             elif change.key.startswith(KEYS.owners):
-                assert not (change.old and change.new), f"rule 1: a grant is replaced: {change}"
+                assert not (change.old and change.new), f"W1: a grant is replaced: {change}"
                 if change.old:
                     grant = change.key.removeprefix(KEYS.owners), change.old.slot
                     self._grant_ends(grant, sender, decode_command(command))
@@ -126,9 +126,9 @@ class Judge:
         for call in self.running:
             if call.grant != grant:
                 continue
-            assert sender is LEADER, f"rule 1: {sender} releases the partition of {call}"
+            assert sender is LEADER, f"W1: {sender} releases the partition of {call}"
             is_told = call.partition.stopping.is_set()
-            assert is_told or call.process.pauses, f"rule 1: the lease ends before {call} is told"
-            assert not call.partition.held, f"rule 1: {call} is held after its lease"
+            assert is_told or call.process.pauses, f"W1: the lease ends before {call} is told"
+            assert not call.partition.held, f"W1: {call} is held after its lease"
             how = "is slow to stop" if is_told else "is paused"
             self._world.seen[f"a lease ends under a function that {how}"] += 1

@@ -160,14 +160,14 @@ def harm(world, worker, seconds):
 
 @contextmanager
 def moving_the_fewest(world):
-    """Rule 4: after the block, only so many functions have begun as evenness needs."""
+    """W4: after the block, only so many functions have begun as evenness needs."""
     before, calls = world.owners, len(world.judge.calls)
     yield
     world.settle()
     has = Counter(worker for name, worker in before.items() if name in world.names)
     fewest = fewest_moves(len(world.names), world.weights, has)
     begun = world.judge.calls[calls:]
-    assert len(begun) == fewest, f"rule 4: {fewest} must move from {before}, not {begun}"
+    assert len(begun) == fewest, f"W4: {fewest} must move from {before}, not {begun}"
 
 
 def is_even_at_once(world):
@@ -187,7 +187,7 @@ def leave_for_good(world):
         with moving_the_fewest(world):
             worker = world.chance.choice(world.workers)
             worker.stop(for_good=True)
-            is_even_at_once(world)  # rule 5
+            is_even_at_once(world)  # W5
             assert worker.error is None
 
 
@@ -208,7 +208,7 @@ def rename(world):
 
 
 def restart(world):
-    """Rule 5: a rolling restart within the grace time moves nothing, and interrupts no other."""
+    """W5: a rolling restart within the grace time moves nothing, and interrupts no other."""
     for worker in [each for each in world.workers if each.grace_s]:
         before, calls = world.owners, len(world.judge.calls)
         world.chance.choice((worker.stop, worker.kill))()
@@ -216,11 +216,11 @@ def restart(world):
         Worker(world, worker.name, worker.weight, worker.grace_s, is_older=worker.is_older)
         world.settle()
         others = [call for call in world.judge.calls[calls:] if call.process.name != worker.name]
-        assert world.owners == before and not others, f"rule 5: a restart has moved {others}"
+        assert world.owners == before and not others, f"W5: a restart has moved {others}"
 
 
 def deploy(world):
-    """Rule 12: workers that end without a clean stop, one after the other, are replaced. Probation
+    """W12: workers that end without a clean stop, one after the other, are replaced. Probation
     leaves no partition idle, and gives no worker more than twice its share."""
     workers = world.workers
     if len(workers) < 3 or not world.names:
@@ -230,11 +230,11 @@ def deploy(world):
         worker.kill()
         Worker(world, worker.name, worker.weight, is_older=worker.is_older)
         world.clock.run(TTL_S + 2 * AT_ONCE_S)
-        assert world.share_worked_on(1) == 1, f"rule 12: only {world.worked_on} are worked on"
+        assert world.share_worked_on(1) == 1, f"W12: only {world.worked_on} are worked on"
     weights = sorted(worker.weight for worker in workers)
     share = len(world.names) * weights[-1] / (sum(weights) - weights[-2])  # while one is away
     most = math.ceil(2 * share) if world.older_partitions is None else len(world.names)
-    assert world.judge.most_held <= most, f"rule 12: a worker has held {world.judge.most_held}"
+    assert world.judge.most_held <= most, f"W12: a worker has held {world.judge.most_held}"
     world.settle()
 
 
@@ -243,24 +243,24 @@ def troubles_of(world, worker):
 
 
 def fail(world):
-    """Rule 6: a function that raises is reported, and started again after a growing pause."""
+    """W6: a function that raises is reported, and started again after a growing pause."""
     if not world.judge.running:
         return
     worker, partition, _ = min(world.judge.running, key=lambda call: call.grant)
     calls, worker.raises = len(world.judge.calls), True
     world.clock.run(QUIET_S)  # no partition is given up yet
-    assert partition.name in troubles_of(world, worker).failing, "rule 6: no failure is reported"
+    assert partition.name in troubles_of(world, worker).failing, "W6: no failure is reported"
     times = [call.began_s for call in world.judge.calls[calls:] if call.partition is partition]
     pauses = [later - earlier for earlier, later in pairwise(times)]
-    assert len(pauses) > 2, "rule 6: a function that has raised is not started again"
-    assert all(later > 1.5 * earlier for earlier, later in pairwise(pauses)), f"rule 6: {pauses}"
+    assert len(pauses) > 2, "W6: a function that has raised is not started again"
+    assert all(later > 1.5 * earlier for earlier, later in pairwise(pauses)), f"W6: {pauses}"
     worker.raises = False
     world.settle()
-    assert not troubles_of(world, worker).failing_count, "rule 6: a failure is reported for ever"
+    assert not troubles_of(world, worker).failing_count, "W6: a failure is reported for ever"
 
 
 def hang(world):
-    """Rule 6: a function that does not stop keeps its partition and is reported, until an operator
+    """W6: a function that does not stop keeps its partition and is reported, until an operator
     ends its hold."""
     if not world.judge.running or len(world.workers) < 2:
         return
@@ -268,11 +268,11 @@ def hang(world):
     worker.hangs = True
     world.operate("drain", worker.name)
     world.clock.run(STOP_S + 2 * AT_ONCE_S)
-    assert partition.name in troubles_of(world, worker).overdue, "rule 6: no hang is reported"
+    assert partition.name in troubles_of(world, worker).overdue, "W6: no hang is reported"
     assert world.judge.token_of(partition.name) == partition.token
     assert world.ask("end_hold", worker.name) > 0
     world.clock.run(AT_ONCE_S)
-    assert world.judge.token_of(partition.name) > partition.token, "rule 6: the hold goes on"
+    assert world.judge.token_of(partition.name) > partition.token, "W6: the hold goes on"
     assert not partition.held
     worker.hangs = False
     world.ask("undrain", worker.name)

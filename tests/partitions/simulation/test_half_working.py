@@ -1,4 +1,4 @@
-"""Workers that only half work (rules 8 to 12): one costs at most its share, for a bounded time."""
+"""Workers that only half work (W8 to W12): one costs at most its share, for a bounded time."""
 
 from __future__ import annotations
 

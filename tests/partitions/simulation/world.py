@@ -100,13 +100,13 @@ class World(Network):
         working = [call for call in self.judge.running if not call.partition.stopping.is_set()]
         names = self.names if self.weights else []
         if sorted(call.partition.name for call in working) != names:
-            return f"rule 7: of {names}, these are worked on: {working}"
+            return f"W7: of {names}, these are worked on: {working}"
         if self.below(KEYS.owners) != names or len(working) != len(self.judge.running):
-            return f"rule 7: of {names}, these have owners: {self.below(KEYS.owners)}"
+            return f"W7: of {names}, these have owners: {self.below(KEYS.owners)}"
         has = Counter(self.owners.values())
         shares = {name: has[name] for name in self.weights}
         if shares not in even_shares(len(names), self.weights):
-            return f"rule 3: the shares are {has}, with the weights {self.weights}"
+            return f"W3: the shares are {has}, with the weights {self.weights}"
         return ""
 
     def settle(self):
@@ -122,13 +122,13 @@ class World(Network):
         names = sorted(worker.name for worker in self.workers)
         assert self.below(KEYS.workers) == names, "a worker has not joined again"
         if not all(worker.is_older for worker in self.workers):
-            assert not self.below(KEYS.failures), "rule 10: a partition that works stays a suspect"
-            assert set(self.below(KEYS.lives)) <= set(names), "rule 11: a death is not recorded"
+            assert not self.below(KEYS.failures), "W10: a partition that works stays a suspect"
+            assert set(self.below(KEYS.lives)) <= set(names), "W11: a death is not recorded"
         self.calm_down()
         # A timer outlives its key if an operator undoes a drain, or a grace time ends early.
         ttls_ms = [lease.ttl_ms for lease in self.voters.state.leases.values()]
         held = [ttl_ms for ttl_ms in ttls_ms if ttl_ms != DRAINED_MS]
-        assert len(held) == len(names), f"rule 7: one lease for each worker, not {held}"
+        assert len(held) == len(names), f"W7: one lease for each worker, not {held}"
 
     def _limited(self):
         entries = map(self.voters.state.config.get, (KEYS.intakes + w.name for w in self.workers))

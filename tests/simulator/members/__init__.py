@@ -2,20 +2,21 @@
 
 The clock, the network and the processes are those of ``tests.partitions.simulation``. The rules:
 
-1. No two processes hold one id.
-2. No member is marked silent or removed while its lease lives, nor removed within its grace time.
-3. A drain is never lost, and any client can end it.
-4. When the faults have ended, exactly the members that serve are up.
-5. The log is then quiet.
-6. An outage of all voters alone takes nobody out.
-7. A check runs by its settings.
-8. A strict member is never suspect, so it gets requests only while it is up.
-9. At rest, a member whose port is closed is not suspect. After any other error it is, if it has
-   once passed.
-10. At rest, the tools can tell why a member is down: also that it has not come up for minutes.
-11. A total silence removes nobody for 15 minutes, nor for 20 s after a member has returned.
-12. A member's error follows the cause, at most once a minute.
-13. Listeners of 0.6.0 pick the same members.
+- MS1. No two processes hold one id.
+- MS2. No member is marked silent or removed while its lease lives, nor removed within its grace
+  time.
+- MS3. A drain is never lost, and any client can end it.
+- MS4. When the faults have ended, exactly the members that serve are up.
+- MS5. The log is then quiet.
+- MS6. An outage of all voters alone takes nobody out.
+- MS7. A check runs by its settings.
+- MS8. A strict member is never suspect, so it gets requests only while it is up.
+- MS9. At rest, a member whose port is closed is not suspect. After any other error it is, if it has
+  once passed.
+- MS10. At rest, the tools can tell why a member is down: also that it has not come up for minutes.
+- MS11. A total silence removes nobody for 15 minutes, nor for 20 s after a member has returned.
+- MS12. A member's error follows the cause, at most once a minute.
+- MS13. Listeners of 0.6.0 pick the same members.
 
-Leaders and holders of 0.6.0 must keep rules 1 to 6.
+Leaders and holders of 0.6.0 must keep MS1 to MS6.
 """

@@ -1,4 +1,4 @@
-"""Rules 7 to 10 and 12: what today's holder makes of the results of its check."""
+"""MS7 to MS10 and MS12: what today's holder makes of the results of its check."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ ERRORS = {
 def judge_write(server, member, now_s):
     """``server`` has written ``member``."""
     setting = server.machine.setting
-    assert not (setting("strict") and is_suspect(member)), f"rule 8: {member} is suspect"
+    assert not (setting("strict") and is_suspect(member)), f"MS8: {member} is suspect"
     if marks_of(member).down == "failing":
         rows = groupby(server.checks, key=lambda check: bool(check.answer))
         most = max((len(list(row)) for passed, row in rows if not passed), default=0)
         # A pause can make a check time out that has returned.
         is_early = most < setting("check_failures") and not server.was_paused
-        assert not is_early, f"rule 7: {server} is down after {most} failures"
+        assert not is_early, f"MS7: {server} is down after {most} failures"
     if cause_of(member) is Cause.OVERDUE:
         failed_s = now_s - server.checks[0].began_s
-        assert failed_s >= OVERDUE_S, f"rule 10: {server} is overdue after {failed_s} s"
+        assert failed_s >= OVERDUE_S, f"MS10: {server} is overdue after {failed_s} s"
 
 
 def judge_rest(server, member):
@@ -38,7 +38,7 @@ def judge_rest(server, member):
     machine = server.machine
     for first, second in pairwise(server.checks[-5:]):
         pause_s = round(second.began_s - first.began_s, 3)
-        assert pause_s >= machine.setting("check_interval_s"), f"rule 7: checks every {pause_s} s"
+        assert pause_s >= machine.setting("check_interval_s"), f"MS7: checks every {pause_s} s"
     if member.state != "down":
         return
     answers = {check.answer for check in server.checks}
@@ -53,5 +53,5 @@ def judge_rest(server, member):
         expected = "failing", None, True
     condition = condition_of(member)
     found = condition.why, cause_of(member), is_suspect(member)
-    assert found == expected, f"rules 9 and 10: a check {machine.health}, and gives {member}"
-    assert ERRORS[machine.health] in condition.error, f"rule 12: {machine.health}: {condition}"
+    assert found == expected, f"MS9 and MS10: a check {machine.health}, and gives {member}"
+    assert ERRORS[machine.health] in condition.error, f"MS12: {machine.health}: {condition}"

@@ -57,13 +57,13 @@ class Fleet(Network):
             self.machines[machine.id] = machine
 
     def compare_picks(self):
-        """Check rule 13."""
+        """Check MS13."""
         state = self.voters.state
         new = Routing(ring_of(state), state.members.values())
         old = self.older.Routing(self.older.ring_of(state), state.members.values())
         for key in map(str, range(20)):
             picks, older_picks = (list(map(astuple, each.picks(key, 3))) for each in (new, old))
-            assert picks == older_picks, f"rule 13: {picks}, but 0.6.0 picks {older_picks}"
+            assert picks == older_picks, f"MS13: {picks}, but 0.6.0 picks {older_picks}"
 
     def settle(self):
         """End the faults, and check the rules of rest. A check that fails goes on failing."""
@@ -77,17 +77,17 @@ class Fleet(Network):
         self._check_members()
         slot = self.voters.state.slot
         self.clock.run(QUIET_S)
-        assert self.voters.state.slot == slot, "rule 5: the log grows at rest"
+        assert self.voters.state.slot == slot, "MS5: the log grows at rest"
 
     def lose_all_voters(self, seconds):
-        """Check rule 6 on a fleet at rest."""
+        """Check MS6 on a fleet at rest."""
         self.note("all voters are away")
         self.judge.taken_out.clear()
         losses = self._losses()
         self.lose_leader(seconds)
         self.clock.run(seconds + QUIET_S)
-        assert not self.judge.taken_out, f"rule 6: {self.judge.taken_out} were taken out"
-        assert self._losses() == losses, f"rule 6: the losses {losses} are now {self._losses()}"
+        assert not self.judge.taken_out, f"MS6: {self.judge.taken_out} were taken out"
+        assert self._losses() == losses, f"MS6: the losses {losses} are now {self._losses()}"
         self._check_members()
 
     def _losses(self):
@@ -104,8 +104,8 @@ class Fleet(Network):
             else:
                 expected = "up" if machine.passes else "down"
             found = member.state if member else "gone"
-            assert found == expected, f"rule 4: {machine.id} is {found}, not {expected}: {member}"
-            assert not servers or member.address in servers, f"rule 4: {servers} have {member}"
+            assert found == expected, f"MS4: {machine.id} is {found}, not {expected}: {member}"
+            assert not servers or member.address in servers, f"MS4: {servers} have {member}"
             self.note(f"at rest, a member is {found}")
             if servers and not (holder := self.judge.holders[machine.id]).is_older:
                 judge_rest(holder, member)

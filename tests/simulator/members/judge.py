@@ -45,13 +45,13 @@ class Judge:
             self._follow_silence(change.key, change.new)
 
     def proposed(self, step):
-        """Rule 11 is judged when today's leader decides, since the ring may change after that."""
+        """MS11 is judged when today's leader decides, since the ring may change after that."""
         (write,), now_s = step.then, self._fleet.clock.now_s + ROUND_S
         if not isinstance(write, MemberLeave):
             return
         if write.id in self.spared or now_s < self._awaited_until_s.get(write.id, 0):
             late_s = now_s - self._abandoned_s[write.id] - self._fleet.machines[write.id].grace_s
-            assert late_s >= 15 * 60, f"rule 11: {write.id} goes {late_s} s after its grace time"
+            assert late_s >= 15 * 60, f"MS11: {write.id} goes {late_s} s after its grace time"
 
     def _follow_silence(self, member_id, member):
         fleet, members = self._fleet, self._fleet.voters.state.members.values()
@@ -74,7 +74,7 @@ class Judge:
         servers = self._fleet.servers
         sure = [each for each in servers if each.registration and each.registration.joined]
         ids = {server.machine.id for server in sure}
-        assert len(ids) == len(sure), f"rule 1: all of {sure} believe that they hold their id"
+        assert len(ids) == len(sure), f"MS1: all of {sure} believe that they hold their id"
 
     def has_died(self, process):
         self._fleet.trace(process, "has ended")
@@ -85,7 +85,7 @@ class Judge:
 
     def _server_wrote(self, server, member_id, member):
         holder = self.holders.get(member_id, server)
-        assert holder is server, f"rule 1: {server} writes the member that {holder} holds"
+        assert holder is server, f"MS1: {server} writes the member that {holder} holds"
         if member and not server.is_older:
             judge_write(server, member, self._fleet.clock.now_s)
         lease = member and (member.lease or marks_of(member).lease)
@@ -98,13 +98,13 @@ class Judge:
         fleet, holder = self._fleet, self.holders.get(member_id)
         if member is None:
             fleet.note("a grace time ends")
-            assert not holder, f"rule 2: the member that {holder} holds is removed"
+            assert not holder, f"MS2: the member that {holder} holds is removed"
             absent_s = fleet.clock.now_s - self._abandoned_s[member_id]
             is_early = absent_s < fleet.machines[member_id].grace_s - ROUND_S
-            assert not is_early, f"rule 2: {member_id} is removed after only {absent_s} s"
+            assert not is_early, f"MS2: {member_id} is removed after only {absent_s} s"
         elif (marks := marks_of(member)) and marks.down == "silent" and not marks.lease:
             fleet.note("a member is marked silent")
-            assert not holder, f"rule 2: the member that {holder} holds is marked silent"
+            assert not holder, f"MS2: the member that {holder} holds is marked silent"
 
     def _follow_drain(self, sender, member_id, member):
         tool = sender.tool if isinstance(sender, Operator) else None
@@ -115,7 +115,7 @@ class Judge:
             self.drained.discard(member_id)
         if member_id in self.drained:
             is_draining = member and member.state == "draining"
-            assert is_draining, f"rule 3: {sender} has ended the drain of {member_id}"
+            assert is_draining, f"MS3: {sender} has ended the drain of {member_id}"
 
 
 def _is_up(member):

@@ -1,8 +1,8 @@
 """The name of a member's change, for programs that follow a ring.
 
-- K1. A leave and a return never cancel out, also within one slot.
-- K2. A member is "down" when it stops being up, for any reason, and "up" when it is up again.
-- K3. Any other change that can alter a pick is "changed".
+- CK1. A leave and a return never cancel out, also within one slot.
+- CK2. A member is "down" when it stops being up, for any reason, and "up" when it is up again.
+- CK3. Any other change that can alter a pick is "changed".
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ def kinds_of(old: Row | None, new: Row | None) -> tuple[ChangeKind, ...]:
         return ("joined",) if isinstance(new, Member) else ()
     if not isinstance(new, Member):
         return ("left",)
-    if old.joined_slot != new.joined_slot:  # K1
+    if old.joined_slot != new.joined_slot:  # CK1
         return ("left", "joined")
-    if (old.state == "up") != (new.state == "up"):  # K2
+    if (old.state == "up") != (new.state == "up"):  # CK2
         return ("up",) if new.state == "up" else ("down",)
-    return () if _routed_by(old) == _routed_by(new) else ("changed",)  # K3
+    return () if _routed_by(old) == _routed_by(new) else ("changed",)  # CK3
 
 
 def _routed_by(member: Member) -> object:

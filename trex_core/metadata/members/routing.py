@@ -1,11 +1,12 @@
 """Which member gets the request for a key. ``serving`` says which members serve.
 
-- P1. The *pick* is the first member clockwise from the key that serves. Zones and the number of
+- PK1. The *pick* is the first member clockwise from the key that serves. Zones and the number of
   copies play no part. So the keys of a member that is down go where they would go after its
   removal, and no other keys move.
-- P2. The next choices are the other members that are up, clockwise. Suspect members that serve
+- PK2. The next choices are the other members that are up, clockwise. Suspect members that serve
   come last, because the first try may have failed at one of them.
-- P3. A member *surely serves* if it is up. A member *stands in* if it is not the key's first owner.
+- PK3. A member *surely serves* if it is up. A member *stands in* if it is not the key's first
+  owner.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class Routing:
             return ()
         token = key_token(key)
         found = {first.id: first}
-        for group in (self._up, self._suspect):  # P2
+        for group in (self._up, self._suspect):  # PK2
             others = len(group) - (first.id in group)
             enough = min(count, len(found) + others)
             names = (name for _, name in self._index.clockwise(token) if name in group)
@@ -118,7 +119,7 @@ class Routing:
         return self._as_stand_in.setdefault(pick.id, msgspec.structs.replace(pick, stands_in=True))
 
     def _answer_bucket(self, at: int) -> list[Pick | None]:
-        """Compute and keep the answers of the bucket ``at`` (P1)."""
+        """Compute and keep the answers of the bucket ``at`` (PK1)."""
         answer = self._first_after(at)
         answers = [answer]
         for name in reversed(self._index.buckets[at][1]):
@@ -156,5 +157,5 @@ class TableRouting(Routing):
 
 
 def _pick_of(member: Member, *, stands_in: bool) -> Pick:
-    """The answer that names ``member`` (P3)."""
+    """The answer that names ``member`` (PK3)."""
     return Pick(member.id, member.address, member.zone, member.state == "up", stands_in)

@@ -1,10 +1,10 @@
 """Which members of a ring get requests.
 
-- S1. A member that is up serves.
-- S2. If two thirds of a ring or more are *suspect* (silent or failing), those members serve too.
+- SV1. A member that is up serves.
+- SV2. If two thirds of a ring or more are *suspect* (silent or failing), those members serve too.
   The fault is then more likely in the way to the voters, or in something that all checks share.
   The limit is not a half, because the real loss of one of two zones must not count.
-- S3. Members that are stopped, drained or set down by hand count on neither side.
+- SV3. Members that are stopped, drained or set down by hand count on neither side.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Serving(NamedTuple):
 
     @property
     def ignores_health(self) -> bool:
-        """True if the suspect members serve (S2)."""
+        """True if the suspect members serve (SV2)."""
         return ignores_health(up=len(self.up), suspect=len(self.suspect))
 
     @property
@@ -34,18 +34,18 @@ class Serving(NamedTuple):
 
 
 def ignores_health(*, up: int, suspect: int) -> bool:
-    """True if the suspect members of a ring with these numbers serve (S2)."""
+    """True if the suspect members of a ring with these numbers serve (SV2)."""
     return suspect > 0 and suspect >= 2 * up
 
 
 def is_suspect(member: Member) -> bool:
-    """True if ``member`` is down only because it is silent or failing (S3)."""
+    """True if ``member`` is down only because it is silent or failing (SV3)."""
     marks = marks_of(member) if member.state == "down" else None
     return marks is not None and not marks.set_state and marks.down in ("silent", "failing")
 
 
 def serving_among(members: Iterable[Member]) -> Serving:
-    """Sort the ``members`` of one ring by S1 to S3."""
+    """Sort the ``members`` of one ring by SV1 to SV3."""
     members = tuple(members)
     return Serving(
         up=tuple(member for member in members if member.state == "up"),

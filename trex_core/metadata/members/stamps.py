@@ -4,12 +4,12 @@ A *stamp* is a slot since which the member has been the key's pick. So two equal
 no other member was picked between them, also if they are from different listeners. The state alone
 cannot prove that: a member that came, took the key and left is no longer in it.
 
-- C1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
+- CS1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
   and too many former members each end the memory.
-- C2. For a member that stands in or is suspect, the stamp is the last change of the ring, because
+- CS2. For a member that stands in or is suspect, the stamp is the last change of the ring, because
   that pick depends on the health of all members.
-- C3. Any other stamp is not before the member's own last change,
-- C4. nor before a token was last removed between the key and the member's token.
+- CS3. Any other stamp is not before the member's own last change,
+- CS4. nor before a token was last removed between the key and the member's token.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from trex_paxos.core.metadata.state import MetadataState
 
 FORMER_MEMBERS_MAX: Final = 1000
 FORMER_TOKENS_MAX: Final = 200_000
-"""How much of its former members a ring remembers (C1)."""
+"""How much of its former members a ring remembers (CS1)."""
 
 
 class RingPast(msgspec.Struct, frozen=True):
@@ -66,7 +66,7 @@ class RingPast(msgspec.Struct, frozen=True):
         former = self.former.set(name, replace(old, attributes={}, updated_slot=slot))
         tokens = self.former_tokens + (0 if name in self.former else token_count(old, per_weight))
         if len(former) > FORMER_MEMBERS_MAX or tokens > FORMER_TOKENS_MAX:
-            return RingPast(slot, slot)  # C1
+            return RingPast(slot, slot)  # CS1
         return replace(past, former=former, former_tokens=tokens)
 
 
@@ -95,7 +95,7 @@ class Past(msgspec.Struct, frozen=True):
                 ring, part = parts_of(change.key) or ("", "")
                 has_new_prefix |= part == PREFIX
                 if part == PREFIX or change.key == key_of(ring, "tokens_per_weight"):
-                    rings = past.rings.set(ring, RingPast(slot, slot))  # C1
+                    rings = past.rings.set(ring, RingPast(slot, slot))  # CS1
                     is_deleted = ring and ring not in state.rings
                     past = replace(past, rings=rings.delete(ring) if is_deleted else rings)
         # With a new prefix, ``state`` does not tell which ring a member has left.
@@ -118,13 +118,13 @@ class Stamps:
         if pick is None or pick.id != member:
             return None
         if pick.stands_in or not pick.surely_serves:
-            return past.last_slot  # C2
+            return past.last_slot  # CS2
         joined_slot = self.routing.table.placed[member].joined_slot
-        own_slot = max(joined_slot, past.changed.get(member, 0))  # C3
+        own_slot = max(joined_slot, past.changed.get(member, 0))  # CS3
         return max(past.first_slot, own_slot, self._last_removal(key, member))
 
     def _last_removal(self, key: str | bytes, member: str) -> int:
-        """The slot of C4; 0 if there is none."""
+        """The slot of CS4; 0 if there is none."""
         former, slot = self.past.former, 0
         if not former:
             return slot

@@ -1,6 +1,6 @@
 """A node's own work: which ranges to copy, from whom, what to report, and what may be deleted.
 
-A return and a fetch for a plan take the same steps (rules 4 and 12): begin an epoch, announce the
+A return and a fetch for a plan take the same steps (ST4 and ST12): begin an epoch, announce the
 epoch, copy, report. So each write either reaches the node in that epoch, or was stored at the
 source before the copy began. ``node.core.transfers`` takes these steps.
 """
@@ -102,7 +102,7 @@ def copies_of(
     lacking = []
     for each in task.ranges:
         if not each.replicas or have.covers(each.start, each.end):
-            continue  # a ring without any owner has nothing to copy (rule 6)
+            continue  # a ring without any owner has nothing to copy (ST6)
         sources = [row.id for row in view.sources(each.replicas) if row.lease]
         if name in sources:
             continue
@@ -122,7 +122,7 @@ def copies_of(
 def no_source(view: NodeRing, owners: Iterable[Collection[str]]) -> Obstacle | None:
     """What keeps a node from copying ranges with these ``owners``; None if each range has a source,
     a running owner with all acknowledged writes. Without a source, copying waits unless an operator
-    accepts the loss (rule 6)."""
+    accepts the loss (ST6)."""
     awaited: set[str] = set()
     is_lost = False
     for each in owners:

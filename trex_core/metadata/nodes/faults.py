@@ -1,4 +1,4 @@
-"""Reports of nodes that run but do not work, and the steps that take them out (rule 14).
+"""Reports of nodes that run but do not work, and the steps that take them out (ST14).
 
 A report is a key. A current node may be answering reads on the strength of its lease, so that node
 reads the report and steps down voluntarily. Others may take down only a node that answers no such

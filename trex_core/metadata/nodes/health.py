@@ -285,7 +285,7 @@ def _failures(view: NodeRing, names: Collection[str]) -> Iterator[str]:
             yield f"{name} fails to copy: {entry.value}"
 
 
-# --- nodes that do not work (rule 14) ----------------------------------------------------------
+# --- nodes that do not work (ST14) -------------------------------------------------------------
 
 
 def report_of(view: NodeRing, name: str) -> faults.Fault | None:

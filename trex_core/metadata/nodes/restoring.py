@@ -35,7 +35,7 @@ def why_not_deleting(view: NodeRing) -> str:
 def without_sources(state: MetadataState, time_ms: int) -> MetadataState:
     """``state`` as a restore from a backup leaves it: all nodes are down, none counts as having the
     newest writes, and the plans of nodes are deleted. A node that the backup shows as current may
-    have missed writes since, so nothing goes on until an operator accepts the loss (rule 6). Each
+    have missed writes since, so nothing goes on until an operator accepts the loss (ST6). Each
     ring of nodes gets a :func:`restored_key`, which stops deletions. ``time_ms`` is the time of the
     restore."""
     for lease in sorted({state.members[name].lease for name in state.nodes} - {0}):

@@ -47,11 +47,11 @@ def in_status(member: Member, slot: int, state: str, lease: int, node: NodeState
 
 def gone_down(member: Member, slot: int) -> Member | None:
     """``member`` after its lease has ended in ``slot``; None if the member leaves, as an ordinary
-    member or a joining node does. A node that owns ranges keeps them (rule 1)."""
+    member or a joining node does. A node that owns ranges keeps them (ST1)."""
     node = member.node
     if node is None or member.state == "joining":
         return None
-    if member.state == "up":  # a return that is cut short does not count (rule 5)
+    if member.state == "up":  # a return that is cut short does not count (ST5)
         node = replace(node, current_until=slot)
     return in_status(member, slot, "down", 0, node)
 

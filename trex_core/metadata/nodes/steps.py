@@ -110,7 +110,7 @@ def _step_of(view: NodeRing, plan: Plan, now_ms: int) -> PlanStep | None:
     # Any other obstacle is a node that is returning, and that node's copy may fail or hang, too.
     names = fetching(view, plan) if obstacle is None else obstacle.members
     if not names:
-        # A node that has not seen the plan would not know that it loses ranges (rule 9).
+        # A node that has not seen the plan would not know that it loses ranges (ST9).
         return PlanStep(_finish(view, plan), plan.slot, _awaited(view, plan))
     if not _is_turn_over(view, plan, names, now_ms):
         return None
@@ -189,7 +189,7 @@ def waiting(view: NodeRing) -> list[Plan]:
 def _with_own_disks(view: NodeRing, joining: list[Member]) -> list[Member]:
     """``joining`` without the nodes whose disk, according to the label stored on it, belongs to a
     node that already owns ranges. Such a node may only take the place of that owner, or it would
-    delete the owner's keys (rule 15: data that the ring does not know is never deleted)."""
+    delete the owner's keys (ST15: data that the ring does not know is never deleted)."""
     if not joining:
         return joining
     disks = {state_of_node(each).disk for each in view.nodes if each.state != "joining"}
@@ -250,7 +250,7 @@ def why_unfit(view: NodeRing, settings: RingSettings) -> str:
 def _against_settings(view: NodeRing, settings: RingSettings) -> Obstacle | None:
     """What keeps the ring from getting ``settings``, even if an operator accepts a loss of data;
     None if nothing does. If a write needs more owners than before, more owners are trusted to have
-    every write (rule 5), also in the ranges that do not move. So no owner may have missed a
+    every write (ST5), also in the ranges that do not move. So no owner may have missed a
     write."""
     if why := why_unfit(view, settings):
         return Obstacle((), why)
@@ -270,7 +270,7 @@ def _will_be_current(view: NodeRing, name: str) -> bool:
 
 def _short(view: NodeRing, plan: Plan) -> Iterator[tuple[Owners, Owners]]:
     """The owners, before and after ``plan``, of the ranges that would have too few current owners.
-    Rule 8 forbids that, because others could then copy those ranges from an owner that has missed
+    ST8 forbids that, because others could then copy those ranges from an owner that has missed
     writes."""
     needed = min_current_of(view.config, view.name, plan.settings or view.layout.ring.settings)
     for before, after in view.layout.outcome(plan).handovers:
@@ -367,7 +367,7 @@ def _is_node(view: NodeRing, name: str) -> bool:
     return member is not None and member.node is not None
 
 
-# --- removing dead nodes (rule 7) --------------------------------------------------------------
+# --- removing dead nodes (ST7) -----------------------------------------------------------------
 
 
 def why_not_removed(view: NodeRing, member: Member, now_ms: int) -> str:
@@ -593,7 +593,7 @@ def _finish(view: NodeRing, plan: Plan) -> Txn:
 def _stale(view: NodeRing, plan: Plan) -> set[str]:
     """The nodes that have missed writes, and must be marked so that nobody copies from them after
     ``plan``. There are such nodes only if an operator lets the plan finish although some ranges get
-    too few current owners (against rule 8)."""
+    too few current owners (against ST8)."""
     stale: set[str] = set()
     for before, after in _short(view, plan):
         sources = {row.id for row in view.sources(before)}

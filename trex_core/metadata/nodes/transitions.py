@@ -98,7 +98,7 @@ def _check_capacity(state: MetadataState, member: Member, ring: str) -> None:
 def returned(old: Member, hold: NodeHold, slot: int) -> Member:
     """The node ``old``, which was down, as it comes back on the lease of ``hold``. The node is now
     returning: it has to copy the writes that it has missed, in an epoch that begins at ``slot``
-    (rule 4). Raises :class:`Rejection` if ``old`` is no node or is still on a lease, or if the new
+    (ST4). Raises :class:`Rejection` if ``old`` is no node or is still on a lease, or if the new
     lease is not newer than the node's last epoch."""
     node = old.node
     if node is None or old.lease:
@@ -108,7 +108,7 @@ def returned(old: Member, hold: NodeHold, slot: int) -> Member:
         raise Rejection(Reason.INVALID, "lease: must be newer than the node's last; grant one")
     has_data = node.has_data and hold.has_data  # what a return has begun to copy is not all
     is_same_disk = hold.disk == node.disk or (hold.has_data and not hold.disk)
-    if not is_same_disk:  # the other disk has got writes that this one lacks (rule 5)
+    if not is_same_disk:  # the other disk has got writes that this one lacks (ST5)
         has_data = False
         node = replace(node, disk=_new_disk(hold))
     node = replace(node, epoch=slot, has_data=has_data, listens=hold.listens)
@@ -124,7 +124,7 @@ def _new_disk(hold: NodeHold) -> str:
 def renamed(state: MetadataState, old: Member, new: Member) -> Member:
     """The joining node ``new`` with the zone, weight and tokens of ``old``, whose disk it has. The
     effect is as if ``old`` had come back, so others may copy exactly the same ranges from that disk
-    as before (rule 5). Raises :class:`Rejection` unless ``old`` is down, ``new`` is joining, and
+    as before (ST5). Raises :class:`Rejection` unless ``old`` is down, ``new`` is joining, and
     both have the same disk and ring; also if ``old`` has too many tokens."""
     was, node, ring = old.node, new.node, ring_name_of(state.rings, new.id)
     if was is None or node is None or (status_of(old), status_of(new)) != ("down", "joining"):
@@ -195,7 +195,7 @@ def check_update(old: Member, update: MemberUpdate) -> None:
 
 def check_revocable(state: MetadataState, lease: int) -> None:
     """Reject the revocation of a lease on which a node relies. Nobody would wait for that node any
-    more, while the node could still acknowledge writes by its own clock (rule 2)."""
+    more, while the node could still acknowledge writes by its own clock (ST2)."""
     for name in state.held.get(lease, ()):
         node = state.members[name].node
         if node and node.listens:
@@ -208,7 +208,7 @@ def check_revocable(state: MetadataState, lease: int) -> None:
 def check_changes(
     before: MetadataState, after: MetadataState, command: Command, changes: tuple[Change, ...]
 ) -> None:
-    """Reject a command that gives the keys of a data store to other members without a plan (rule 1:
+    """Reject a command that gives the keys of a data store to other members without a plan (ST1:
     the ring changes only by plans, which copy the data first). The last step of a plan is
     recognised by having a :class:`PlacesCompare`."""
     compares = command.compare if isinstance(command, Txn) else ()
@@ -241,7 +241,7 @@ def _check_member(after: MetadataState, change: Change, *, is_planned: bool) -> 
 
 
 def check_leave(old: Member) -> None:
-    """Reject the removal of a joining node, which may be writing with an old view (rule 2)."""
+    """Reject the removal of a joining node, which may be writing with an old view (ST2)."""
     if old.node and status_of(old) == "joining":
         raise Rejection(Reason.INVALID, "a joining node leaves when you stop its program")
 
@@ -267,7 +267,7 @@ def _check_settings(
         min_current_of(each.config, ring, settings_in(each, ring)) for each in (before, after)
     )
     if now > was and any(status_of(each) != "current" for each in owners):
-        # More owners would count as sources, among them one that has missed writes (rule 5).
+        # More owners would count as sources, among them one that has missed writes (ST5).
         raise Rejection(Reason.INVALID, "min_current can rise only while all nodes are current")
 
 

@@ -51,7 +51,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     """The plans of the ring's nodes."""
     stamp: int = 0
     """In a listener's view: a slot, at most ``slot``, after which no node and no plan has changed
-    (rule 10)."""
+    (ST10)."""
     kept_census: Census | None = None
     """In a listener's view: the index of the nodes by category, which the listener keeps up to
     date."""
@@ -138,14 +138,14 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def without_stamps(self) -> list[Member]:
         """The live nodes whose programs send no stamps (versions of their view of the ring). Before
-        a node copies data, these nodes must have seen that the copy begins (rule 4)."""
+        a node copies data, these nodes must have seen that the copy begins (ST4)."""
         return self._rows_in("without stamps")
 
     # --- keys -------------------------------------------------------------------------------
 
     def writers(self, key: str | bytes) -> tuple[Member, ...]:
         """The nodes that must get a write of ``key``: the live owners, then the live nodes to which
-        a plan moves the key (rule 2)."""
+        a plan moves the key (ST2)."""
         token = key_token(key)
         names = self.layout.ring.replicas_at(token)
         if self.future is not None:
@@ -155,21 +155,21 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     def readers(self, key: str | bytes) -> tuple[Member, ...]:
         """The nodes that may answer a read of ``key``: the owners that have every acknowledged
-        write (rule 3)."""
+        write (ST3)."""
         rows = map(self.members.__getitem__, self.layout.ring.replicas(key))
         return tuple([row for row in rows if row.node and row.state == "up"])
 
     def missing(self, key: str | bytes, written: Iterable[Member]) -> tuple[Member, ...]:
         """The nodes that still need a write of ``key``, which was sent to the nodes ``written``. A
         node that has begun a new copy of data (a new epoch) since may have lost the write, and so
-        needs the write again (rule 2)."""
+        needs the write again (ST2)."""
         have = {(each.id, state_of_node(each).epoch) for each in written}
         return tuple(
             each for each in self.writers(key) if (each.id, state_of_node(each).epoch) not in have
         )
 
     def why_too_few(self, key: str | bytes) -> str:
-        """Why ``key`` has too few current owners for a write (rule 2); "" if there are enough."""
+        """Why ``key`` has too few current owners for a write (ST2); "" if there are enough."""
         count = len(self.readers(key))
         if count >= self.min_current:
             return ""
@@ -180,7 +180,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     def is_losing(self, member: str, token: int) -> bool:
         """True if the started plan takes ``token`` from ``member``, the present owner. That plan
-        may have finished already, and then writes no longer reach ``member`` (rule 9)."""
+        may have finished already, and then writes no longer reach ``member`` (ST9)."""
         return self.future is not None and member not in self.future.replicas_at(token)
 
     def loses_ranges(self, member: str) -> bool:
@@ -193,7 +193,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
 
     def is_leaving(self, member: str) -> bool:
         """True if the started plan removes ``member``. That plan may have finished already, and
-        then nobody waits for ``member`` any more (rule 9)."""
+        then nobody waits for ``member`` any more (ST9)."""
         return self.started is not None and member in self.started.leavers
 
     def relied_on(self, names: Collection[str]) -> set[str]:
@@ -207,7 +207,7 @@ class NodeRing(msgspec.Struct, frozen=True, dict=True):
     def sources(self, owners: Iterable[str]) -> list[Member]:
         """The ``owners`` of a range that have all acknowledged writes of the range, live or not.
         The last write went to ``min_current`` owners, so the owners that were current last have
-        that write (rule 5)."""
+        that write (ST5)."""
         rows = [self.members[name] for name in owners]
         ranks = sorted(map(_rank, rows), reverse=True)[: self.min_current]
         return [row for row in rows if _rank(row) in ranks and state_of_node(row).has_data]

@@ -1,4 +1,4 @@
-"""One writer's word: a complaint that is shown to operators, and takes no node out (rule 14).
+"""One writer's word: a complaint that is shown to operators, and takes no node out (ST14).
 
 The code calls such a complaint a *word*. A complaint is only a word if too few owners have answered
 the writer, or if the writer is a gateway (not a node), whose own network may be at fault. A word

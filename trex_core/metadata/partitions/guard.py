@@ -1,7 +1,7 @@
 """The one check that the voters make for groups of workers: no damage by accident.
 
 If an owner key is deleted while the owner's function runs, a second worker takes the partition
-(rule 1). Commands that clear "all keys" come from older versions and from etcd's clients, which
+(W1). Commands that clear "all keys" come from older versions and from etcd's clients, which
 know nothing of groups. So only the state machine can refuse them.
 """
 

@@ -318,7 +318,7 @@ def health_in(keys: Keys, entries: Sequence[ConfigEntry]) -> Health:
 def intake_of(presence: Presence, stored: Stored[Intake] | None) -> Intake:
     """How many partitions the worker with ``presence`` can take. ``stored`` is ignored if it
     belongs to a former worker with the same name. A worker that has joined on probation can take
-    none until it reports otherwise (rule 11)."""
+    none until it reports otherwise (W11)."""
     if stored is not None and stored.record.lease == presence.lease:
         return stored.record
     if presence.is_newcomer:

@@ -2,7 +2,7 @@
 
 - C1. A member comes up after one pass, and goes down after ``failures`` failures in a row.
 - C2. Until its process has passed once, a member is starting. After OVERDUE_S it is overdue.
-- C3. A *failing* member may still get requests (``serving``, S2). So a holder that has no doubt
+- C3. A *failing* member may still get requests (``serving``, SV2). So a holder that has no doubt
   writes *stopped*: for a strict member, and after ``failures`` refusals of the member's own port.
 - C4. A strict member is on standby while its check says no, and out of order after other failures.
   A change between these two takes ``failures`` checks too.

@@ -1,4 +1,4 @@
-"""An operator holds a node of a data store out of the writes, and lets the node in again (rule 14:
+"""An operator holds a node of a data store out of the writes, and lets the node in again (ST14:
 a node that is reported as faulty is taken out of the writes).
 
 A hold is a fault report that only an operator deletes. The node reads the report, steps down, and

@@ -1,4 +1,4 @@
-"""An idle node without the stream asks a peer how new the peer's view of the ring is (rule 16).
+"""An idle node without the stream asks a peer how new the peer's view of the ring is (ST16).
 
 Only the user's program can reach a peer, and ``copy`` is the only such function of the program that
 TRex may call at any time. So the question is a request to copy a single token, which in practice no
@@ -45,7 +45,7 @@ class Asking(Part):
         if question is None:
             return Wait()
         self.asked, self.slot = self.asked + 1, view.slot
-        me.copies += 1  # rule 15: no deletion begins meanwhile
+        me.copies += 1  # ST15: no deletion begins meanwhile
         return AskPeer(question)
 
     def _done(self, me: NodeProcess, action: Action, outcome: Outcome, now_ms: int) -> None:  # noqa: ARG002

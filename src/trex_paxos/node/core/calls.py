@@ -242,7 +242,7 @@ class Calls(msgspec.Struct, kw_only=True, omit_defaults=True):
     def _why_behind(self, view: NodeRing) -> str:
         """Why ``view`` is too old to judge the answers; "" if the view is new enough.
 
-        No answer may report a change of the nodes that ``view`` lacks (rule 11).
+        No answer may report a change of the nodes that ``view`` lacks (ST11).
         """
         if self.heard <= view.slot:
             return ""

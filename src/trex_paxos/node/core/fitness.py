@@ -1,4 +1,4 @@
-"""When a node takes itself out of the writes (rule 14): if writers have reported it as failing, if
+"""When a node takes itself out of the writes (ST14): if writers have reported it as failing, if
 the process gives up its lease, or if its listener no longer follows the log.
 """
 

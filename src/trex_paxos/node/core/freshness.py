@@ -1,4 +1,4 @@
-"""How a node finds out that its view is stale (rule 16).
+"""How a node finds out that its view is stale (ST16).
 
 A node without the stream cannot tell whether all voters are away, or only this node is cut off. The
 peers can tell: while the voters are away, no peer gets a newer *stamp* (the slot of the newest

@@ -223,7 +223,7 @@ class Holding(Part):
         """The id of the disk that has the node's data; None if the node has no data.
 
         Raises :class:`UnknownDataError` for data that the ring does not know, which must never be
-        served, copied or deleted (rule 15).
+        served, copied or deleted (ST15).
         """
         if me.carries_stamps:
             disk = labelled_disk(view, me.cluster, me.name, self.label) if self.label else None
@@ -235,7 +235,7 @@ class Holding(Part):
         return disk if self.hold.has_data and not me.has_lost_data else None
 
     def _wait_after_fault(self, me: NodeProcess, view: NodeRing, now_ms: int) -> Wait | None:
-        """The wait before a node that was taken out of the writes (rule 14) may take a lease again;
+        """The wait before a node that was taken out of the writes (ST14) may take a lease again;
         None if there is no fault, or the pause is over.
         """
         fault = faults.fault_of(view, me.name)

@@ -115,37 +115,37 @@ State = TypeVar("State", Phase, Standing, Ownership)
 Table: TypeAlias = Mapping[tuple[State, Event], State]
 
 PHASES: Final[Table[Phase]] = {
-    # Rules 14 and 15: an old view may lack a report, or the disk on which the node ran last.
+    # ST14 and ST15: an old view may lack a report, or the disk on which the node ran last.
     (Phase.NEW, Event.STARTED): Phase.CATCHING_UP,
     (Phase.CATCHING_UP, Event.CAUGHT_UP): Phase.TRYING,
-    # Rule 15: another disk may be mounted during a wait, so the label is read again afterwards.
+    # ST15: another disk may be mounted during a wait, so the label is read again afterwards.
     (Phase.TRYING, Event.WAIT_BEGAN): Phase.WAITING,
     (Phase.WAITING, Event.WAIT_ENDED): Phase.TRYING,
-    # Rule 4: a hold begins an epoch. An unanswered hold may have begun an epoch too, which only a
+    # ST4: a hold begins an epoch. An unanswered hold may have begun an epoch too, which only a
     # new view can show.
     (Phase.TRYING, Event.HOLD_APPLIED): Phase.HELD,
     (Phase.TRYING, Event.HOLD_FAILED): Phase.CATCHING_UP,
-    # Rule 15: one look at the disk allows one try to store the label.
+    # ST15: one look at the disk allows one try to store the label.
     (Phase.HELD, Event.DISK_CONFIRMED): Phase.MAY_LABEL,
     (Phase.MAY_LABEL, Event.SAVE_BEGAN): Phase.HELD,
-    # Rule 1: a node without a lease is down but keeps its ranges, and so begins a return.
+    # ST1: a node without a lease is down but keeps its ranges, and so begins a return.
     (Phase.HELD, Event.LEASE_LOST): Phase.CATCHING_UP,
     (Phase.MAY_LABEL, Event.LEASE_LOST): Phase.CATCHING_UP,
 }
 
 STANDINGS: Final[Table[Standing]] = {
-    # Rule 14: a node may be kept out for long, and the program's start must not fail for that.
+    # ST14: a node may be kept out for long, and the program's start must not fail for that.
     (Standing.STARTING, Event.FAULT_FOUND): Standing.KEPT_OUT,
     (Standing.KEPT_OUT, Event.FAULT_FOUND): Standing.KEPT_OUT,
     (Standing.JOINED, Event.FAULT_FOUND): Standing.JOINED,
-    # Rule 15: from the first hold on, the process knows which disk the log has for the node.
+    # ST15: from the first hold on, the process knows which disk the log has for the node.
     (Standing.STARTING, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.KEPT_OUT, Event.HOLD_APPLIED): Standing.JOINED,
     (Standing.JOINED, Event.HOLD_APPLIED): Standing.JOINED,
 }
 
 OWNERSHIPS: Final[Table[Ownership]] = {
-    # Rule 1: only a plan removes an owner. So an owner that is no member must not join again.
+    # ST1: only a plan removes an owner. So an owner that is no member must not join again.
     (Ownership.UNSEEN, Event.SEEN_AS_OWNER): Ownership.OWNER,
     (Ownership.OWNER, Event.SEEN_AS_OWNER): Ownership.OWNER,
 }

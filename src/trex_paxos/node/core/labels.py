@@ -1,4 +1,4 @@
-"""The label of a node's disk, and which data a ring accepts (rule 15).
+"""The label of a node's disk, and which data a ring accepts (ST15).
 
 A *label* is a text that the user's program stores with the data, and that identifies the disk. A
 label is written when the log has recorded the disk, and never changes while the node answers

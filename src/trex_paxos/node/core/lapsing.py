@@ -1,4 +1,4 @@
-"""Ending a *word*: one writer's complaint, which is shown but takes no node out (rule 14).
+"""Ending a *word*: one writer's complaint, which is shown but takes no node out (ST14).
 
 A word ends when the accused node stores writes, or when no writer repeats the word.
 """

@@ -105,7 +105,7 @@ class NodeMachine:
 
         The work takes up to a second, and may run in any thread. Returns True if the running plan
         (a change of the ring) takes ranges from this node, and so waits until the node has reported
-        its applied slot (rule 9).
+        its applied slot (ST9).
         """
         name = self.me.name
         if (row := view.members.get(name)) is not None and row.node and row.lease:

@@ -86,7 +86,7 @@ class NodeProcess(msgspec.Struct):
     """
     heard: int = 0
     """The newest slot with a change of the nodes that any request to this process has reported.
-    Answers pass this slot on (rule 10).
+    Answers pass this slot on (ST10).
     """
     fault: str = ""
     """Why the process has given up :attr:`lease`, and answers nothing more on that lease; "" if the
@@ -152,8 +152,8 @@ class NodeProcess(msgspec.Struct):
 
     def status_in(self, view: NodeRing, sure_lease: int) -> NodeStatus | Literal["removed"]:
         """The node's status, as reported to the user's program. A node that cannot catch up with a
-        peer's newer view of the ring is "down" (rule 16). So is one that knows that it was taken
-        out of the writes after ``view`` (rule 14).
+        peer's newer view of the ring is "down" (ST16). So is one that knows that it was taken
+        out of the writes after ``view`` (ST14).
 
         ``sure_lease`` is the lease that the process surely holds by its own clock, or 0.
         """
@@ -166,13 +166,13 @@ class NodeProcess(msgspec.Struct):
     # --- events -----------------------------------------------------------------------------
 
     def give_up(self, why: str) -> None:
-        """Stop answering on this lease. The node goes down, and then tries to return (rule 14).
+        """Stop answering on this lease. The node goes down, and then tries to return (ST14).
         Only the first reason ``why`` is kept.
         """
         self.fault = self.fault or why
 
     def lose_data(self) -> None:
-        """Record that the data is gone. The node returns with a new disk (rule 15)."""
+        """Record that the data is gone. The node returns with a new disk (ST15)."""
         self.has_lost_data = True
         self.give_up(DATA_GONE)
 
@@ -198,7 +198,7 @@ class NodeProcess(msgspec.Struct):
     # --- requests with a stamp --------------------------------------------------------------
 
     def begin(self, view: NodeRing, text: str, sure_lease: int) -> Begun:
-        """Check and record a peer's request, before the program touches the data (rules 10 and 12).
+        """Check and record a peer's request, before the program touches the data (ST10 and ST12).
 
         ``text`` is the request's stamp, which names the receiver and says how new the sender's view
         of the ring is. ``sure_lease`` is the lease that the process surely holds, or 0. Returns the
@@ -278,7 +278,7 @@ class NodeProcess(msgspec.Struct):
         """Why this node may lack a write of the key at the ring position ``token``; "" if none can
         be missing.
 
-        A read needs an up-to-date owner that surely holds its lease (rule 3). ``sure_lease`` is the
+        A read needs an up-to-date owner that surely holds its lease (ST3). ``sure_lease`` is the
         lease that the process surely holds, or 0.
         """
         if not self.is_awaited(view, sure_lease):
@@ -291,7 +291,7 @@ class NodeProcess(msgspec.Struct):
         """True if the lease is not enough for a read, so that the answer must be confirmed.
 
         Writes may have stopped coming to this node unnoticed: because a change of the ring takes
-        the key away (rule 9), after a fault (rule 14), or while the node's clock stood still.
+        the key away (ST9), after a fault (ST14), or while the node's clock stood still.
         """
         if self.confirms_reads or view.is_losing(self.name, token):
             return True
@@ -301,8 +301,8 @@ class NodeProcess(msgspec.Struct):
         """True if this node must ask the voters before acknowledging a write that was sent without
         stamps (the texts by which nodes compare their views of the ring).
 
-        The lease is then not enough, because nodes that copy might not wait for this node (rules 4
-        and 9).
+        The lease is then not enough, because nodes that copy might not wait for this node (ST4
+        and ST9).
         """
         return self.carries_stamps or view.is_leaving(self.name)
 
@@ -313,7 +313,7 @@ class NodeProcess(msgspec.Struct):
         "" if safe.
 
         ``written`` are the members that have stored the write. All live owners must be among them,
-        enough owners must be up to date, and this node must surely hold its lease (rule 2).
+        enough owners must be up to date, and this node must surely hold its lease (ST2).
         ``sure_lease`` is the lease that the process surely holds, or 0.
         """
         if not self.is_awaited(view, sure_lease):

@@ -10,7 +10,7 @@ import msgspec
 from trex_paxos.node.core.calls import Attempt
 
 PATIENCE_MS_MIN: Final = 100
-"""A read waits at least this long for an owner before also asking the next owner (rule 17)."""
+"""A read waits at least this long for an owner before also asking the next owner (ST17)."""
 PATIENCE_MS_MAX: Final = 2000
 SLOWER: Final = 3
 """Before asking the next owner, a read waits this many times as long as answers usually take,

@@ -31,7 +31,7 @@ class Read(Calls):
         ``pace`` records how fast the owners answer. All reads of a process share one ``pace``.
         """
         for owner, attempt in self.owners.items():
-            if attempt.is_answered and attempt.is_sure and not self.confirms:  # rule 3
+            if attempt.is_answered and attempt.is_sure and not self.confirms:  # ST3
                 return [self._result(owner, pace)]
         if self.began_ms is None:
             self.began_ms = now_ms
@@ -80,7 +80,7 @@ class Read(Calls):
     def _ask_in_turn(
         self, view: NodeRing, readers: Sequence[Member], now_ms: int, patience_ms: int
     ) -> list[CallAction]:
-        """The call to the next of ``readers``, the current owners (rule 17). Empty if no owner is
+        """The call to the next of ``readers``, the current owners (ST17). Empty if no owner is
         due, or a running call has not lasted ``patience_ms`` yet.
 
         Earlier calls run on, and the first answer counts.
@@ -102,7 +102,7 @@ class Read(Calls):
         pace: ReadPace,
     ) -> list[CallAction]:
         """The next actions of a read whose answer must be confirmed: all live owners must answer,
-        and none may know a newer view of the ring (rule 11).
+        and none may know a newer view of the ring (ST11).
 
         ``members`` are the owners to ask, and ``readers`` those whose answer may be returned. The
         result begins with ``actions``. From ``late_ms`` on, the voters may confirm in place of a
@@ -125,8 +125,8 @@ class Read(Calls):
         return self._waiting(view, actions, why, now_ms, late_ms)
 
     def _why_owners_cannot_confirm(self, view: NodeRing) -> str:
-        """Why answers from all owners would not prove that ``view`` is new enough for a read (rule
-        11); "" if they would.
+        """Why answers from all owners would not prove that ``view`` is new enough for a read
+        (ST11); "" if they would.
 
         With too few current owners, a newer view may have no owner in common with this view.
         """

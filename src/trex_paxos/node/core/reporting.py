@@ -1,4 +1,4 @@
-"""A node passes the complaints of writers on to the voters (rule 14)."""
+"""A node passes the complaints of writers on to the voters (ST14)."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def _report(view: NodeRing, member: Member, complaint: Complaint, now_ms: int) -
 def _may_be_source(view: NodeRing, member: Member) -> bool:
     """True if ``member`` may be the source of a copy now.
 
-    A returning node may be a source too, if that node was among the last to be current (rule 5). A
+    A returning node may be a source too, if that node was among the last to be current (ST5). A
     node over HTTP does not count, since such a node does not remember the copies that it gives.
     """
     if not faults.has_copies(view) or not state_of_node(member).listens:

@@ -1,6 +1,6 @@
 """The texts that a program carries with each request between nodes, and with each answer.
 
-A *stamp* is the slot of the newest change of the nodes that the sender knows of (rule 10). To the
+A *stamp* is the slot of the newest change of the nodes that the sender knows of (ST10). To the
 program, the whole text is the stamp. The text is MessagePack and a checksum, in hexadecimal. The
 checksum of a request also covers the cluster's id, and the checksum of an answer also covers the
 request. So a text of another cluster or another request is refused like a damaged text.
@@ -31,7 +31,7 @@ class StampError(ValueError, BaseTrexError):
 
 
 class Complaint(msgspec.Struct, frozen=True, array_like=True):
-    """A complaint that the writer ``by`` cannot get a write to ``node`` on ``lease`` (rule 14).
+    """A complaint that the writer ``by`` cannot get a write to ``node`` on ``lease`` (ST14).
 
     The writer tells the owners that do answer, because a gateway cannot write to the voters.
 
@@ -73,7 +73,7 @@ class StampedAnswer(msgspec.Struct, frozen=True, array_like=True):
 
     ``stamp`` is the slot of the newest change of the nodes that the answering node knows.
     ``is_sure`` is True for a read that needs no confirmation, because the node is up to date and
-    surely holds its lease (rule 3).
+    surely holds its lease (ST3).
     """
 
     stamp: int

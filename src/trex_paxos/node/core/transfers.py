@@ -158,7 +158,7 @@ class Transfers(Part):
         have = TokenRanges(progress.have)
         copies, obstacle = copying.copies_of(view, task, have, progress.failures)
         sources = [view.members[name] for name in copies]
-        # Rule 4. A request without a stamp cannot tell the source of the epoch (rule 12).
+        # ST4. A request without a stamp cannot tell the source of the epoch (ST12).
         awaited = view.without_stamps if me.carries_stamps else [*view.without_stamps, *sources]
         if question := progress.informed.question(task.ticket[0], awaited, me.name):
             return question
@@ -237,7 +237,7 @@ class Transfers(Part):
         if not ranges or _digest_of(ranges) == self.deleted:
             me.tidied, self.deleted = view.layout, _digest_of(ranges)
             return Wait()
-        if me.carries_stamps and not is_label_checked:  # rule 15
+        if me.carries_stamps and not is_label_checked:  # ST15
             return LoadLabel()
         me.deletions += 1
         me.is_deleting = True

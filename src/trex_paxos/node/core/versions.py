@@ -1,4 +1,4 @@
-"""The versions of writes (rule 13).
+"""The versions of writes (ST13).
 
 A version is a text of fixed length, and the greater text is the newer version, in any language and
 any database. A version's parts are, in hexadecimal: an era, the stamp of the writer's view, a

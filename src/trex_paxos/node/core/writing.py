@@ -93,7 +93,7 @@ class Write(Calls):
         why = view.why_too_few(self.key)
         if self.carries_stamps:
             asks_voters = not all(map(view.carries_stamps, members))
-        else:  # rule 2
+        else:  # ST2
             assert me is not None
             asks_voters = me.must_ask_voters(view)
             why = why if me.is_awaited(view, sure_lease) else NO_LEASE
@@ -134,8 +134,8 @@ class Write(Calls):
         """For each owner, the numbers that must stay the same for the owner's answer to count.
 
         An owner with a new lease or epoch (the slot at which it last began a return or a copy) may
-        have lost the write, and so needs the write again (rule 2). To choose a version, all owners
-        must have been asked under the same owners and the same change of the ring (rule 13). Each
+        have lost the write, and so needs the write again (ST2). To choose a version, all owners
+        must have been asked under the same owners and the same change of the ring (ST13). Each
         owner then knows a slot that stops any writer who would leave out one of the other owners.
         """
         epochs = {each.id: (each.lease, state_of_node(each).epoch) for each in members}
@@ -162,7 +162,7 @@ class Write(Calls):
             return f"it is not at {named(missing)}"
         return f"it was not sent, for lack of an answer from {named(missing)}"
 
-    # --- owners that fail (rule 14) ---------------------------------------------------------
+    # --- owners that fail (ST14) ------------------------------------------------------------
 
     def _complaints(
         self, view: NodeRing, members: Sequence[Member], now_ms: int, lags: Lags

@@ -1,7 +1,7 @@
 """How a node over HTTP answers another node: the node asks the listener once before touching the
 data, and once after.
 
-A stamp is the version of a sender's view of the ring. By rule 10, a node remembers the newest stamp
+A stamp is the version of a sender's view of the ring. By ST10, a node remembers the newest stamp
 that it has heard of. The node's own process keeps that stamp, because the node may change
 listeners. TRex knows no clock of the node, so the node is never sure of its lease, and reads are
 confirmed. Only a request without a stamp needs the voters.

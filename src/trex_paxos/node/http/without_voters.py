@@ -1,6 +1,6 @@
 """The answer to a node's request for work when the voters do not answer.
 
-By rule 16, a node that cannot catch up with a peer's view of the ring says that it is down. The
+By ST16, a node that cannot catch up with a peer's view of the ring says that it is down. The
 node's program takes its status from these answers. So each answer has the program ask a peer, and
 the next answer says "down" if that peer has a view that this listener could not catch up with.
 """

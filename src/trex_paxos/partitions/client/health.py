@@ -90,7 +90,7 @@ class HealthReporter:
 
     def is_proven(self) -> bool:
         """True if the worker's probation is over, or there was none. After a death in the group, a
-        new worker takes no partitions from others during a probation (rule 11)."""
+        new worker takes no partitions from others during a probation (W11)."""
         return anyio.current_time() >= self._proven_at_s
 
     def begin_probation(self, probation_s: float) -> None:

@@ -105,7 +105,7 @@ class Owning:
                 del self._due[name]
             if not names:
                 await self._wake.wait()
-            # Rule 1: a partition is released, or taken again, only when its function has ended.
+            # W1: a partition is released, or taken again, only when its function has ended.
             idle = [name for name in names if name not in self._runs.by_name]
             if ended := [name for name in idle if name in self._tokens]:
                 await self._release(ended)

@@ -2,7 +2,7 @@
 whether a pool has a free thread.
 
 Cancelling a call of ``asyncio.to_thread`` ends only the wait, and the thread goes on. The
-function's partition must not be released meanwhile (rule 1: a partition has one owner). Python has
+function's partition must not be released meanwhile (W1: a partition has one owner). Python has
 no call that lists such threads. But asyncio and anyio run each call in a copy of the caller's
 context, and the stack of the thread shows that context.
 

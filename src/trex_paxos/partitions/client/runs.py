@@ -85,7 +85,7 @@ class Run:
         return self.partition.stopping.is_set()
 
     def works(self) -> bool:
-        """True if there is evidence that the partition's function works (rule 10): a call has ended
+        """True if there is evidence that the partition's function works (W10): a call has ended
         well, gives signs of progress, or has lasted PROOF_S. With ``progress_s``, a call has only
         lasted until its last sign."""
         if self.is_stopping or not self.is_calling:
@@ -97,12 +97,12 @@ class Run:
 
     def stop(self) -> None:
         """Ask the partition's function to stop. If the function does not stop in time, report that
-        to operators (rule 6)."""
+        to operators (W6)."""
         if "overdue" in self._timers or self.task.done():
             return
         self._set_timer("overdue", self._job.stop_s, self._became_overdue)
         self.partition.stopping.set()
-        # Rule 1: cancelling the wait for a thread would release the partition while the thread
+        # W1: cancelling the wait for a thread would release the partition while the thread
         # runs.
         if not (self._job.in_threads and self.is_calling):
             self.task.cancel()
@@ -196,7 +196,7 @@ class Run:
         if not self.is_calling or self.is_stopping:
             return
         now_s, progress_s = self._grant.clock(), self._job.progress_s
-        if progress_s is not None and now_s >= self._grant.sign_s + progress_s:  # rule 9
+        if progress_s is not None and now_s >= self._grant.sign_s + progress_s:  # W9
             stall = failures.after_stall(progress_s, now_s - self._began_s, now_s)
             self._log(logging.ERROR, "client.partition.stalled", stall.error)
             self._ended_well = False
@@ -303,7 +303,7 @@ class Runs:
 
     def troubles(self) -> Troubles:
         """The partitions whose function fails, stalls, has returned or does not stop, for the
-        report to operators (rule 6)."""
+        report to operators (W6)."""
         runs = self._troubled.items()
         failing = ((name, streak.error) for name, streak in self.streaks.items())
         stalled = [name for name, streak in self.streaks.items() if streak.is_stall]

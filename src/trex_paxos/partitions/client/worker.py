@@ -217,7 +217,7 @@ class _Membership:
             try:
                 await lease.lost.wait()
             finally:
-                self._runs.stop()  # rule 1: the voters end the lease only later
+                self._runs.stop()  # W1: the voters end the lease only later
                 late_s = max(0.0, clock_s() - lease.sure_until_s)
                 for run in self._runs.by_name.values():
                     run.keep_cancelling(after_s=lease.ttl_ms / 1000 * DRIFT - late_s)
@@ -279,7 +279,7 @@ class _Membership:
 
     def _is_in_use(self, lease: int) -> bool:
         """True if a function that began before the end of ``lease`` still runs. Its partition must
-        not get another owner yet (rule 1)."""
+        not get another owner yet (W1)."""
         runs = self._runs.by_name
         return any(name in runs and runs[name].is_stopping for name in self._leases[lease])
 
@@ -317,7 +317,7 @@ class _Membership:
 
     async def _probation_s(self) -> float:
         """How many seconds this worker must live before taking partitions from others. Such a
-        probation follows a death in the group (rule 11); otherwise the result is 0."""
+        probation follows a death in the group (W11); otherwise the result is 0."""
         client, keys, name = self._client, self._keys, self._settings.name
         health = await read_health(client, keys)
         if not (health.lives or health.deaths):
@@ -381,7 +381,7 @@ class _Membership:
 
     async def _wind_down(self) -> None:
         """Stop all functions. A function that does not stop keeps its partition while the lease
-        lasts (rule 1: one owner at a time), and is reported to operators (rule 6)."""
+        lasts (W1: one owner at a time), and is reported to operators (W6)."""
         self._runs.close()
         if (presence := self._presence) is not None:
             is_for_good = self.worker._leaves_for_good  # noqa: SLF001 - not for the program

@@ -1,4 +1,4 @@
-"""Which worker should have which partitions: even (rule 3), and with the fewest moves (rule 4).
+"""Which worker should have which partitions: even (W3), and with the fewest moves (W4).
 
 The result does not depend on the order of any argument, except the order of each worker's own
 partitions.
@@ -25,8 +25,8 @@ def assign(
 ) -> Assignment:
     """The assignment of ``partitions`` to the workers in ``weights`` that follows ``before``.
 
-    Workers that are ``away`` keep their share, but get no new partition, which would lie idle (rule
-    5). ``before`` may name other workers and partitions, or a partition twice. A worker gets no
+    Workers that are ``away`` keep their share, but get no new partition, which would lie idle (W5).
+    ``before`` may name other workers and partitions, or a partition twice. A worker gets no
     partitions beyond its number in ``limits``, even if some partitions are then left out.
     """
     wanted = frozenset(partitions)
@@ -97,7 +97,7 @@ def _shares(count: int, weights: Mapping[str, int], held: Assignment) -> dict[st
         shares[worker], remainders[worker] = divmod(count * weights[worker], total)
 
     def rank(worker: str) -> tuple[bool, int, str]:
-        # Rule 4: rounding up saves a move only at a worker that has that partition already.
+        # W4: rounding up saves a move only at a worker that has that partition already.
         saves_no_move = len(held[worker]) <= shares[worker]
         return saves_no_move, -remainders[worker], worker
 

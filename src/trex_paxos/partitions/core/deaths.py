@@ -1,4 +1,4 @@
-"""The deaths in a group of workers, and the probation that they cost a newcomer (rule 11).
+"""The deaths in a group of workers, and the probation that they cost a newcomer (W11).
 
 A worker writes a key below ``health/lives/`` on joining, and deletes that key on a clean stop. So
 such a key without a presence shows a death, whoever finds the key and however late.
@@ -7,7 +7,7 @@ Only *generations* are counted: the death of a worker that has joined since the 
 crash loop raises the count again and again, while a rack that fails raises the count once.
 
 A partition can kill each process that takes it. So the *trail* has a score for each partition that
-was at the dead workers (rule 12).
+was at the dead workers (W12).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One worker's judgement of its own failures (rules 8 to 10). Times are the worker's, in seconds.
+"""One worker's judgement of its own failures (W8 to W10). Times are the worker's, in seconds.
 
 A :class:`Streak` says when a partition keeps failing, so that the worker gives the partition up. A
 :class:`Pace` says how many partitions that worker may have afterwards.
@@ -29,10 +29,10 @@ FORGET_S: Final = 1800.0
 
 
 class Streak(NamedTuple):
-    """The failures of one partition at one worker, with no evidence of work between them (rule
-    10). The last failed call has lasted ``lasted_s``. ``longest_s`` is the duration of the longest
-    call between two of the failures. ``time_ms`` is the wall clock's time of the last failure, and
-    is only shown."""
+    """The failures of one partition at one worker, with no evidence of work between them (W10). The
+    last failed call has lasted ``lasted_s``. ``longest_s`` is the duration of the longest call
+    between two of the failures. ``time_ms`` is the wall clock's time of the last failure, and is
+    only shown."""
 
     error: str
     failures: int
@@ -68,20 +68,20 @@ def after_failure(before: Streak | None, error: str, lasted_s: float, now_s: flo
         return Streak(error, 1, now_s, lasted_s)
     # Two brief troubles with one good call between them are not one long trouble.
     longest_s = max(before.longest_s, lasted_s)
-    keeps_failing = before.is_given_up or now_s - before.since_s - longest_s >= GIVE_UP_S  # rule 8
+    keeps_failing = before.is_given_up or now_s - before.since_s - longest_s >= GIVE_UP_S  # W8
     return Streak(error, before.failures + 1, before.since_s, lasted_s, longest_s, keeps_failing)
 
 
 def after_stall(progress_s: float, lasted_s: float, now_s: float) -> Streak:
     """A partition's record of failures after the worker's function has given no sign of progress
-    for ``progress_s`` seconds, in a call of ``lasted_s``. That counts as a failure (rule 9), and
+    for ``progress_s`` seconds, in a call of ``lasted_s``. That counts as a failure (W9), and
     the worker gives the partition up at once."""
     error = f"no sign of progress for {progress_s:g} s"
     return Streak(error, 1, now_s, lasted_s, is_given_up=True, is_stall=True)
 
 
 class Pace:
-    """How a worker that has given up partitions gets its share back: a rest, then steps (rule 8).
+    """How a worker that has given up partitions gets its share back: a rest, then steps (W8).
 
     ``limit`` is the number of partitions beyond which the worker takes no more; None: no limit.
     ``kept`` always counts the worker's partitions without those that the worker has given up."""

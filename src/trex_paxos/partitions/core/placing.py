@@ -1,4 +1,4 @@
-"""Which worker gets a partition that the even shares leave out (rule 12).
+"""Which worker gets a partition that the even shares leave out (W12).
 
 The even shares give nothing to a worker on probation, and leave out the partitions that a worker
 has given up. Such a partition goes to a proven worker, up to twice that worker's share. The rest

@@ -89,7 +89,7 @@ def _writes(seen: Seen, time_ms: int) -> list[_Write]:
     writes = [_Write(worker, None) for worker in sorted(old) if worker not in takers]
     suspected, shared = _assignments(seen, takers, before)
     for worker, share in shared.items():
-        # Suspects go first. Once they work, their worker then gives them away last (rule 8).
+        # Suspects go first. Once they work, their worker then gives them away last (W8).
         partitions = suspected[worker] + share
         known = old.get(worker)
         record = replace(
@@ -136,7 +136,7 @@ def _assignments(
     places = Places(len(seen.partitions), weights, intakes, newcomer_has_died=newcomer_has_died)
     places.loads = {worker: len(names) for worker, names in held.items()}
     free = set(seen.partitions).difference(*held.values())
-    if intakes and (killer := deaths.to_isolate(seen.health.trail, free)):  # rule 12
+    if intakes and (killer := deaths.to_isolate(seen.health.trail, free)):  # W12
         victim = places.with_least_to_lose()
         held[victim] += (killer,)
         places.loads[victim] += 1
@@ -144,7 +144,7 @@ def _assignments(
 
     others = frozenset(seen.partitions).difference(*suspected.values())
     held = held_by(others, takers, held)
-    held |= {worker: held[worker][:most] for worker, most in places.keeps.items()}  # rule 12
+    held |= {worker: held[worker][:most] for worker, most in places.keeps.items()}  # W12
     limits = dict(places.most)
     for worker, intake in intakes.items():
         if intake.limit is not None:
@@ -176,13 +176,13 @@ def _takers(seen: Seen) -> dict[str, Assigned]:
     partitions and the time are still to be updated."""
     takers = {}
     for worker, (record, _) in seen.assigned.items():
-        if worker not in seen.workers and record.grace_ms:  # rule 5
+        if worker not in seen.workers and record.grace_ms:  # W5
             takers[worker] = replace(record, is_away=True)
     for worker, (presence, _) in seen.workers.items():
         if not presence.is_leaving:
             known = seen.assigned.get(worker)
             time_ms = known.record.time_ms if known else 0
-            # Rule 11: a grace time would keep a share for a crash loop for ever.
+            # W11: a grace time would keep a share for a crash loop for ever.
             is_newcomer = not _intake(seen, worker).is_proven
             takers[worker] = Assigned(
                 partitions=(),

@@ -167,7 +167,7 @@ def joining(
         _delete_if_there(keys.troubles + worker),
         _changed(keys, time_ms),
     ]
-    # Rule 11: a successor that is quicker than the planner must not inherit a dead worker's share.
+    # W11: a successor that is quicker than the planner must not inherit a dead worker's share.
     if own is None and assigned is not None and not assigned.grace_ms:
         operations.append(_delete_if_there(keys.assigned + worker))
     if group is None:
@@ -185,8 +185,8 @@ def leaving(
     has_crashed: bool = False,
 ) -> Txn:
     """The step by which ``worker`` announces a stop. If the stop is for good, the planner gives the
-    partitions to others while the worker's functions still clean up (rule 5). A stop because the
-    program ``has_crashed`` counts as a death (rule 11)."""
+    partitions to others while the worker's functions still clean up (W5). A stop because the
+    program ``has_crashed`` counts as a death (W11)."""
     key = keys.workers + worker
     operations: list[Operation] = [_changed(keys, time_ms)]
     if not has_crashed:
@@ -233,13 +233,13 @@ def reporting_failures(
 
 def taking(keys: Keys, partitions: Sequence[str], owner: Owner, lease: int, has_names: bool) -> Txn:
     """The transaction that takes up to BATCH ``partitions``, all or none. The transaction's slot is
-    their fencing token (rule 2). If the transaction does not hold, pass the results to
+    their fencing token (W2). If the transaction does not hold, pass the results to
     :func:`obstacles`. With ``has_names``, for a group of named partitions, each name must also
     still exist."""
     owner_keys = [keys.owners + partition for partition in partitions]
     # A record may be older than the removal of a name.
     name_keys = [keys.names + partition for partition in partitions if has_names]
-    compares: list[Compare] = [ConfigCompare(key, exists=False) for key in owner_keys]  # rule 1
+    compares: list[Compare] = [ConfigCompare(key, exists=False) for key in owner_keys]  # W1
     compares += [ConfigCompare(key, exists=True) for key in name_keys]
     value = text_of(owner)
     puts = tuple(KeyPut(key, value, lease) for key in owner_keys)
@@ -264,13 +264,13 @@ def obstacles(
 
 def fence(keys: Keys, partition: str, token: int) -> ConfigCompare:
     """A comparison that holds while ``partition`` is still owned under the fencing token ``token``
-    (rule 2)."""
+    (W2)."""
     return ConfigCompare(keys.owners + partition, slot=token)
 
 
 def releasing(keys: Keys, tokens: Mapping[str, int]) -> Txn:
     """The transaction that releases up to BATCH partitions, all or none. ``tokens`` has their
-    fencing tokens, so a later owner's grant is never ended (rule 1). If the transaction does not
+    fencing tokens, so a later owner's grant is never ended (W1). If the transaction does not
     hold, pass the results to :func:`lost`."""
     owner_keys = [keys.owners + partition for partition in tokens]
     compares = tuple(fence(keys, partition, token) for partition, token in tokens.items())

@@ -1,4 +1,4 @@
-"""Where the partitions go that a worker has given up (rule 8).
+"""Where the partitions go that a worker has given up (W8).
 
 Such a *suspect* has a :class:`Failure` record until the partition works somewhere. Suspects are
 placed apart from the even shares, so their moves cause no moves of other partitions.

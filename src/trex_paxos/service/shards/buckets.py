@@ -2,19 +2,15 @@
 
 A move from group A to group B begins at the bucket's epoch e. Each step is one command. A step may
 be delayed and repeated at will, and any admin may take any step. Two groups never serve the same
-bucket, and no write is lost.
+bucket, and no write is lost. A step takes effect only under its condition:
 
-==========  ==  ==========================  =====================================================
-step        at  takes effect only if        effect
-==========  ==  ==========================  =====================================================
-S1 freeze   A   A serves at e               A serves nothing of the bucket, keeps it, and notes B
-S2 install  B   B's epoch is below e + 1    B serves at e + 1, with the data of the frozen A
-S3 drop     A   A is frozen at e            A forgets the data, and keeps the epoch
-S4 refuse   B   B's epoch is below e + 1    B is refused at e + 1, so S2 can never take effect
-S5 thaw     A   A is frozen at e            A serves at e + 2
-==========  ==  ==========================  =====================================================
+- BK1. *Freeze*, if A serves at e: A serves nothing of the bucket, keeps it, and notes B.
+- BK2. *Install*, if B's epoch is below e + 1: B serves at e + 1, with the data of the frozen A.
+- BK3. *Drop*, if A is frozen at e: A forgets the data, and keeps the epoch.
+- BK4. *Refuse*, if B's epoch is below e + 1: B is refused at e + 1, so BK2 can never take effect.
+- BK5. *Thaw*, if A is frozen at e: A serves at e + 2.
 
-S3 and S5 may be sent only as :func:`last_step` says. This module is pure.
+BK3 and BK5 may be sent only as :func:`last_step` says. This module is pure.
 """
 
 from __future__ import annotations
@@ -113,15 +109,15 @@ def place_after(place: BucketPlace, step: BucketStep) -> BucketPlace:
     """
     epoch = step.epoch
     match step.step:
-        case "freeze" if place.status == "serving" and place.epoch == epoch:  # S1
+        case "freeze" if place.status == "serving" and place.epoch == epoch:  # BK1
             return BucketPlace("frozen", epoch, step.to)
-        case "install" if place.epoch < epoch + 1:  # S2
+        case "install" if place.epoch < epoch + 1:  # BK2
             return BucketPlace("serving", epoch + 1)
-        case "drop" if place.status == "frozen" and place.epoch == epoch:  # S3
+        case "drop" if place.status == "frozen" and place.epoch == epoch:  # BK3
             return BucketPlace("dropped", epoch, place.to)
-        case "refuse" if place.epoch < epoch + 1:  # S4
+        case "refuse" if place.epoch < epoch + 1:  # BK4
             return BucketPlace("refused", epoch + 1)
-        case "thaw" if place.status == "frozen" and place.epoch == epoch:  # S5
+        case "thaw" if place.status == "frozen" and place.epoch == epoch:  # BK5
             return BucketPlace("serving", epoch + 2)
         case _:
             return place

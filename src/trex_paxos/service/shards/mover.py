@@ -267,7 +267,7 @@ class Mover:
 
     async def _refuse(self, source: ShardGroup, bucket: int) -> BucketPlace:
         """Make sure that a move is decided: unless the bucket has arrived, have the receiving group
-        refuse it (step S4).
+        refuse it (step BK4).
 
         Returns the bucket's status and epoch at the receiving group.
         """
@@ -392,7 +392,7 @@ class Mover:
     async def freeze(self, source: ShardGroup, bucket: int, target: ShardGroup) -> None:
         """Begin to move ``bucket``. Raises ConfigError if the class or service level of ``target``
         cannot take the bucket, and ``Unauthorized`` without the role admin in both groups.
-        Otherwise ``source`` stops serving the bucket (S1)."""
+        Otherwise ``source`` stops serving the bucket (BK1)."""
         self._check_class(source, target)
         _check_admin(source, target)
         await self._join(target, source.table.founders)

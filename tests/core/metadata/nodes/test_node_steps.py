@@ -138,7 +138,7 @@ def test_a_joining_node_carries_the_consent_for_its_plan():
     assert log.status("e") == "current"
 
 
-# --- removing dead nodes (rule 7)
+# --- removing dead nodes (ST7)
 
 
 def test_a_dead_node_is_removed_only_if_the_ring_is_set_to_and_in_time():

@@ -1,4 +1,4 @@
-"""Rules 8 to 12 on the real state machine: failures, limits, deaths, and what is cleared away."""
+"""W8 to W12 on the real state machine: failures, limits, deaths, and what is cleared away."""
 
 from __future__ import annotations
 

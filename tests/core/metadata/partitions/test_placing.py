@@ -1,4 +1,4 @@
-"""Rule 12 on the real state machine: probation leaves nothing idle, and piles nothing up."""
+"""W12 on the real state machine: probation leaves nothing idle, and piles nothing up."""
 
 from __future__ import annotations
 

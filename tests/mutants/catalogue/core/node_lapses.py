@@ -1,4 +1,4 @@
-"""Mutants of reports that lapse, and of one writer's word (rule 14 in ``nodes/__init__.py``)."""
+"""Mutants of reports that lapse, and of one writer's word (ST14)."""
 
 from tests.mutants.tree import one
 

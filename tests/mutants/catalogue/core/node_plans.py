@@ -14,7 +14,7 @@ TURNS = PLANS + "a_plan_whose_copy_does_not_end_lets_a_later_one_pass"
 MUTANTS = (
     one(
         "plans-old-m",
-        "rule 8 holds with the m of the new settings",
+        "ST8 holds with the m of the new settings",
         STEPS,
         "plan.settings or view.layout.ring.settings",
         "view.layout.ring.settings",

@@ -15,7 +15,7 @@ STAMPED = "node/simulation/test_stamps.py::test_"
 STORY = "node/simulation/test_leases_and_plans.py::test_"
 
 MUTANTS = (
-    # --- rule 10
+    # --- ST10
     one(
         "stamps-not-remembered",
         "a node remembers the newest stamp that it has heard of",
@@ -72,7 +72,7 @@ MUTANTS = (
         "startswith((",
         STAMPED + "a_write_from_before_a_plan_is_not_overruled_by_failed_ones_at_a_gainer",
     ),
-    # --- rule 11, for writes
+    # --- ST11, for writes
     one(
         "stamps-write-behind",
         "a writer with an older view than an owner's catches up",
@@ -121,7 +121,7 @@ MUTANTS = (
         "asks_voters = True",
         STAMPED + "the_store_serves_while_the_voters_are_away_and_nobody_copies_afterwards",
     ),
-    # --- rule 11, for reads
+    # --- ST11, for reads
     one(
         "stamps-read-unconfirmed",
         "an answer that is not sure is confirmed",
@@ -210,7 +210,7 @@ MUTANTS = (
         ":",
         STAMPED + "confirmed_reads_are_right_while_a_clock_stands_still",
     ),
-    # --- rule 12
+    # --- ST12
     one(
         "stamps-copy-tells-none",
         "a copy tells its source the stamp of its epoch",
@@ -276,7 +276,7 @@ MUTANTS = (
         "view.without_stamps",
         STORY + "a_copy_without_a_stamp_waits_until_its_source_has_seen_the_epoch",
     ),
-    # --- rule 13
+    # --- ST13
     one(
         "versions-without-stamp",
         "a version begins with the stamp, which beats those of owners that are down",

@@ -1,4 +1,4 @@
-"""Mutants of stale views (rule 16), and of the pace of reads (rule 17)."""
+"""Mutants of stale views (ST16), and of the pace of reads (ST17)."""
 
 from tests.mutants.tree import one
 

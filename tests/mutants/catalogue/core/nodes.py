@@ -26,7 +26,7 @@ COPIES = "core/metadata/nodes/test_node_copying.py::test_"
 PLANS = "core/metadata/nodes/test_node_steps.py::test_"
 
 MUTANTS = (
-    # --- rule 1
+    # --- ST1
     one(
         "nodes-silence-removes",
         "a node whose lease ends keeps its tokens",
@@ -59,7 +59,7 @@ MUTANTS = (
         "if False:",
         ROWS + "only_a_plan_gives_keys_to_other_members",
     ),
-    # --- rule 2
+    # --- ST2
     one(
         "nodes-write-skips-returning",
         "a write goes to returning owners",
@@ -156,7 +156,7 @@ MUTANTS = (
         "if False:",
         ROWS + "a_return_needs_a_node_that_is_down_and_a_new_lease",
     ),
-    # --- rule 3
+    # --- ST3
     one(
         "nodes-read-at-any-node",
         "only a current owner answers a read",
@@ -189,7 +189,7 @@ MUTANTS = (
         "if False:",
         STORY + "a_read_that_began_before_a_deletion_returns_nothing_that_is_deleted",
     ),
-    # --- rule 4
+    # --- ST4
     one(
         "nodes-copy-at-once",
         "a copy begins after the nodes without stamps have seen the epoch",
@@ -303,7 +303,7 @@ MUTANTS = (
         "False:",
         COPIES + "a_node_deletes_only_what_nobody_may_still_copy",
     ),
-    # --- rule 5
+    # --- ST5
     one(
         "nodes-any-source",
         "only the m owners that were current last are sources",
@@ -376,7 +376,7 @@ MUTANTS = (
         "if False and any(",
         ROWS + "min_current_rises_only_while_all_are_current",
     ),
-    # --- rule 6
+    # --- ST6
     one(
         "nodes-no-source-goes-on",
         "a node waits while a range has no source",
@@ -425,7 +425,7 @@ MUTANTS = (
         "",
         ROWS + "after_a_restore_no_node_is_live_or_a_source",
     ),
-    # --- rule 7
+    # --- ST7
     one(
         "nodes-removal-by-default",
         "a ring removes no node unless it is set to",
@@ -466,7 +466,7 @@ MUTANTS = (
         "return False",
         PLANS + "a_removal_ends_when_its_node_returns",
     ),
-    # --- rule 8
+    # --- ST8
     one(
         "nodes-finish-too-few",
         "each moved range has m current owners afterwards",
@@ -483,7 +483,7 @@ MUTANTS = (
         "()",
         STORY + "a_plan_makes_no_source_of_a_gainer_that_is_down",
     ),
-    # --- rule 9
+    # --- ST9
     one(
         "nodes-loser-reads",
         "a node that loses a key asks the voters before a read",

@@ -1,7 +1,20 @@
 """Mutants of the algorithm and the learner that share their edits with the simulator.
 
 The simulator (``tests/simulator/mutants.py``) runs them in whole clusters. Here each has a test
-that notices it within seconds. D1 to D9 are defects of earlier Paxos implementations.
+that notices it within seconds.
+
+These mutants, some of which are in ``paxos`` and ``top``, are modelled on defects that a study of
+trex-paxos/trex and trex-paxos/trex-paxos-jvm on GitHub (both Apache-2.0) has found:
+
+- D1. A leader raises its ballot without phase 1.
+- D2. A candidate counts a promise to an earlier attempt.
+- D3. A new leader does not vote for the values that it proposes again.
+- D4. A leader that yields to a higher Prepare does not send its promise.
+- D5. A candidate asks again for a committed slot, is refused, and gives up.
+- D6. A leader counts its own vote before that vote is on its disk.
+- D7. A commit is journalled before the accepts that it covers.
+- D8. An Accept overwrites a committed slot.
+- D9. One voter's vote is counted twice.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""Mutants of a group of a sharded service: the steps S1 to S5, parts, keys and rights."""
+"""Mutants of a group of a sharded service: the steps BK1 to BK5, parts, keys and rights."""
 
 from tests.mutants.tree import one
 
@@ -21,31 +21,31 @@ def group(name, rule, old, new, test):
 
 
 # A group is never at epoch e in another status once it was frozen there, but for the end of that
-# move. So the model cannot miss the status in S3 and S5, and only the table's test does.
+# move. So the model cannot miss the status in BK3 and BK5, and only the table's test does.
 # fmt: off
 MUTANTS = (
     step("s1-any-status", "only a serving group freezes",
          '"freeze" if place.status == "serving" and', '"freeze" if'),
     step("s1-any-epoch", "a group freezes only at the step's epoch",
-         " and place.epoch == epoch:  # S1", ":"),
+         " and place.epoch == epoch:  # BK1", ":"),
     step("s2-any-epoch", "an install needs an epoch below e + 1",
-         " if place.epoch < epoch + 1:  # S2", ":"),
+         " if place.epoch < epoch + 1:  # BK2", ":"),
     step("s2-at-its-own-epoch", "an install at e + 1 has no effect",
-         "< epoch + 1:  # S2", "<= epoch + 1:"),
+         "< epoch + 1:  # BK2", "<= epoch + 1:"),
     step("s3-any-status", "only a frozen group drops",
          '"drop" if place.status == "frozen" and', '"drop" if', TABLE),
     step("s3-any-epoch", "a group drops only at the step's epoch",
-         " and place.epoch == epoch:  # S3", ":"),
+         " and place.epoch == epoch:  # BK3", ":"),
     step("s3-forgets-the-epoch", "a group that drops keeps the epoch",
          '"dropped", epoch,', '"dropped", 0,'),
     step("s4-any-epoch", "a refusal needs an epoch below e + 1",
-         " if place.epoch < epoch + 1:  # S4", ":"),
+         " if place.epoch < epoch + 1:  # BK4", ":"),
     step("s4-at-its-own-epoch", "a refusal at e + 1 has no effect",
-         "< epoch + 1:  # S4", "<= epoch + 1:"),
+         "< epoch + 1:  # BK4", "<= epoch + 1:"),
     step("s5-any-status", "only a frozen group thaws",
          '"thaw" if place.status == "frozen" and', '"thaw" if', TABLE),
     step("s5-any-epoch", "a group thaws only at the step's epoch",
-         " and place.epoch == epoch:  # S5", ":"),
+         " and place.epoch == epoch:  # BK5", ":"),
     step("s5-keeps-the-epoch", "a thaw goes above the refusal",
          '"serving", epoch + 2', '"serving", epoch'),
     step("s3-sent-early", "a drop is sent only after the receiver was seen above e",

@@ -99,8 +99,8 @@ MUTANTS = (
         "mover-freezes-for-another-class",
         "the class is compared before a bucket is frozen",
         MOVER,
-        '(S1)."""\n        self._check_class(source, target)\n',
-        '(S1)."""\n',
+        '(BK1)."""\n        self._check_class(source, target)\n',
+        '(BK1)."""\n',
         TEST_MOVER + "test_no_bucket_is_frozen_for_a_class_with_other_attributes",
     ),
     one(
