@@ -56,7 +56,7 @@ MUTANTS = (
         ALGORITHM,
         "        elif role.flights:\n            return\n",
         "        else:\n            return\n",
-        "core/paxos/test_scenarios.py::test_scenario[ERA11]",
+        "core/paxos/test_scenarios.py::test_scenario[era-11]",
     ),
     one(
         "ballot-outlives-its-era",
@@ -64,7 +64,7 @@ MUTANTS = (
         ALGORITHM,
         "        if role.ballot.era != self.era or (not role.flights and",
         "        if (not role.flights and",
-        "core/paxos/test_scenarios.py::test_scenario[ERA5]",
+        "core/paxos/test_scenarios.py::test_scenario[era-5]",
         dies_of="InvariantViolation",
     ),
     one(
@@ -97,7 +97,7 @@ MUTANTS = (
         ALGORITHM,
         "    if state.eras is None or role.barrier >= role.next_slot:\n",
         "    if role.barrier >= role.next_slot:\n",
-        "core/paxos/test_scenarios.py::test_scenario[ERA12]",
+        "core/paxos/test_scenarios.py::test_scenario[era-12]",
     ),
     one(
         "a-ballot-carried-over-the-border",
@@ -113,7 +113,7 @@ MUTANTS = (
         ALGORITHM,
         "        if not self.is_seated():  # E7\n",
         "        if self.state.halted:\n",
-        "core/paxos/test_scenarios.py::test_scenario[ERA8]",
+        "core/paxos/test_scenarios.py::test_scenario[era-8]",
     ),
     one(
         "D7-progress-before-the-accepts",
