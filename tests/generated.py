@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests import agent_keys, cluster_keys, sql_tables
+from tests import agent_keys, cluster_keys, rules, sql_tables
 from tests.command_pages import commands
 from tests.core.monitoring.metric_tables import tables
 from tests.reference import reference
@@ -17,6 +17,7 @@ PARTS = {
     "sql.md": sql_tables.tables,
     "cli.md": commands,
     "reference.md": reference,
+    "internals/rules.md": rules.listing,
 }
 """The generated text of each page, which stands between its two markers."""
 BEGIN, END = "<!-- made by `just docs` -->\n", "<!-- end -->\n"
