@@ -15,8 +15,8 @@ MUTANTS = (
         "census-namesakes-merge",
         "each process counts",
         CENSUS,
-        "(row.report.name, row.report.instance): row",
-        "(row.report.name, 0): row",
+        "key = row.report.name, row.report.instance",
+        "key = row.report.name, 0",
         RULES + "each_process_that_any_voter_knows_counts",
     ),
     one(
