@@ -9,7 +9,12 @@ from pathlib import Path
 import anyio
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.metadata.commands import RejectedResult, decode_result, encode_command
+from trex_paxos.core.metadata.commands import (
+    LEASE_TTL_MS_MAX,
+    RejectedResult,
+    decode_result,
+    encode_command,
+)
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.agent.following import load_modules
@@ -32,6 +37,8 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     load_modules(settings)
     anyio.run(anyio.sleep, 0, backend_options=loop_options())  # loads the event loop's libraries
     for name, member in settings.members.items():
+        if member.options.ttl_ms > LEASE_TTL_MS_MAX:
+            raise ConfigError(f"{place(f'members.{name}')}: ttl: it is over a day. Shorten it")
         _, result, _ = apply(EMPTY, 1, encode_command(member.options.join))
         if isinstance(refusal := decode_result(result), RejectedResult):
             raise ConfigError(f"{place(f'members.{name}')}: {refusal.detail}")

@@ -31,6 +31,8 @@ class PassedMember(msgspec.Struct, frozen=True):
     digest: str
     ttl_ms: int
     linger_s: float
+    name: str = ""
+    """The name of its table."""
 
 
 class Handover(msgspec.Struct, frozen=True):

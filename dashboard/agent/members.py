@@ -19,6 +19,7 @@ from trex_paxos.dashboard.agent.control import (
     ending_of,
     failure_of,
     is_unlisted,
+    relist,
     unlist,
 )
 from trex_paxos.dashboard.agent.handover import PassedMember
@@ -57,6 +58,17 @@ class Members:
         old_digests = {each.digest for each in passed.values()}
         self._changed = [name for name, each in wanted.items() if each.digest not in old_digests]
         """The members that are new or changed since the program before."""
+        self._keep_unlistings()
+
+    def _keep_unlistings(self) -> None:
+        """A member stays unlisted if its table gets another name."""
+        for name, each in self._wanted.items():
+            old = self._passed.get(each.options.join.id)
+            if old and old.name not in ("", name):
+                if (ending := ending_of(self._folder, old.name)) is not None:
+                    unlist(self._folder, name, ending)
+                if old.name not in self._wanted:
+                    relist(self._folder, old.name)
 
     async def run(self, find: FindCluster, over: anyio.Event) -> None:
         """Hold the members until ``over`` is set. Then unlist all together, and linger."""
@@ -195,7 +207,7 @@ class Members:
         for name, holder in self._holders.items():
             options, _, digest = self._wanted[name]
             if (held := holder.held()).lease:
-                member = PassedMember(held, digest, options.ttl_ms, options.linger_s)
+                member = PassedMember(held, digest, options.ttl_ms, options.linger_s, name)
                 passed[options.join.id] = member
         return passed
 

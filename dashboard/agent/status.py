@@ -53,10 +53,15 @@ def is_settled(before: Answer, after: Answer, changed: list[str]) -> bool:
     return True
 
 
-def removed_members(before: Answer, after: Answer) -> list[str]:
-    """The ids that the agent no longer holds."""
-    kept = {each["id"] for each in after["members"]}
-    return [each["id"] for each in before["members"] if each["id"] not in kept]
+def removals(before: Answer, after: Answer) -> Iterator[str]:
+    """A sentence for each member and each file that the agent no longer has."""
+    ids, files = {each["id"] for each in after["members"]}, {each["to"] for each in after["files"]}
+    for member in before["members"]:
+        if member["id"] not in ids:
+            yield f"Removed the member {member['id']}, which no table has any more"
+    for file in before["files"]:
+        if file["to"] not in files:
+            yield f"No longer updates {file['to']}, which no table has any more"
 
 
 def member_warnings(before: Answer, after: Answer, changed: list[str]) -> Iterator[Finding]:

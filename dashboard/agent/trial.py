@@ -5,10 +5,11 @@ from __future__ import annotations
 import anyio
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.request_errors import TrexError
+from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.dashboard.agent.members import FIRST_CHECK_S_MAX
 from trex_paxos.dashboard.agent.settings import MemberSettings, Settings
 from trex_paxos.voters.client.api import Client
+from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.health import Outcome
 from trex_paxos.voters.client.holding.steered import SteeredHolder
 
@@ -28,12 +29,17 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
             return
         elif changed.options.join.id != member_id:
             reasons.append(f"{member_id}, since its id is now {changed.options.join.id!r}")
-        elif reason := await _failure_of(client, changed):
+        elif reason := await _failure_of(client, old, changed):
             reasons.append(f"{member_id}, since {reason}")
 
-    async with anyio.create_task_group() as tasks:
-        for name, old in up.items():
-            tasks.start_soon(try_member, name, old)
+    try:
+        async with anyio.create_task_group() as tasks:
+            for name, old in up.items():
+                tasks.start_soon(try_member, name, old)
+    except* TrexError as errors:
+        raise ConfigError(
+            f"it could not try first: {errors.exceptions[0]}. Reload when the voters answer"
+        ) from None
     if reasons:
         raise ConfigError(
             f"a reload would take out {'; and '.join(sorted(reasons))}. Correct the agent's file. "
@@ -41,20 +47,38 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
         )
 
 
-async def _failure_of(client: Client, member: MemberSettings) -> str:
-    """Why ``member`` could not join, or would not be up; "" if it would."""
+async def _failure_of(client: Client, old: MemberSettings, new: MemberSettings) -> str:
+    """Why a member could not join with the ``new`` settings, or would not serve; "" if it would."""
     try:
-        await SteeredHolder(client, member.options, None, member.ring).check_ring()
-    except TrexError as error:
+        await SteeredHolder(client, new.options, None, new.ring).check_ring()
+    except Rejected as error:
         return f"it could not join again: {error}"
-    checker = member.options.checker
-    assert checker is not None
+    assert new.options.checker is not None
+    if failure := await _check(new.options.checker):
+        return f"its new check fails: {failure}"
+    # A check may go to another port. An old address that is closed too may be no TCP server's.
+    had, has = old.options.join.address, new.options.join.address
+    if had != has and await _is_open(had, old) and not await _is_open(has, new):
+        return f"{had} accepts connections, but its new address ({has or 'none'}) does not"
+    return ""
+
+
+async def _is_open(address: str | None, member: MemberSettings) -> bool:
+    try:
+        checker = Checker(f"tcp://{address or ''}", member.options.check_timeout_s)
+    except ValueError:
+        return False
+    return not await _check(checker)
+
+
+async def _check(checker: Checker) -> str:
+    """Why one check has failed; "" if it has passed."""
     try:
         with anyio.fail_after(FIRST_CHECK_S_MAX):
             result = await checker.result()
     except TimeoutError:
-        return f"its new check has not ended within {FIRST_CHECK_S_MAX:g} s"
+        return f"it has not ended within {FIRST_CHECK_S_MAX:g} s"
     finally:
         with anyio.CancelScope(shield=True):
             await checker.close()
-    return "" if result.outcome is Outcome.PASSED else f"its new check fails: {result.report}"
+    return "" if result.outcome is Outcome.PASSED else result.report

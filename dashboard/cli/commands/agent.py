@@ -173,7 +173,7 @@ def reload(
         bool,
         _fail_on_warning(
             "Try first. Change nothing, and exit with 1, if the reload would take out a member "
-            "that is up and still has a table, or all members. Exit with 1 after a new problem too."
+            "that is up and still has a table, or if no table is left. A new problem gives 1 too."
         ),
     ] = False,
 ) -> None:
@@ -183,7 +183,7 @@ def reload(
     and each new or changed one that is not up after its first check. If the file or the
     installation is faulty, the agent runs on as before, and the command ends with 1.
     """
-    from trex_paxos.dashboard.agent.status import is_settled, member_warnings, removed_members
+    from trex_paxos.dashboard.agent.status import is_settled, member_warnings, removals
 
     before = _ask(directory, "status", ANSWER_S)
     if fail_on_warning and "refused_reload" not in before:  # both came with one version
@@ -203,13 +203,13 @@ def reload(
     after = _status_when(directory, lambda now: is_settled(before, now, changed), wait_s)
     if after is None:
         end(REFUSED, "The agent has ended after the reload. See its log")
-    for member in removed_members(before, after):
-        say(f"Removed the member {member}, which no table has any more")
+    for removal in removals(before, after):
+        say(removal)
     has_new_problem = _warn(member_warnings(before, after, changed))
     time.sleep(max(0, lingers_until_s - time.monotonic()))
     has_new_problem |= _warn(_file_warnings(directory, before))
     if fail_on_warning and has_new_problem:
-        end(REFUSED, "The agent has reloaded, but has a new problem. Correct it, and reload again")
+        end(REFUSED, "The agent has reloaded, but the warnings above need your attention")
 
 
 @agent_app.command()

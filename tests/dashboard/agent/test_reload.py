@@ -46,7 +46,7 @@ def test_a_reload_names_what_it_has_taken_out(machine, trex_client):
 
 def test_with_the_flag_a_typo_changes_nothing(machine, trex_client):
     trex_client.rings.create("web", prefix="web/")
-    good = {"id": "web/1", "ring": "web", **TEST}
+    good = {"id": "web/1", "ring": "web", "address": f"127.0.0.1:{machine.port}", **TEST}
     (machine.files / "healthy").touch()
     machine.member("a", **good)
     machine.start()
@@ -56,11 +56,15 @@ def test_with_the_flag_a_typo_changes_nothing(machine, trex_client):
         "its id is now 'web-1'": {"id": "web-1"},
         "would not be in the ring 'wbe'": {"ring": "wbe"},
         "its new check fails: the command ended with 1": {"check_command": "test -e helthy"},
+        "its new address (127.0.0.1:1) does not": {"address": "127.0.0.1:1"},
+        "its new address (127.0.0.1;80) does not": {"address": "127.0.0.1;80"},
     }
     for reason, typo in typos.items():
         machine.member("a", **good | typo)
         refusal = failure("reload")
         assert "would take out web/1" in refusal and reason in refusal
+    machine.member("a", **good, ttl="3000m")
+    assert "ttl: it is over a day" in failure("reload")
     (machine.files / "a.toml").rename(machine.files / "a.tml")
     assert "no table at all" in failure("reload")
     assert "has a table" in failure("check", str(machine.files))
@@ -96,6 +100,32 @@ def test_with_the_flag_only_a_new_problem_fails_a_reload(machine):
     assert "member new (new) is starting" in failure("reload")
     machine.write("second", '[files.second]\ntemplate = "t"\nto = "second"\nthen = "false"')
     assert "second is not up to date" in failure("reload")
+
+
+def test_a_renamed_table_stays_unlisted(machine):
+    machine.member("a", id="web")
+    machine.write("list", '[files.list]\ntemplate = "t"\nto = "out"')
+    (machine.files / "t").write_text("text")
+    machine.start()
+    machine.wait(a="up")
+    machine.do("unlist", "a", STRICT)
+    machine.write("a", '[members.b]\nid = "web"\nttl = 60\nlinger = 0')
+    (machine.files / "list.toml").unlink()
+    assert "No longer updates" in machine.do("reload", STRICT).err
+    assert (machine.row("b")["state"], machine.row("b")["unlisted"]) == ("stopped", True)
+    machine.do("relist", "b")
+    machine.wait(b="up")
+
+
+def test_without_voters_a_ring_cannot_be_tried(machine, trex_cluster):
+    machine.write("top", "# no port, for which any reload would be refused")
+    machine.member("a", ring="default")
+    machine.start()
+    machine.wait(a="up")
+    trex_cluster.stop(1)
+    machine.member("a", ring="default", weight=2)
+    refusal = failure("reload")
+    assert "Reload when the voters answer" in refusal and "Correct" not in refusal
 
 
 def test_with_the_flag_an_unconfirmed_unlisting_fails_and_holds(machine, trex_cluster):
