@@ -23,7 +23,7 @@ WITHOUT_KEYS = {
 
 @pytest.mark.parametrize("part", lists.PARTS)
 def test_nothing_that_was_released_is_gone(part):
-    released = lists.released(part)
+    released = lists.read()[part]
     assert released
     today = lists.survey(part, ROOT, lists.python_names(released))
     broken = lists.broken(released, today)
@@ -32,14 +32,14 @@ def test_nothing_that_was_released_is_gone(part):
     assert not wrong, "\n".join(["", *wrong])
 
 
-def test_each_release_has_a_list():
-    listed = {path.stem for path in lists.FOLDER.glob("*.txt")}
-    assert listed >= {*RELEASES, WITH_SERVICES, LAST}
+def test_each_release_is_in_the_list():
+    assert lists.releases() >= {*RELEASES, WITH_SERVICES, LAST}
 
 
-def test_the_last_list_has_the_keys_of_each_command():
-    """If this fails for a new release, add the new command to a tour, and write the list again."""
-    lines = set().union(*lists.read(lists.FOLDER / f"{LAST}.txt").values())
+def test_the_last_release_has_the_keys_of_each_command():
+    """If this fails for a new release, add the new command to a tour. Then restore the files that
+    ``python -m tests.released`` has changed, and run it again."""
+    lines = {line for part in lists.read().values() for line in part if LAST in part[line]}
     commands = {
         line.removeprefix("flag ").removesuffix(" --json")
         for line in lines
@@ -97,12 +97,24 @@ def test_a_class_whose_constructor_may_change_must_stay():
     assert not lists.is_excused("python voters:Voter(old)", {"python voters:Driver(old)"})
 
 
-def test_a_list_is_never_written_again():
-    with pytest.raises(SystemExit, match=f"{LAST}.txt exists"):
+def test_a_new_release_leaves_the_earlier_ones_as_they_are(tmp_path):
+    path = tmp_path / "list.txt"
+    path.touch()
+    lists.add("2222222", {"python": {"python m:kept", "python m:gone"}, "data": set()}, path)
+    lists.add("1111111", {"python": {"python m:kept"}, "data": {"json trex a .new"}}, path)
+    assert lists.read(path) == {
+        "python": {"python m:kept": ["2222222", "1111111"], "python m:gone": ["2222222"]},
+        "data": {"json trex a .new": ["1111111"]},
+    }
+    assert path.read_text().count("python m:kept") == 1
+
+
+def test_a_release_is_never_written_again():
+    with pytest.raises(SystemExit, match=f"{LAST} is in the list"):
         main([LAST])
 
 
-def test_a_list_is_named_by_its_commit():
+def test_a_release_is_named_by_its_commit():
     with pytest.raises(SystemExit, match="not the first seven digits"):
         main(["HEAD"])
 

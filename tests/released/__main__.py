@@ -1,6 +1,6 @@
-"""Writes the list of a release: ``python -m tests.released COMMIT``.
+"""Adds a release to the list: ``python -m tests.released COMMIT``.
 
-The list is made from the code of that commit. A list that exists is never written again.
+Its lines are made from the code of that commit. A release in the list is never written again.
 """
 
 from __future__ import annotations
@@ -20,15 +20,14 @@ def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.released", description=__doc__)
     parser.add_argument("commit", help="the first seven digits of the release's commit")
     commit = parser.parse_args(arguments).commit
-    path = lists.FOLDER / f"{commit}.txt"
-    if path.exists():
-        sys.exit(f"{path.name} exists. What was released does not change, so neither does its list")
+    if commit in lists.releases():
+        sys.exit(f"{commit} is in the list. What was released does not change, nor do its lines")
     found = subprocess.run(("git", "rev-parse", commit), cwd=ROOT, capture_output=True, text=True)
     if found.returncode or found.stdout[:7] != commit:
         sys.exit(f"{commit} is not the first seven digits of a commit in this clone")
     with tempfile.TemporaryDirectory(prefix="trex-") as folder:
-        lists.write(path, _promised(check_out(commit, Path(folder))))
-    print(f"wrote {path.relative_to(ROOT)}")
+        lists.add(commit, _promised(check_out(commit, Path(folder))))
+    print(f"added {commit} to {lists.LIST.relative_to(ROOT)}")
 
 
 def _promised(checkout: Path) -> dict[str, set[str]]:
@@ -37,7 +36,7 @@ def _promised(checkout: Path) -> dict[str, set[str]]:
     for part in lists.PARTS:
         lines = lists.survey(part, checkout, promise.python_names())
         if problems := lists.problems(lines):
-            sys.exit("\n".join(["No list was written, because it would lack these:", *problems]))
+            sys.exit("\n".join(["The release was not added, because it lacks these:", *problems]))
         parts[part] = set(filter(promise.covers, _without_repeats(lines)))
     return parts
 

@@ -1,4 +1,4 @@
-"""Lines of the lists that today's code is known to break, each with its reason.
+"""Lines of the list that today's code is known to break, each with its reason.
 
 An entry is a line without its signature. Do not add one to make a test pass: put back what is gone.
 """

@@ -1,7 +1,7 @@
-"""The lists of what each release offers, and their comparison with a survey of today's code.
+"""The list of what the releases offer, and its comparison with a survey of today's code.
 
-A list is the file ``COMMIT.txt`` in this folder. It has a section for each part of the survey, with
-sorted lines of the form ``KIND NAME``.
+The list has each line once, in the form ``KIND NAME``. A line stands below a heading such as
+``[python] 2dc971b ebc0ea4``, which names its part of the survey and the releases that have it.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from tests.released import known_breaks, signatures
 from tests.releases import ROOT, environment_of
 
-FOLDER = Path(__file__).parent
+LIST = Path(__file__).with_name("list.txt")
 PARTS = ("python", "programs", "data", "listener", "voters", "services")
 SIGNED = {"python", "returned"}
 """The kinds of lines that may end with a signature."""
@@ -51,24 +51,38 @@ def problems(lines: set[str]) -> list[str]:
     return sorted(line for line in lines if line.startswith("problem "))
 
 
-def write(path: Path, parts: dict[str, set[str]]) -> None:
-    sections = ["\n".join([f"[{part}]", *sorted(lines), ""]) for part, lines in parts.items()]
-    with path.open("x") as file:
-        file.write("\n".join(sections))
+def read(path: Path = LIST) -> dict[str, dict[str, list[str]]]:
+    """For each part, its lines, each with the releases that have it."""
+    parts: dict[str, dict[str, list[str]]] = {}
+    for section in filter(None, path.read_text().split("\n\n")):
+        heading, *lines = section.splitlines()
+        part, *commits = heading.split()
+        parts.setdefault(part.strip("[]"), {}).update({line: list(commits) for line in lines})
+    return parts
 
 
-def read(path: Path) -> dict[str, set[str]]:
-    sections = (section.splitlines() for section in path.read_text().split("\n\n"))
-    return {heading.strip("[]"): set(lines) for heading, *lines in sections}
+def releases(path: Path = LIST) -> set[str]:
+    """The commits of the releases in the list."""
+    return {each for lines in read(path).values() for commits in lines.values() for each in commits}
 
 
-def released(part: str) -> dict[str, list[str]]:
-    """Each line of ``part`` in any list, with the releases that have it."""
-    found: dict[str, list[str]] = {}
-    for path in sorted(FOLDER.glob("*.txt")):
-        for line in read(path)[part]:
-            found.setdefault(line, []).append(path.stem)
-    return found
+def add(commit: str, offered: dict[str, set[str]], path: Path = LIST) -> None:
+    """Add a release that is not in the list. ``offered`` has its lines of each part."""
+    assert commit not in releases(path)
+    parts = read(path)
+    for part, lines in offered.items():
+        for line in lines:
+            parts.setdefault(part, {}).setdefault(line, []).append(commit)
+    sections = [section for part, lines in parts.items() for section in _sections(part, lines)]
+    path.write_text("\n".join(sections))
+
+
+def _sections(part: str, lines: dict[str, list[str]]) -> Iterator[str]:
+    by_releases: dict[str, list[str]] = {}
+    for line, commits in sorted(lines.items()):
+        by_releases.setdefault(" ".join(commits), []).append(line)
+    for commits, shared in sorted(by_releases.items()):
+        yield "\n".join([f"[{part}] {commits}", *shared, ""])
 
 
 def python_names(lines: Iterable[str]) -> set[str]:

@@ -3,7 +3,7 @@
 ``lists.survey`` starts this program, with the code of that version on the path. So the modules of
 this folder use only what every release has, or else look first whether it is there.
 
-A tour may get new steps. Keep its old ones, because the lists have the keys that they show.
+A tour may get new steps. Keep its old ones, because the list has the keys that they show.
 """
 
 from __future__ import annotations
