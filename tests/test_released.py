@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import base64
+import json
+import pickle
 import re
+import subprocess
+import sys
+from pkgutil import resolve_name
 
 import pytest
 
 from tests.released import lists, log_events, signatures
 from tests.released.__main__ import main
+from tests.released.survey.pickles import content
 from tests.released.survey.python_names import PACKAGES
 from tests.releases import LAST, RELEASES, ROOT, WITH_SERVICES
 
@@ -33,7 +40,7 @@ def test_nothing_that_was_released_is_gone(part):
 
 
 def test_each_release_is_in_the_list():
-    assert lists.releases() >= {*RELEASES, WITH_SERVICES, LAST}
+    assert lists.releases(lists.PICKLES) == lists.releases() >= {*RELEASES, WITH_SERVICES, LAST}
 
 
 def test_the_last_release_has_the_keys_of_each_command():
@@ -123,3 +130,40 @@ def test_no_log_event_that_was_released_is_gone():
     """The events of write credentials' certificates are in ``tests/writes/test_certificate.py``."""
     _, today = log_events.survey()
     assert not log_events.released() - today
+
+
+def pickled(kind: str, commit: str) -> list[list[str]]:
+    """The two values of each line of this ``kind`` in the pickles of a release."""
+    lines = lists.read(lists.PICKLES)["pickles"]
+    rows = (line.split(maxsplit=2) for line, commits in lines.items() if commit in commits)
+    found = [values for first, *values in rows if first == kind]
+    assert found
+    return found
+
+
+@pytest.mark.parametrize("commit", sorted(lists.releases()))
+def test_each_public_class_is_found_where_a_release_has_pickled_it(commit):
+    """If this fails, add the class's earlier place to ``src/trex_paxos/moved.py``."""
+    for public, place in pickled("class", commit):
+        reference = "c{}\n{}\n.".format(*place.split(":"))  # the pickle of a class
+        assert pickle.loads(reference.encode()) is resolve_name(public)
+
+
+@pytest.mark.parametrize("commit", sorted(lists.releases()))
+def test_the_errors_and_values_of_a_release_load_with_their_content(commit):
+    """Today's class may have more fields. For an old pickle, they need defaults."""
+    for data, released in pickled("sample", commit):
+        value = pickle.loads(base64.b64decode(data))
+        assert content(value).items() >= json.loads(released).items()
+        assert str(value)
+
+
+def test_today_s_errors_and_values_load_their_own_pickles():
+    lines = lists.survey("pickles", ROOT, lists.python_names(lists.read()["python"]))
+    assert {line for line in lines if not line.startswith(("class ", "sample "))} == set()
+
+
+def test_a_pickle_loads_in_a_program_that_has_not_imported_trex(tmp_path):
+    program = "import pickle; print(pickle.loads(b'ctrex_paxos.voters.errors\\nFenced\\n.'))"
+    printed = subprocess.check_output((sys.executable, "-c", program), cwd=tmp_path, text=True)
+    assert printed == "<class 'trex_paxos.core.request_errors.Fenced'>\n"

@@ -26,19 +26,28 @@ def main(arguments: list[str]) -> None:
     if found.returncode or found.stdout[:7] != commit:
         sys.exit(f"{commit} is not the first seven digits of a commit in this clone")
     with tempfile.TemporaryDirectory(prefix="trex-") as folder:
-        lists.add(commit, _promised(check_out(commit, Path(folder))))
-    print(f"added {commit} to {lists.LIST.relative_to(ROOT)}")
+        checkout = check_out(commit, Path(folder))
+        promised = _promised(checkout)
+        pickles = _survey("pickles", checkout, lists.python_names(promised["python"]))
+    lists.add(commit, promised)
+    lists.add(commit, {"pickles": pickles}, lists.PICKLES)
+    print(f"added {commit} to {lists.LIST.name} and {lists.PICKLES.name}")
 
 
 def _promised(checkout: Path) -> dict[str, set[str]]:
     promise = Promise(checkout)
     parts = {}
     for part in lists.PARTS:
-        lines = lists.survey(part, checkout, promise.python_names())
-        if problems := lists.problems(lines):
-            sys.exit("\n".join(["The release was not added, because it lacks these:", *problems]))
+        lines = _survey(part, checkout, promise.python_names())
         parts[part] = set(filter(promise.covers, _without_repeats(lines)))
     return parts
+
+
+def _survey(part: str, checkout: Path, names: set[str]) -> set[str]:
+    lines = lists.survey(part, checkout, names)
+    if problems := lists.problems(lines):
+        sys.exit("\n".join(["The release was not added, because it lacks these:", *problems]))
+    return lines
 
 
 def _without_repeats(lines: set[str]) -> set[str]:

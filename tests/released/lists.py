@@ -19,6 +19,8 @@ from tests.released import known_breaks, signatures
 from tests.releases import ROOT, environment_of
 
 LIST = Path(__file__).with_name("list.txt")
+PICKLES = LIST.with_name("pickles.txt")
+"""A list of the same form, with the one part ``pickles``: see ``survey/pickles.py``."""
 PARTS = ("python", "programs", "data", "listener", "voters", "services")
 SIGNED = {"python", "returned"}
 """The kinds of lines that may end with a signature."""

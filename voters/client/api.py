@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.commands import (
     encode_command,
 )
 from trex_paxos.core.wire.messages import Eras, Status
+from trex_paxos.moved import moved_from
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.base import BaseClient, encoded
@@ -319,3 +320,7 @@ async def connect(
     keeper = LeaseKeeper(driver)
     async with driver.opened(keeper.run):
         yield Client(driver, keeper)
+
+
+if not TYPE_CHECKING:  # else a type checker would accept any name as part of this module
+    __getattr__ = moved_from(__name__)

@@ -2,3 +2,10 @@
 
 Start with ``driver``, which has the public class and lists the other modules.
 """
+
+from typing import TYPE_CHECKING
+
+from trex_paxos.moved import moved_from
+
+if not TYPE_CHECKING:  # else a type checker would accept any name as part of this module
+    __getattr__ = moved_from(__name__)

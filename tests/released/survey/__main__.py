@@ -15,6 +15,7 @@ from pathlib import Path
 from tests.released.survey import (
     data,
     listener,
+    pickles,
     programs,
     python_names,
     services,
@@ -29,6 +30,8 @@ def main(part: str, checkout: Path) -> None:
     match part:
         case "python":
             lines = set(python_names.lines(checkout, json.load(sys.stdin)))
+        case "pickles":
+            lines = set(pickles.lines(json.load(sys.stdin)))
         case "programs":
             lines = {*programs.lines(checkout), *variables.lines(checkout)}
         case _:

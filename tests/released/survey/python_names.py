@@ -36,7 +36,7 @@ def lines(checkout: Path, wanted: list[str]) -> Iterator[str]:
     """The names in each ``__all__``, and those of ``wanted`` (``MODULE:NAME``) that exist."""
     exported = set(_exported(checkout))
     yield from (f"export {name}" for name in exported)
-    things = dict(_existing(exported | set(wanted)))
+    things = dict(existing(exported | set(wanted)))
     classes = {each for each in things.values() if inspect.isclass(each)}
     for name, thing in things.items():
         yield from _described(name, thing, classes)
@@ -56,7 +56,7 @@ def _exported(checkout: Path) -> Iterator[str]:
         yield from (f"{package}:{name}" for name in getattr(module, "__all__", ()))
 
 
-def _existing(names: set[str]) -> Iterator[tuple[str, Any]]:
+def existing(names: set[str]) -> Iterator[tuple[str, Any]]:
     for name in sorted(names):
         module, _, attribute = name.partition(":")
         try:
@@ -129,12 +129,12 @@ def _returned(things: Any) -> set[type]:
             if inspect.isfunction(function):
                 function = inspect.unwrap(function)
                 words = re.findall(r"\w+", str(function.__annotations__.get("return")))
-                named = (_look_up(function.__module__, word) for word in words)
+                named = (look_up(function.__module__, word) for word in words)
                 found |= {each for each in named if inspect.isclass(each) and _is_ours(each)}
     return found
 
 
-def _look_up(module: str, name: str) -> Any:
+def look_up(module: str, name: str) -> Any:
     """What ``name`` means in an annotation of ``module``, which may import it only for types."""
     if hasattr(sys.modules[module], name):
         return getattr(sys.modules[module], name)

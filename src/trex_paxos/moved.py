@@ -1,0 +1,100 @@
+"""The earlier places of public classes, so that the pickles of earlier releases load.
+
+A pickle names a class by the module that defined it. Loading imports that module, and asks it for
+the name. Only then is the class's present module imported, so no other program pays for this.
+"""
+
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+_REQUEST_ERRORS = (
+    "Behind Compacted Failed Fenced NoQuorum NotGranted OutcomeUnknown Rejected ResultLost "
+    "TooLarge TrexError Unauthorized Unavailable _restored"
+)
+_SQL = (
+    "QueryResult SqlBusyError SqlDeadlineError SqlError SqlInvalidError SqlMemoryError "
+    "SqlRefusedError SqlTooLargeError SqlUnavailableError"
+)
+_MOVED: dict[str, dict[str, str]] = {
+    "core.learner": {"core.stream.learner": "LearnerConfig"},
+    "core.messages": {"core.wire.messages": "Answer Ballot Era Eras Outcome PeerView Seat Status"},
+    "core.metadata.partitions.view": {
+        "partitions.core.view": "GroupInfo PartitionInfo Route WorkerInfo"
+    },
+    "core.metadata.places": {"core.metadata.rings.places": "RingPlace"},
+    "core.proof": {"core.stream.proof": "ContradictionError"},
+    "listeners.blocking_replica": {"service.listener.blocking_replica": "BlockingReplica"},
+    "listeners.follower": {"listeners.options": "ListenerOptions Observer"},
+    "listeners.listener": {
+        "listeners.reads": "ListenerStatus NoPartitionError NotReadyError",
+        "listeners.view": "NoRingError",
+    },
+    "listeners.network": {"listeners.source.network": "Network SourceError"},
+    "listeners.read_replica": {"service.listener.read_replica": "BucketNotServedError ReadReplica"},
+    "listeners.sql": {"listeners.sql.queries": _SQL},
+    "listeners.store": {"listeners.store.file": "StoreError"},
+    "service.marks": {"service.definition.marks": "ServiceError"},
+    "testing.determinism": {"service.testing.determinism": "NotDeterministic"},
+    "voters.client.api": {"voters.client.base": "Rows"},
+    "voters.client.partitions": {},
+    "voters.client.partitions.partition": {
+        "partitions.client.partition": "BlockingPartition Partition"
+    },
+    "voters.client.partitions.runs": {"partitions.client.partition": "BlockingPartition Partition"},
+    "voters.client.partitions.worker": {"partitions.client.worker": "Worker"},
+    "voters.driver": {
+        "core.request_errors": _REQUEST_ERRORS,
+        "voters.driver.driver": "Driver",
+        "voters.driver.pipeline": "Ticket",
+    },
+    "voters.driver.errors": {"core.request_errors": _REQUEST_ERRORS},
+    "voters.errors": {"core.request_errors": _REQUEST_ERRORS},
+    "voters.journal": {"voters.storage.segments": "JournalError"},
+    "voters.keeper": {"voters.client.leases": "HeldLease"},
+    "voters.locks": {"voters.client.locks": "HeldClaim TokenGuard"},
+    "voters.server": {"voters.server.voter": "Voter"},
+    "voters.states": {"voters.driver.connection_state": "ConnectionState"},
+}
+"""For each earlier module, the present modules of its names. All are relative to ``trex_paxos``.
+The names are those of public classes, and of what their pickles refer to.
+
+If the earlier module still exists, its ``__getattr__`` must be :func:`moved_from`. Otherwise
+:class:`GoneModules` makes it, and so a package that is gone needs an entry too.
+"""
+_PREFIX = "trex_paxos."
+
+
+def moved_from(module: str) -> Callable[[str], object]:
+    """Return a ``__getattr__`` for ``module`` that finds the names that have moved out of it."""
+
+    def find(name: str) -> object:
+        for home, names in _MOVED[module.removeprefix(_PREFIX)].items():
+            if name in names.split():
+                return getattr(import_module(_PREFIX + home), name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    return find
+
+
+class GoneModules:
+    """Finds and loads the earlier modules that no longer exist. As the last finder of
+    ``sys.meta_path``, it is asked only for a module that no other has found."""
+
+    def find_spec(
+        self, name: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """The spec of the earlier module ``name``, or None if there was no such module."""
+        if not name.startswith(_PREFIX) or name.removeprefix(_PREFIX) not in _MOVED:
+            return None
+        return ModuleSpec(name, self, origin=__file__, is_package=True)  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """A module that has only the names that have moved."""
+        module = ModuleType(spec.name)
+        vars(module)["__getattr__"] = moved_from(spec.name)
+        return module
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Such a module has no code to run."""
