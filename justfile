@@ -127,18 +127,6 @@ bench-engine *args:
 bench-links *args:
     .venv/bin/python -m benchmarks.links {{args}}
 
-# 300 nodes of a store: deaths, returns and joins; then 50 of them beside Serf, if that is installed
-bench-nodes *args:
-    .venv/bin/python -m benchmarks.nodes {{args}}
-
-# whether the guide's store serves on during each of eleven faults, and its speed beside 0.3.0
-bench-availability *args:
-    .venv/bin/python -m benchmarks.availability {{args}}
-
-# how long a join, a stop and a death interrupt partitions, beside kazoo on Debian's ZooKeeper
-bench-partitions *args:
-    .venv/bin/python -m benchmarks.partitions {{args}}
-
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution

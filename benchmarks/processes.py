@@ -48,7 +48,7 @@ def memory_mib(pids: Iterable[int], servers: int = 1) -> float:
 
 
 def resident_mib(pid: int, *, at_peak: bool = False) -> float:
-    """The resident memory of a process: now, or the most since :func:`forget_peak`."""
+    """The resident memory of a process: now, or the most since its start."""
     text = Path(f"/proc/{pid}/status").read_text()
     return int(text.partition("VmHWM:" if at_peak else "VmRSS:")[2].split()[0]) / 1024
 
@@ -57,11 +57,6 @@ def own_mib(pid: int) -> float:
     """The memory that a process shares with no other, such as a fork's copies of pages."""
     text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     return int(text.partition("Private_Dirty:")[2].split()[0]) / 1024
-
-
-def forget_peak(pid: int) -> None:
-    """Begin a new measurement of a process's peak of memory."""
-    Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
 def place(pid: int, processors: Sequence[int]) -> None:

@@ -9,7 +9,8 @@ API, and a ``trex render`` that follows through that listener.
 
 It prints JSON lines. ``percent`` is the share of a core that a process and its children take, and
 ``wakes_per_s`` how often one of their threads woke. A ``ratio`` above its ``aim`` misses that aim.
-It needs ``serf`` on the PATH: the docstring of ``benchmarks.nodes`` says how to get it.
+It needs ``serf`` on the PATH. `apt-get download serf && dpkg -x serf_*.deb serf` puts Debian's into
+``serf/usr/bin``, and starts no service.
 """
 
 from __future__ import annotations
@@ -113,12 +114,12 @@ def start_render(cluster: LocalCluster, name: str, *options: str) -> int:
 
 def compare(asked: argparse.Namespace, serf: str) -> None:
     """Measure the three loads, and print the ratios."""
-    from benchmarks.nodes.gossip import serf_agents
+    from benchmarks.listeners.serf import serf_agents  # a measured listener need not load this
 
     with (
         tempfile.TemporaryDirectory() as folder,
         LocalCluster(Path(folder), voters=5) as cluster,
-        serf_agents(serf, 5, "lan") as agents,
+        serf_agents(serf, 5) as agents,
     ):
         cluster.start_voters()
         write(cluster, 1)
@@ -127,7 +128,7 @@ def compare(asked: argparse.Namespace, serf: str) -> None:
         if asked.ports:
             via = f"--via=unix:{cluster.directory}/ports.http"
             pids["render --via"] = start_render(cluster, "render-via", via)
-        pids |= {"serf": list(agents)[-1].pid, "voter 1": cluster.voter(1).pid}
+        pids |= {"serf": agents[-1].pid, "voter 1": cluster.voter(1).pid}
         rest = partial(time.sleep, asked.seconds)
         time.sleep(SETTLE_S)
         idle = measure("rest", pids, rest)
@@ -165,7 +166,7 @@ def main() -> None:
     elif serf := shutil.which("serf"):
         compare(asked, serf)
     else:
-        sys.exit("serf is not on the PATH. `python -m benchmarks.nodes --help` says how to get it")
+        sys.exit("serf is not on the PATH. --help says how to get it")
 
 
 if __name__ == "__main__":

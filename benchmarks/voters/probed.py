@@ -17,19 +17,17 @@ SHOWN_S = 0.005
 
 
 def main() -> None:
-    """Run ``trex-voter``, and print the end, duration and CPU time of each long turn. The
-    line ``threads`` has the CPU time of all threads, which may have held the interpreter."""
+    """Run ``trex-voter``, and print the end, duration and CPU time of each long turn."""
     start = Voter.start
 
-    def probe(before_s: float, cpu_before_s: float, all_before_s: float) -> None:
-        now_s, cpu_s, all_s = time.monotonic(), time.thread_time(), time.process_time()
+    def probe(before_s: float, cpu_before_s: float) -> None:
+        now_s, cpu_s = time.monotonic(), time.thread_time()
         if now_s - before_s > SHOWN_S:
             os.write(1, f"turn {now_s} {now_s - before_s} {cpu_s - cpu_before_s}\n".encode())
-            os.write(1, f"threads {now_s} {all_s - all_before_s}\n".encode())
-        asyncio.get_running_loop().call_later(PROBE_S, probe, now_s, cpu_s, all_s)
+        asyncio.get_running_loop().call_later(PROBE_S, probe, now_s, cpu_s)
 
     def begin() -> None:
-        probe(time.monotonic(), time.thread_time(), time.process_time())
+        probe(time.monotonic(), time.thread_time())
 
     def started(*arguments: object) -> None:
         start(*arguments)

@@ -13,7 +13,6 @@ STARTED_BY_OTHERS = {
     "fleet.plain_server",
     "peers.followers",
     "peers.load",
-    "peers.syncobj",
     "voters.probed",
 }
 
