@@ -2,8 +2,8 @@
 
 The state is the annotated attributes of the class, or all attributes with
 ``state_form = "objects"``. In a command, :data:`current` has the time and the random numbers that
-are equal at every replica. See docs/add-ons/service.md. To read the code, start with ``machine`` (a
-replica) and ``proxies`` (a client).
+are equal at every replica. See docs/add-ons/replicating-services.md. To read the code, start with
+``machine`` (a replica) and ``proxies`` (a client).
 """
 
 from typing import TYPE_CHECKING

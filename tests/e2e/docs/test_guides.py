@@ -19,7 +19,7 @@ from trex_paxos.dashboard.local import Child
 ROOT = README.parent
 COORDINATION = ROOT / "docs" / "guides" / "coordination.md"
 RING = ROOT / "docs" / "add-ons" / "store.md"
-SERVICE = RING.with_name("service.md")
+SERVICE = RING.with_name("replicating-services.md")
 SHARDS = RING.with_name("shards.md")
 PROGRAMS = {
     SHARDS: "examples/sharded_accounts.py",

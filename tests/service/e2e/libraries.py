@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tests.readme import README, blocks
 from trex_paxos.service import command, query
 
-GUIDE = README.parent / "docs" / "add-ons" / "service.md"
+GUIDE = README.parent / "docs" / "add-ons" / "replicating-services.md"
 _, RING_HOOK, RING_HOOK_BACK = blocks("py", GUIDE)
 
 

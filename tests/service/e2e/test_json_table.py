@@ -1,4 +1,4 @@
-"""Each cell of "JSON in dumps, HTTP and trex call" in docs/add-ons/services.md is true."""
+"""Each cell of "JSON in dumps, HTTP and trex call" in docs/add-ons/service-rules.md is true."""
 
 import ast
 import json
@@ -21,7 +21,7 @@ from trex_paxos.service import command, query
 from trex_paxos.testing import open_cluster
 
 pytestmark = pytest.mark.anyio
-PAGE = README.parent / "docs" / "add-ons" / "services.md"
+PAGE = README.parent / "docs" / "add-ons" / "service-rules.md"
 
 
 class Size(IntEnum):

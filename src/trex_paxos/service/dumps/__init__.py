@@ -1,4 +1,4 @@
-"""A service's state as JSON, and back. The format is in docs/add-ons/services.md.
+"""A service's state as JSON, and back. The format is in docs/add-ons/service-rules.md.
 
 A dump needs only backups, and not the user's class, because a snapshot describes its own types.
 Start with ``dumping``, which collects the buckets and writes the text. Each value comes from
