@@ -28,27 +28,31 @@ test *args:
 test-slow *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal -m "slow and not full" {{args}}
 
-# the tests that the gate leaves out: long stories, older releases, and most slow tests of the add-ons
+# the tests that every full run adds to the gate: long stories, stored data and older releases
 test-stories *args:
     #!/usr/bin/env bash
     set -e -- {{args}}
-    stories() { .venv/bin/python -m pytest -n 4 --dist worksteal -m full "$@"; }
+    stories() { .venv/bin/python -m pytest -n 4 --dist worksteal -m "full and not add_on" "$@"; }
     if (($#)); then
         stories "$@"
     else
         trap 'exit 130' INT
         # These voters fork the test's own process, which is slow once other stories have grown it.
         code=0
-        stories tests/voters || code=$?
-        stories --ignore tests/voters
+        stories tests/voters tests/service/voter || code=$?
+        stories --ignore tests/voters --ignore tests/service/voter
         exit $code
     fi
 
-# all three tiers together
+# the other stories of each add-on that a change since the last release concerns; or of those named, such as `etcd`
+test-add-ons *names:
+    .venv/bin/python -m tests.add_ons {{names}}
+
+# all tiers together
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then the stories, the lowest versions of libraries and the other Pythons; or one part
+# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and other Pythons; or one part
 full *part:
     .ci/run --full {{part}}
 

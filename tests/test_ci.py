@@ -12,7 +12,14 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 GATE = ["trex demo", "just test", "just check", "just test-slow"]
-FULL = [*GATE, "just test-stories", "just test-lowest", "just test-other-pythons"]
+FULL = [
+    *GATE,
+    "just coverage",
+    "just test-stories",
+    "just test-add-ons",
+    "just test-lowest",
+    "just test-other-pythons",
+]
 NOTES_ITS_CALL = """#!/bin/sh
 echo "${0##*/} $*" >>calls
 [ "${0##*/} $*" != "$FAILING" ]

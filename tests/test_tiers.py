@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -22,7 +23,7 @@ import sys, pytest
 class Lister:
     def pytest_collection_finish(self, session):
         for item in session.items:
-            marks = (name for name in ("long", "full", "slow") if item.get_closest_marker(name))
+            marks = filter(item.get_closest_marker, ("long", "add_on", "full", "slow"))
             print("tier", next(marks, "quick"), item.nodeid)
 
 sys.exit(pytest.main(["--collect-only", "-qq", "--long"], plugins=[Lister()]))
@@ -52,7 +53,7 @@ def test_the_gate_has_a_test_of_each_feature(tier_of):
 def test_the_gate_has_the_test_of_each_mutant_of_the_backbone(tier_of):
     """For a test of an add-on, the full run is enough."""
     of_add_ons = {name for name in tier_of if name.startswith(tiers.ADD_ONS)}
-    run = in_gate(tier_of) | {name for name in of_add_ons if tier_of[name] == "full"}
+    run = in_gate(tier_of) | {name for name in of_add_ons if tier_of[name] != "long"}
     run |= set(map(tiers.function_of, run))
     missing = {mutant.test for mutant in MUTANTS} - run
     assert {test for test in missing if not any(is_of(name, test) for name in run)} == set()
@@ -82,10 +83,27 @@ def test_no_test_is_marked_as_slow_by_hand():
     assert marked == [], "remove the marker, and run `just times` for these files"
 
 
-def test_each_path_of_an_add_on_has_tests():
-    files = [str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")]
-    for beginning in tiers.ADD_ONS:
-        assert any(name.startswith(beginning) for name in files), beginning
+def test_every_full_run_has_one_story_of_each_add_on_and_leaves_out_no_other_test(tier_of):
+    optional = {name for name, tier in tier_of.items() if tier == "add_on"}
+    for folder, story in zip(tiers.ADD_ONS, tiers.ALWAYS_IN_FULL_RUN, strict=True):
+        assert story.startswith(folder)
+        assert {tier for name, tier in tier_of.items() if name.startswith(story)} == {"full"}
+        assert any(name.startswith(folder) for name in optional), folder
+    assert {name for name in optional if not name.startswith(tiers.ADD_ONS)} == set()
+
+
+def test_every_full_run_has_the_add_ons_tests_of_upgrades(tier_of):
+    """Their files or they themselves are named so, or their files check out an older release."""
+    optional = {tiers.function_of(name) for name, tier in tier_of.items() if tier == "add_on"}
+    missed = set(filter(re.compile(r"upgrade|backup|(last|older)_release|0_\d_0").search, optional))
+    files = {name.partition("::")[0] for name in optional}
+    sources = {file: (ROOT / file).read_text() for file in files}
+    missed |= {
+        file
+        for file, source in sources.items()
+        if "check_out(" in source and "mark.compatibility" not in source
+    }
+    assert missed == set(), "give these tests the marker `compatibility`"
 
 
 @pytest.mark.parametrize(

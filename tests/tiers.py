@@ -1,12 +1,13 @@
 """The tiers of the tests, which follow from risk, and from the measured times in ``times.txt``.
 
-======  ====================  ======================================================
-tier    marker                runs in
-======  ====================  ======================================================
-quick   none                  ``just test``, the gate and the full run
-slow    ``slow``              the gate (``.ci/run``) and the full run
-full    ``slow`` and ``full``  the full run (``just full``)
-======  ====================  ======================================================
+=======  ==================================  =================================================
+tier     markers                             runs in
+=======  ==================================  =================================================
+quick    none                                ``just test``, the gate and the full run
+slow     ``slow``                            the gate (``.ci/run``) and the full run
+full     ``slow`` and ``full``               the full run (``just full``)
+add_on   ``slow``, ``full`` and ``add_on``   the full run, if a change concerns the add-on
+=======  ==================================  =================================================
 
 A test without a recorded time is quick, so a new or renamed test is never left out unnoticed.
 ``--record-times`` measures the tests that it runs. All cases of a test function count together.
@@ -51,24 +52,22 @@ ALWAYS_IN_GATE = (
     "tests/etcd/watch/test_watch_model.py::",
     # The lists that choose tests.
     "tests/test_tiers.py::",
+    "tests/test_add_ons.py::",
     "tests/test_mutants.py::test_every_edit_fits",
 )
 """The beginnings of the names of tests that the gate runs however long they take. The gate also
 runs the test of each feature, and each test of the backbone that a mutant names."""
-ADD_ONS = (
-    "tests/node/",
-    "tests/e2e/ring_store/",
-    "tests/partitions/",
-    "tests/service/",
-    "tests/etcd/",
+ADD_ONS = ("tests/node/", "tests/partitions/", "tests/service/", "tests/etcd/")
+"""The tests of the add-ons. Their code is frozen, so a change seldom breaks it: the gate has only
+their quick tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
+ALWAYS_IN_FULL_RUN = (
+    "tests/node/e2e/test_faults.py::test_each_fault_once",
+    "tests/partitions/test_streams.py::test_each_entry_is_counted_once_through_all_faults",
+    "tests/service/linear/test_service.py::test_calls_and_reads_while_the_leader_is_killed",
+    "tests/etcd/test_linear.py::test_three_endpoints_while_the_leader_and_endpoints_are_killed",
 )
-"""The same for the tests of the add-ons. Their code is frozen, so a change seldom breaks it: the
-gate has only their quick tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
-AS_BACKBONE = (
-    "tests/node/test_ring_vitals.py",
-    "tests/service/voter/test_long_calls.py",
-)
-"""Files of add-ons whose tests get their tiers as those of the backbone do."""
+"""One story of each add-on. Every full run has these, and the tests marked ``compatibility``.
+``add_ons.py`` says when it has an add-on's other stories."""
 
 
 def function_of(node_id: str) -> str:
@@ -101,9 +100,14 @@ def tier_of(function: str, seconds: float) -> str:
         return "quick"
     if function.startswith(ALWAYS_IN_GATE):
         return "slow"
-    if function.startswith(ADD_ONS) and not function.startswith(AS_BACKBONE):
+    if function.startswith(ADD_ONS):
         return "full"
     return "slow" if seconds <= SLOW_S_MAX or function in functions_of_mutants() else "full"
+
+
+def is_in_every_full_run(item: pytest.Item) -> bool:
+    is_marked = item.get_closest_marker("compatibility") is not None
+    return is_marked or item.nodeid.startswith(ALWAYS_IN_FULL_RUN)
 
 
 def mark_tiers(items: Iterable[pytest.Item]) -> None:
@@ -114,8 +118,11 @@ def mark_tiers(items: Iterable[pytest.Item]) -> None:
         tier = tier_of(function, times.get(function, 0.0))
         if tier == "full":
             item.add_marker("full")
-        if tier == "slow" or item.get_closest_marker("full"):
+        is_story = item.get_closest_marker("full")
+        if tier == "slow" or is_story:
             item.add_marker("slow")
+        if is_story and function.startswith(ADD_ONS) and not is_in_every_full_run(item):
+            item.add_marker("add_on")
 
 
 def extend_time_limits(items: Iterable[pytest.Item], usual_s: float) -> None:

@@ -21,6 +21,8 @@ from trex_paxos.testing.cluster import open_cluster
 from trex_paxos.voters.archive.downloads import Downloads
 from trex_paxos.voters.driver.driver import open_driver
 
+pytestmark = pytest.mark.compatibility
+
 
 class Diary:
     last: str

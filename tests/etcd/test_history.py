@@ -211,6 +211,7 @@ def events_of(here: Here) -> list[tuple[int, bytes, bool, bool]]:
     ]
 
 
+@pytest.mark.compatibility
 async def test_after_a_start_from_a_snapshot_its_last_revision_has_events(monkeypatch) -> None:
     monkeypatch.setattr(refill, "REPLAY_SLOTS_MAX", 0)  # as if the log were too long
     async with open_here() as here:
@@ -241,6 +242,7 @@ async def test_a_new_endpoint_of_a_young_cluster_has_all_revisions() -> None:
             assert not (await new.call("Range", key=b"a", revision=1)).count
 
 
+@pytest.mark.compatibility
 async def test_below_level_4_it_names_the_raise_and_its_history_begins_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

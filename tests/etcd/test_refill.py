@@ -18,6 +18,8 @@ from trex_paxos.etcd.store import refill
 from trex_paxos.listeners.listener import replica_of
 from trex_paxos.voters.archive.answers import Archive
 
+pytestmark = pytest.mark.compatibility
+
 COMPACTED = 11, "mvcc: required revision has been compacted"
 
 

@@ -81,6 +81,7 @@ def test_a_node_can_be_held_out_between_two_attempts_to_join():
 
 
 @pytest.mark.anyio
+@pytest.mark.compatibility
 async def test_holds_need_level_8(here):  # noqa: F811 - the fixture
     async with client_of(here) as client:
         for level, reason in ((8, "not_found"), (7, "level")):

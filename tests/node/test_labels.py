@@ -13,6 +13,8 @@ from tests.node.rings import KEY, KEYS, Disk, Store, soon
 from trex_paxos.testing import open_cluster_blocking
 from trex_paxos.voters import Rejected
 
+pytestmark = pytest.mark.compatibility
+
 EMPTY = "To join as a new node, start it with an empty disk"
 
 

@@ -173,6 +173,7 @@ def test_a_gateway_needs_a_ring_of_nodes(store):
         store.gateway()
 
 
+@pytest.mark.compatibility
 def test_below_level_8_only_a_node_without_labels_starts(store, monkeypatch):
     with monkeypatch.context() as old:
         old.setattr(MetadataMachine, "level_known", NODES_LEVEL)

@@ -17,6 +17,7 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not on the PATH"),
+    pytest.mark.compatibility,
 ]
 KEYS = [f"key-{number}" for number in range(16)]
 

@@ -207,6 +207,7 @@ def test_an_asynchronous_copy_is_cancelled_if_nothing_is_deleted(ring):
 
 
 @one_form
+@pytest.mark.compatibility
 def test_after_a_restore_nothing_is_deleted_until_an_operator_says_so(store):
     (a,) = store.serve("a", replicas=1)
     store.put_all(a, "value")

@@ -12,7 +12,7 @@ from tests.partitions.simulation.test_scenes import SEEDS
 from tests.partitions.simulation.world import opened
 from tests.releases import FIFTH, SIXTH, check_out
 
-pytestmark = [pytest.mark.computes, pytest.mark.full]
+pytestmark = [pytest.mark.computes, pytest.mark.full, pytest.mark.compatibility]
 
 
 @pytest.fixture(params=[FIFTH, SIXTH])

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.e2e.harness import LocalCluster, wait_for_leader
-from tests.e2e.ring_store.store import Network
+from tests.node.e2e.store import Network
 from tests.partitions.stream_worker import EXAMPLE
 from tests.partitions.streams import Streams, redis_server
 from tests.waiting import SOON_S, until

@@ -317,6 +317,7 @@ async def test_a_worker_beyond_the_limit_is_refused(client, crew, monkeypatch):
         assert len(await client.leases()) == 1
 
 
+@pytest.mark.compatibility
 async def test_an_older_level_is_refused(crew, client, monkeypatch):
     monkeypatch.setattr(worker, "PARTITIONS_LEVEL", 99)
     with pytest.raises(Rejected, match="trex upgrade raise"):

@@ -20,6 +20,8 @@ from trex_paxos.service import command
 from trex_paxos.service.dev.state_check import StateCheck
 from trex_paxos.service.snapshots.verify.record import TrialSide, compare, record_of
 
+pytestmark = pytest.mark.compatibility
+
 
 class Room:
     """``Room("a")`` is always the same object."""

@@ -12,6 +12,8 @@ from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command
 from trex_paxos.service.definition.databases import begun, ended, load_pages, settings_of, why_lost
 
+pytestmark = pytest.mark.compatibility
+
 with_autocommit = pytest.mark.skipif(
     sys.version_info < (3, 12), reason="autocommit is new in Python 3.12"
 )

@@ -28,6 +28,8 @@ from trex_paxos.service.dumps.loading import seed_of
 from trex_paxos.service.snapshots import typed
 from trex_paxos.service.snapshots.state import StateWriter
 
+pytestmark = pytest.mark.compatibility
+
 
 def check_round_trip(seed):
     program = Program(seed)

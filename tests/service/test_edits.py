@@ -23,6 +23,8 @@ from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot
 from trex_paxos.runtime.code_fingerprint import portable_code_of
 from trex_paxos.service.definition.service import load_service
 
+pytestmark = pytest.mark.compatibility
+
 SHOP = """
 from dataclasses import dataclass
 from decimal import Decimal

@@ -28,7 +28,7 @@ from trex_paxos.service.values.codec import Codec
 from trex_paxos.service.values.hashes import EQUAL_HASHES_MAX
 from trex_paxos.service.values.packing import encode_unsorted
 
-pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
+pytestmark = [pytest.mark.filterwarnings("ignore::ResourceWarning"), pytest.mark.compatibility]
 T = TypeVar("T")
 HOOKS = []
 

@@ -182,6 +182,7 @@ def test_replicas_compare_the_whole_result_and_not_what_a_serializer_makes_of_it
     assert calls.without_texts(first) == calls.without_texts(second) != calls.without_texts(other)
 
 
+@pytest.mark.compatibility
 def test_below_level_7_no_command_is_masked_since_an_older_voter_would_keep_another_result():
     old = giving(Account, Account(), level=6)
     assert all(b"hush" not in result for result in results(old, "get"))

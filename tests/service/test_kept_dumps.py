@@ -28,6 +28,8 @@ from trex_paxos.core.metadata.commands import LevelRaise, encode_command
 from trex_paxos.service import command, query
 from trex_paxos.service.snapshots import state, typed
 
+pytestmark = pytest.mark.compatibility
+
 
 def holding(annotation, value):
     class Shop:

@@ -231,6 +231,7 @@ class Heaps:
         (2500, "96fa2cef317a97e1"),
     ],
 )
+@pytest.mark.compatibility
 def test_calls_and_snapshots_without_keys_have_the_bytes_from_before_shards(count, digest):
     local, call = Local(Heaps), service_of(Heaps).methods["fill"].encode_call((count,), {})
     local.apply(call)

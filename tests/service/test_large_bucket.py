@@ -105,6 +105,7 @@ def serving(papers):
     return machine, machine.service.methods["touch"].encode_call(["ann"], {})
 
 
+@pytest.mark.compatibility
 def test_snapshots_hold_the_state_of_their_slot_wherever_a_command_meets_their_readers():
     papers = {str(n): [b"x"] for n in range(3 * PIECE_ITEMS)}
     expected = list(filter(None, serving(dict(papers))[0].snapshot()))

@@ -222,6 +222,7 @@ def test_time_and_chance_come_from_the_log_also_after_a_restore():
             outside()
 
 
+@pytest.mark.compatibility
 def test_a_command_of_a_new_level_waits_for_the_raise_at_old_and_new_replicas_alike():
     old, new = Local(Counter), Local(NewCounter)
     reset = new.machine.service.methods["reset"].encode_call((), {})

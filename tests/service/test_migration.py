@@ -12,6 +12,8 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.snapshots.changes.record import Change, recording
 
+pytestmark = pytest.mark.compatibility
+
 # ruff: noqa: F811 - the fixture is imported
 
 

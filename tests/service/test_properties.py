@@ -20,6 +20,8 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import ServiceError
 from trex_paxos.service.snapshots import state, typed
 
+pytestmark = pytest.mark.compatibility
+
 HARMLESS = ("member_added", "field_added", "reordered")
 """The edits that a new version must be allowed."""
 

@@ -215,6 +215,7 @@ def test_a_wrong_digest_installs_nothing_and_the_move_can_begin_again():
 
 
 @IN_SMALL_PARTS
+@pytest.mark.compatibility
 def test_a_snapshot_after_any_part_goes_on_like_the_live_replica():
     source, live, restored = frozen(), LocalGroup(name="b"), LocalGroup(name="b")
     live.time_ms = restored.time_ms = 10**12
@@ -396,6 +397,7 @@ class DiariesWithTitles(Diaries):
         self.titles[name] = title
 
 
+@pytest.mark.compatibility
 def test_a_bucket_moves_between_versions_until_the_level_is_raised():
     new, old = LocalGroup(DiariesWithTitles, "a"), LocalGroup(name="b")
     new("write", KEY, "first")

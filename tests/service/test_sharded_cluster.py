@@ -14,6 +14,8 @@ from trex_paxos.service.shards.machine import machine_for
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.server.archive_process import ArchiveChild
 
+pytestmark = pytest.mark.compatibility
+
 
 def arrival():
     """The commands by which a new group gets a bucket in several parts, and then a call."""

@@ -11,6 +11,8 @@ import pytest
 
 from trex_paxos.service.snapshots.sqlite_pages import scrubbing
 
+pytestmark = pytest.mark.compatibility
+
 STATEMENTS = (
     "INSERT INTO t(a, b) VALUES ('aN', printf('%.Nc', 'x'))",
     "INSERT INTO t VALUES (-N, 'bN', N), (N << 40, 'cN', NULL)",

@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import command, query
 from trex_paxos.service.snapshots.typed import PIECE_ITEMS
 
-pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
+pytestmark = [pytest.mark.filterwarnings("ignore::ResourceWarning"), pytest.mark.compatibility]
 
 
 class Shelves:

@@ -20,6 +20,8 @@ from trex_paxos.service.snapshots import state
 from trex_paxos.service.snapshots.verify.record import Difference, TrialSide, compare, record_of
 from trex_paxos.service.values.kinds import Walk
 
+pytestmark = pytest.mark.compatibility
+
 TOKYO = dt.timezone(dt.timedelta(hours=9))
 NUMBERS = count()
 

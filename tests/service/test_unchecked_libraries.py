@@ -11,6 +11,8 @@ from sortedcontainers import SortedDict, SortedList
 from tests.service.objects.holding import holder, holding
 from tests.service.test_copy_hooks import Money, Sketch
 
+pytestmark = pytest.mark.compatibility
+
 PACKAGES = ("numpy", "sortedcontainers")
 
 

@@ -23,6 +23,8 @@ from trex_paxos.core.metadata.calls import (
 from trex_paxos.core.metadata.state import StateError
 from trex_paxos.service import bucket_of, command
 
+pytestmark = pytest.mark.compatibility
+
 
 def role(names):
     return enum.Enum("Role", names)

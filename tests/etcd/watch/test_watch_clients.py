@@ -83,6 +83,7 @@ async def trex(*words):
     assert ran.code == 0, ran.err
 
 
+@pytest.mark.compatibility
 async def test_after_a_restore_no_watcher_goes_on_unaware(tmp_path):
     backup, config = str(tmp_path / "backup"), str(tmp_path / "old" / "cluster.toml")
     async with made(tmp_path / "old") as old:

@@ -31,8 +31,8 @@ from tests.e2e.operations.pods import (
     give_to_group,
     spec_of,
 )
-from tests.e2e.ring_store.ledger import NOT_ANSWERED, PACE_S, answer
 from tests.network import ip, own_network
+from tests.node.e2e.ledger import NOT_ANSWERED, PACE_S, answer
 from tests.readme import blocks
 from trex_paxos.node.gateway import START_S
 from trex_paxos.voters.client.locks import TTL_MS

@@ -16,7 +16,7 @@ from tests.command import Ran, advised, said
 from tests.conftest import ROOT
 from tests.dashboard.with_machine import running
 from tests.e2e.harness import Child, kill_all
-from tests.e2e.ring_store.ledger import SOON_S, answer, send
+from tests.node.e2e.ledger import SOON_S, answer, send
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.machine import MetadataMachine
@@ -192,6 +192,7 @@ def test_a_node_that_does_not_work_is_named_held_out_and_let_in(nodes, tmp_path)
         nodes.wait("current", "b")
 
 
+@pytest.mark.compatibility
 def test_a_store_outlives_its_voters_with_a_backup_and_without_one(nodes, tmp_path):
     section = PAGE.read_text().partition("### When the voters are lost")[2]
     backup = str(tmp_path / "backup")
@@ -256,6 +257,7 @@ def test_a_store_outlives_its_voters_with_a_backup_and_without_one(nodes, tmp_pa
         come_back("after the restore")
 
 
+@pytest.mark.compatibility
 def test_keys_that_have_moved_since_a_backup_come_back_by_the_steps_of_the_manual(nodes, tmp_path):
     backup = str(tmp_path / "backup")
     with running(tmp_path / "first", 1, MetadataMachine) as cluster:

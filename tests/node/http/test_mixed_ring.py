@@ -15,7 +15,7 @@ from tests.node.http.http_nodes import HttpNode, HttpStore, is_in
 from tests.node.stores import KEYS, open_stores
 from tests.releases import FOURTH, check_out
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.compatibility]
 
 
 @contextmanager

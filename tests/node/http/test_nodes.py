@@ -81,6 +81,7 @@ async def test_a_join_and_a_leave_copy_first_and_delete_afterwards(store):
     assert (await leaver.ask(lease=await store.web.grant(), ticket="")).error == (404, "not_found")
 
 
+@pytest.mark.compatibility
 async def test_after_a_power_failure_only_those_that_were_current_last_are_sources(store):
     await store.serve(*"abc")
     await store.put_all("old")
@@ -277,6 +278,7 @@ async def test_nothing_is_deleted_while_a_return_may_be_copying_it(store):
     assert (await node.turn())["delete"] and not (await node.turn())["delete"]
 
 
+@pytest.mark.compatibility
 async def test_a_ticket_of_0_3_0_counts_as_none(store):
     node = await returning(store)
     copies = (await node.turns_until(has_copies))["copies"]

@@ -22,6 +22,8 @@ from tests.node.simulation.voters import CLUSTER
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.node.core.holding import LABEL_MS
 
+pytestmark = pytest.mark.compatibility
+
 
 def is_refused(world, name):
     world.start(name)

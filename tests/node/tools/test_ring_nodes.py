@@ -241,6 +241,7 @@ def stores_of(portal, config):
             yield stores
 
 
+@pytest.mark.compatibility
 def test_the_advice_of_the_manual_brings_nodes_back_after_a_restore(
     portal, stores, tmp_path, monkeypatch
 ):

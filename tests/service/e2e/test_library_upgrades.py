@@ -19,7 +19,7 @@ from tests.service.e2e import libraries
 from tests.service.e2e.service_voters import DEADLINE_S, Voters, three_voters
 from trex_paxos.dashboard.local import LocalCluster
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.compatibility]
 INSTALL, FIRST, SECOND, BACK = (
     line
     for block in blocks("sh", libraries.GUIDE)

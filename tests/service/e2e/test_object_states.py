@@ -21,7 +21,7 @@ from trex_paxos import connect_service, open_driver, open_replica
 from trex_paxos.dashboard.local import LOGS_FOLDER, LocalCluster
 from trex_paxos.testing import set_current
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.compatibility]
 SERVICE = f"{Everything.__module__}:Everything"
 VOTERS = (1, 2, 3)
 ALARM = r'.*(?:"level": "ERROR"|"level": "WARNING".*(?:service|snapshot|diverg)|Traceback).*'

@@ -12,7 +12,7 @@ from tests.e2e.harness import Ledger
 from tests.releases import FIFTH, FOURTH, check_out, environment_of
 from tests.service.e2e.service_voters import DEADLINE_S, three_voters
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio, pytest.mark.compatibility]
 SERVICE = "orders:Orders"
 ORDERS = """
 from dataclasses import dataclass

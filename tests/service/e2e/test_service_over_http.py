@@ -93,6 +93,7 @@ async def test_javascript_books_while_the_leader_is_killed(tmp_path):
 
 
 @pytest.mark.full
+@pytest.mark.compatibility
 async def test_calls_and_the_document_follow_upgrades_of_trex_and_of_the_class(
     tmp_path, earlier, shops
 ):

@@ -16,7 +16,7 @@ from tests.e2e.harness import Ledger
 from tests.service.e2e.service_voters import BOOKING, DEADLINE_S, SHOP, earlier, shops, three_voters  # noqa: F401
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.compatibility]
 
 
 async def test_no_booking_is_lost_in_a_crash_a_backup_and_an_upgrade(tmp_path, monkeypatch):

@@ -42,6 +42,7 @@ async def test_a_listener_follows_the_metadata_and_names_each_call(tmp_path):
                     listener.capture()
 
 
+@pytest.mark.compatibility
 async def test_the_history_begins_at_a_services_snapshot_if_the_log_is_gone(tmp_path):
     async with pretended(Accounts) as voters:
         voters.fix(encode_command(ConfigPut("k", "v")), call(Accounts, "deposit", "ann", 5))
@@ -149,6 +150,7 @@ async def test_trex_watch_shows_the_keys_beside_a_service_and_refuses_a_machine_
 
 @pytest.mark.full
 @pytest.mark.parametrize("by_snapshot", [False, True])
+@pytest.mark.compatibility
 async def test_a_listener_of_the_last_release_stops_with_too_old(tmp_path, by_snapshot):
     program = (
         "import sys, listeners\n"

@@ -10,6 +10,8 @@ from tests.service.groups import BUCKET, KEY, LocalGroup
 from trex_paxos.core.metadata.calls import Declined, encode_request
 from trex_paxos.service import command, query
 
+pytestmark = pytest.mark.compatibility
+
 TOKYO = dt.timezone(dt.timedelta(hours=9), "JST")
 
 

@@ -35,6 +35,8 @@ from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.core.monitoring.fingerprints import BasisChunk
 from trex_paxos.service.snapshots.objects import writing
 
+pytestmark = pytest.mark.compatibility
+
 HOOKS = []
 
 

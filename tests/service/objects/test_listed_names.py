@@ -16,6 +16,8 @@ from trex_paxos.service.definition.listed_names import Names
 from trex_paxos.service.snapshots.objects.table import OBJECT, Shape, encode_piece
 from trex_paxos.service.snapshots.pieces import OBJECTS, piece
 
+pytestmark = pytest.mark.compatibility
+
 SHAPES = [
     Shape("memory", "object", attributes=("held",), declared=("held",)),
     Shape("call", "object"),

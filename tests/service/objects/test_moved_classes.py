@@ -8,6 +8,8 @@ from trex_paxos.core.metadata.ring import Move, RingSettings, key_token
 from trex_paxos.core.metadata.rings.ring import built
 from trex_paxos.voters import Route, Rows
 
+pytestmark = pytest.mark.compatibility
+
 RING = "trex_paxos.core.metadata.ring"
 GROUPS = "trex_paxos.core.metadata.partitions.view"
 MOVE = Move(1, 2, ("a",), ("b",))

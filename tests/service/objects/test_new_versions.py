@@ -8,6 +8,8 @@ from tests.service.local import Local
 from tests.service.versions import SHOP, upgraded, version  # noqa: F401
 from trex_paxos.core.metadata.state import StateError
 
+pytestmark = pytest.mark.compatibility
+
 # ruff: noqa: F811 - the fixture is imported
 
 DATA = "@dataclass\nclass It:\n    a: int\n"

@@ -12,6 +12,8 @@ from tests.releases import FOURTH, check_out
 from tests.service.objects import usual
 from trex_paxos.service.definition.inner_functions import InnerFunctions, source_of
 
+pytestmark = pytest.mark.compatibility
+
 STORED = Path(usual.__file__).with_name("usual-0.3.0.bin")
 
 

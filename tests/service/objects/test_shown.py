@@ -18,6 +18,8 @@ from tests.service.objects.test_buckets import Halls, group
 from tests.service.objects.test_graphs import VALUES, Node
 from trex_paxos.service import bucket_of, command
 
+pytestmark = pytest.mark.compatibility
+
 
 def strictly(text):
     return json.loads(text, parse_constant=lambda name: pytest.fail(f"{name} is no JSON"))

@@ -22,6 +22,8 @@ from tests.service.objects.holding import back_again, holder, holding
 from trex_paxos.core.machine import StateUnwritable
 from trex_paxos.service import ServiceError, command
 
+pytestmark = pytest.mark.compatibility
+
 ARGUMENTS = {
     Decimal: ("1.50",),
     Fraction: (1, 3),

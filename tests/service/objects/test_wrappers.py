@@ -2,8 +2,12 @@
 
 import functools
 
+import pytest
+
 from tests.service.local import Local
 from trex_paxos.service import command
+
+pytestmark = pytest.mark.compatibility
 
 
 def remind(number: int): ...

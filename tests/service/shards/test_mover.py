@@ -99,6 +99,7 @@ async def test_no_bucket_is_frozen_for_a_class_with_other_attributes():
         assert await groups.counts() == [256, 0]
 
 
+@pytest.mark.compatibility
 async def test_a_bucket_that_is_refused_names_the_versions_of_both_groups(two, monkeypatch):
     source, target = (it._group.running[1].replica.machine for it in two.clusters)
     monkeypatch.setattr(source, "origin", Origin({"ring": "2.4"}))
@@ -322,6 +323,7 @@ async def test_the_only_copy_is_not_dropped_for_a_refusal_that_its_group_has_for
     assert await (await two.proxy()).balance(ANN) == 5
 
 
+@pytest.mark.compatibility
 async def test_a_restored_move_that_had_been_undone_does_not_thaw_an_old_copy(three):
     await three.freeze(0, 0, 1)
     restore = await three.backup(0)
@@ -334,6 +336,7 @@ async def test_a_restored_move_that_had_been_undone_does_not_thaw_an_old_copy(th
     assert await three.places(0) == ["dropped 1", "refused 2", "serving 4"]
 
 
+@pytest.mark.compatibility
 async def test_a_restored_move_that_had_arrived_is_only_finished(two):
     await two.freeze(0, 0, 1)
     restore = await two.backup(0)

@@ -103,6 +103,7 @@ def test_each_group_has_its_own_credentials(pair, tmp_path, monkeypatch):
     assert "2 groups, and credentials for 1" in trex("status").err
 
 
+@pytest.mark.compatibility
 def test_no_group_is_raised_until_all_are_ready(tmp_path):
     def levels(*groups):
         rows = trex("upgrade", *named(*groups), "--json").rows
@@ -127,6 +128,7 @@ def test_no_group_is_raised_until_all_are_ready(tmp_path):
         assert levels(a, b) == [2, 2]
 
 
+@pytest.mark.compatibility
 def test_a_set_of_backups_is_whole_or_reported_and_replaces_nothing(pair, tmp_path):
     said = trex("snapshot", "save", "set", "--json")
     ids = [trex("snapshot", "verify", row["file"], "--json").rows[0] for row in said.rows]
@@ -146,6 +148,7 @@ def test_a_set_of_backups_is_whole_or_reported_and_replaces_nothing(pair, tmp_pa
 
 
 @pytest.mark.parametrize("moves", [1, SETS_MAX])
+@pytest.mark.compatibility
 def test_backups_are_taken_again_if_a_bucket_moves(pair, tmp_path, monkeypatch, moves):
     """The bucket goes to the group that was just saved, so neither backup would have it."""
     a, b = pair

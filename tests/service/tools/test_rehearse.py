@@ -25,6 +25,8 @@ from trex_paxos.core.snapshot import NOT_FORMED, encode_snapshot
 from trex_paxos.service.calls.origin import Origin, decode_origin
 from trex_paxos.service.definition.service import load_service
 
+pytestmark = pytest.mark.compatibility
+
 SHOP = """
 import enum
 from dataclasses import dataclass

@@ -16,7 +16,7 @@ from trex_paxos.service.machine import ServiceMachine
 from trex_paxos.voters import Rejected
 
 # ruff: noqa: F811 - the fixture
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.compatibility]
 
 
 class First:

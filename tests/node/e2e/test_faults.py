@@ -14,8 +14,8 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.harness import kill_all
-from tests.e2e.ring_store.ledger import SOON_S
-from tests.e2e.ring_store.store import PROBES, PROGRAM, TTL_MS, USERS, ZONES, edited, running_store
+from tests.node.e2e.ledger import SOON_S
+from tests.node.e2e.store import PROBES, PROGRAM, TTL_MS, USERS, ZONES, edited, running_store
 from trex_paxos.core.metadata.nodes.faults import fault_of
 
 SOAK_S = 600

@@ -18,7 +18,7 @@ from anyio.from_thread import start_blocking_portal
 
 from tests.conftest import ROOT
 from tests.e2e.harness import Child, LocalCluster, config_of
-from tests.e2e.ring_store.ledger import SOON_S, Balancer, StoreLedger, use
+from tests.node.e2e.ledger import SOON_S, Balancer, StoreLedger, use
 from tests.stream_server import StreamServer
 from tests.voters.client.watch.ports import Relay
 from trex_paxos import connect_blocking

@@ -1,6 +1,6 @@
 """A store of version 0.3.0 takes the steps of docs/versions.md, and loses no write.
 
-``operations/test_level_8.py`` tests the raise itself.
+``e2e/operations/test_level_8.py`` tests the raise itself.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.harness import PATIENT, trex
-from tests.e2e.ring_store.ledger import SOON_S
-from tests.e2e.ring_store.store import PROBES, PROGRAM, USERS, edited, running_store
+from tests.node.e2e.ledger import SOON_S
+from tests.node.e2e.store import PROBES, PROGRAM, USERS, edited, running_store
 from tests.releases import FOURTH, check_out, environment_of
+
+pytestmark = pytest.mark.compatibility
 
 NAMES_NO_DISK = {"    disk=str(disk_id),\n": ""}
 WITH_STAMPS = {

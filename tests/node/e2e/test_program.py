@@ -9,11 +9,11 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.e2e.harness import Child, LocalCluster
-from tests.e2e.ring_store.store import PROGRAM, edited
+from tests.node.e2e.store import PROGRAM, edited
 from tests.waiting import SOON_S
 from trex_paxos import connect_blocking
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.e2e, pytest.mark.compatibility]
 SERVES = "    node.wait_current()\n"
 SHOWS_SYNC = """    print("synchronous:", sql("PRAGMA synchronous"), flush=True)\n"""
 

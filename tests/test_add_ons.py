@@ -1,0 +1,114 @@
+"""Which add-ons' stories the full run chooses, in a small repository with a release."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests import add_ons
+from tests.add_ons import NAMES
+
+RELEASE = "release"
+STORIES = """
+import pytest
+
+@pytest.mark.add_on
+def test_story():
+    with open("ran", "a") as ran:
+        print({name!r}, file=ran)
+    assert {passes}
+
+def test_of_another_part():
+    assert False
+"""
+
+
+class Repository:
+    def __init__(self, root):
+        self.root = root
+        for name in NAMES:
+            self.write(f"src/trex_paxos/{name}/code.py", f"tests/{name}/code.py")
+        self.write("trex_core/code.py", "voters/code.py", "listeners/code.py")
+        self.write(".gitignore", text="*.pyc")
+        self.git("init")
+        self.commit()
+        self.git("branch", RELEASE)
+
+    def write(self, *paths, text=""):
+        for path in paths:
+            (self.root / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / path).write_text(text)
+
+    def git(self, *words):
+        settings = ("-c", "user.name=a", "-c", "user.email=a@b", "-c", "commit.gpgsign=false")
+        subprocess.run(["git", *settings, *words], cwd=self.root, check=True, capture_output=True)
+
+    def commit(self):
+        self.git("add", "--all")
+        self.git("commit", "--message", "A change")
+
+    def chosen(self, release=RELEASE):
+        return tuple(name for name in NAMES if add_ons.reason_to_run(name, release, self.root))
+
+
+@pytest.fixture
+def repository(tmp_path):
+    if not shutil.which("git"):
+        pytest.skip("git is not installed")
+    return Repository(tmp_path)
+
+
+def test_the_folders_that_decide_exist():
+    folders = {folder for name in NAMES for folder in add_ons.folders_at_risk(name)}
+    assert {folder for folder in folders if not (add_ons.ROOT / folder).is_dir()} == set()
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("src/trex_paxos/etcd/code.py", ("etcd",)),
+        ("tests/node/code.py", ("node",)),
+        ("tests/service/new/code.py", ("service",)),
+        ("trex_core/code.py", NAMES),
+        ("voters/code.py", NAMES),
+        ("voters/code.pyc", ()),
+        ("listeners/code.py", ()),
+    ],
+)
+def test_a_change_chooses_the_add_ons_that_it_concerns(repository, path, expected):
+    repository.write(path, "docs/page.md", text="changed")
+    assert repository.chosen() == expected
+    repository.commit()
+    assert repository.chosen() == expected
+
+
+def test_all_are_chosen_if_git_cannot_tell(repository, monkeypatch):
+    assert repository.chosen() == ()
+    assert repository.chosen(release="0123abc") == NAMES  # as in a shallow clone
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", str(repository.root))
+        assert repository.chosen() == NAMES
+    shutil.rmtree(repository.root / ".git")
+    assert repository.chosen() == NAMES
+
+
+def test_a_named_add_on_runs_although_nothing_has_changed(repository):
+    repository.write("tests/etcd/test_a.py", text=STORIES.format(name="etcd", passes=True))
+    repository.write("tests/etcd/without_stories/test_b.py")
+    repository.commit()
+    assert add_ons.main(["etcd"], "HEAD", repository.root) == 0
+    assert (repository.root / "ran").read_text().split() == ["etcd"]
+
+
+def test_a_run_goes_on_after_a_failure_and_says_what_it_skips(repository, capsys):
+    for folder, passes in (("node", False), ("node/tools", True), ("etcd", True)):
+        text = STORIES.format(name=folder, passes=passes)
+        repository.write(f"tests/{folder}/test_a.py", text=text)
+    assert add_ons.main([], RELEASE, repository.root) == 1
+    assert (repository.root / "ran").read_text().split() == ["node", "node/tools", "etcd"]
+    node, partitions, service, _ = capsys.readouterr().out.splitlines()
+    assert "because tests/node/test_a.py has changed" in node
+    assert partitions.startswith("SKIPPED the stories of tests/partitions: nothing in")
+    assert service.endswith("just test-add-ons service")
