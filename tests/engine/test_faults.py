@@ -37,6 +37,7 @@ class Service:
         self.folder, self.http = folder, http
         self.urls = {voter: f"http://127.0.0.1:{ports[voter]}" for voter in VOTERS}
         self.cluster_id, self.key = uuid4(), secrets.token_bytes(32)
+        self.environment = {"KV_URLS": " ".join(self.urls.values()), "KV_KEY": self.key.hex()}
         self.children = {}
         self.history = History()
         self.numbers = itertools.count()
@@ -44,10 +45,10 @@ class Service:
             with SqliteStorage(folder / f"voter-{voter}.db") as storage:
                 format_storage(storage, self.cluster_id, voter=voter, voters=VOTERS)
 
-    def start(self, *voters):
-        environment = {"KV_URLS": " ".join(self.urls.values()), "KV_KEY": self.key.hex()}
+    def start(self, *voters, program=PROGRAM, version=None):
+        environment = self.environment | (version or {})
         for voter in voters:
-            command = [sys.executable, PROGRAM, "serve", str(voter)]
+            command = [sys.executable, program, "serve", str(voter)]
             log = self.folder / f"voter-{voter}.log"
             self.children[voter] = Child(f"voter {voter}", command, log, environment)
 

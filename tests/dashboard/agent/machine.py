@@ -116,14 +116,15 @@ class Machine:
         self.until(lambda: all(self.row(name)["state"] == states[name] for name in states))
 
     @contextmanager
-    def steady_requests(self):
+    def steady_requests(self, ring="default"):
         """Two routers pick and ask servers, one on a kept connection. No request may fail. Yields a
         function that waits for some more requests."""
         over, counts = threading.Event(), [0, 0]
+        pick = f"/v1/ring/pick?ring={ring}&key="
 
         def route(number, link):
             while not over.wait(0.01):
-                status, body = request(self.port, f"/v1/ring/pick?key={counts[number]}", link=link)
+                status, body = request(self.port, f"{pick}{counts[number]}", link=link)
                 assert status == 200, body
                 port = int(json.loads(body)["address"].split(":")[1])
                 assert request(port, "/") == (200, b"hello")
@@ -134,7 +135,7 @@ class Machine:
             for number, router in enumerate(routers):
                 until(lambda n=number, r=router: r.done() or counts[n] >= wanted[n])
 
-        self.until(lambda: request(self.port, "/v1/ring/pick?key=a")[0] == 200)
+        self.until(lambda: request(self.port, f"{pick}a")[0] == 200)
         kept = HTTPConnection("127.0.0.1", self.port, timeout=SOON_S)
         with closing(kept), ThreadPoolExecutor() as pool:
             routers = [pool.submit(route, 0, None), pool.submit(route, 1, kept)]

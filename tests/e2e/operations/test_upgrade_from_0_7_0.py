@@ -1,0 +1,75 @@
+"""A cluster of 0.7.0 is upgraded under load, goes back and is upgraded again.
+
+One machine's agent follows by reloads. It keeps its process, and no request through it fails.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import ExitStack
+
+import pytest
+
+from tests.dashboard.agent.machine import Machine
+from tests.e2e.harness import DEADLINE_S
+from tests.e2e.operations.upgrade_site import NEW, WRITERS, site_of
+
+pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
+
+FILE = '[files.list]\ntemplate = "list.j2"\nto = "list"'
+
+
+def install(machine, version, name):
+    paths = list(version.environment.values())
+    machine.install(name, f"sys.path[:0] = {paths}")
+
+
+def reload_as(machine, version, name):
+    install(machine, version, name)
+    machine.do("reload")
+    status = machine.status()
+    assert (status["version"], status["pid"]) == (version.number, machine.process.pid)
+    assert ("refused_reload" in status) == (version is NEW)
+
+
+def restart_a_server(machine, server):
+    machine.do("unlist", "a", "--fail-on-warning")
+    assert (machine.files / "list").read_text() == "web-b"
+    server.stop()
+    machine.do("relist", "a")
+    server.start()
+    machine.until(lambda: (machine.files / "list").read_text() == "web-a web-b")
+
+
+def test_a_cluster_of_0_7_0_is_upgraded_goes_back_and_is_upgraded_again(tmp_path, monkeypatch):
+    monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
+    with site_of("0.7.0", tmp_path) as site, ExitStack() as stack:
+        short = stack.enter_context(tempfile.TemporaryDirectory())  # for the path of a socket
+        monkeypatch.setenv("TREX_AGENT_RUN_DIR", f"{short}/run")
+        monkeypatch.setenv("TREX_CONFIG", str(site.cluster.config_path))
+        tell_the_story(site, Machine(tmp_path, stack))
+
+
+def tell_the_story(site, machine):
+    site.trex("ring", "create", "web", "--prefix", "web-")
+    server = machine.server("a", id="web-a", ring="web", grace="1h", linger=3)
+    machine.server("b", id="web-b", ring="web", grace="1h")
+    machine.write("list", FILE)
+    (machine.files / "list.j2").write_text("{{ serving('web') | join(' ', 'id') }}")
+    install(machine, site.old, "old")
+    machine.start()
+    machine.wait(a="up", b="up")
+    untouched = site.admin.member("web-b")
+
+    steps = (site.upgrade, NEW), (site.go_back, site.old), (site.upgrade, NEW)
+    with machine.steady_requests(ring="web") as more:
+        for number, (move_voters, version) in enumerate(steps):
+            move_voters()
+            reload_as(machine, version, f"step-{number}")
+            more()
+            restart_a_server(machine, server)
+
+    assert site.admin.member("web-b") == untouched
+    for name in WRITERS:
+        site.stop(name)
+    site.check_all()
