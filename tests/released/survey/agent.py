@@ -84,6 +84,25 @@ def tour(session: Session, cluster: Any) -> None:
         session.run(cluster, "agent unlist", "web", *run_dir)
         session.run(cluster, "agent relist", "web", *run_dir)
         session.lines.add(f"exit-code trex agent run {agent.terminate(PATIENT_S)}")
+    if session.has("trex agent status", "--fail-on-warning"):  # as new as the problems
+        _report_problem(session, cluster)
+
+
+def _report_problem(session: Session, cluster: Any) -> None:
+    """Only an agent with a problem fills the key ``problems`` of `trex listeners`."""
+    Path("stuck.toml").write_text('[files.stuck]\ntemplate = "stuck.j2"\nto = "stuck.conf"')
+    Path("stuck.j2").write_text("{{ config.missing }}")
+
+    def reported() -> list[Any]:
+        rows = session.trex("listeners", code=None, keep=False) or ()
+        return [each for row in rows for each in row["problems"]]
+
+    with tempfile.TemporaryDirectory() as folder:
+        words = "agent", "run", Path("stuck.toml").absolute(), "--run-dir", folder
+        agent = cluster.start("stuck", "tests.released.survey.impatient", *words)
+        problems = until(reported, PATIENT_S, explain=lambda: agent.output)
+        session.add_keys("json trex listeners", problems, "[].problems")
+        agent.terminate(PATIENT_S)
 
 
 def _states(session: Session, folder: str) -> set[str]:

@@ -175,8 +175,9 @@ class Session:
         self.add_keys(f"http-json {port.name} {route} {status}", answer)
         return answer
 
-    def add_keys(self, prefix: str, value: object) -> None:
-        self.lines |= {f"{prefix} {path}" for path in json_keys.of_value(value)}
+    def add_keys(self, prefix: str, value: object, below: str = "") -> None:
+        """Keep the keys of ``value``, which is at the path ``below`` of an answer."""
+        self.lines |= {f"{prefix} {below}{path}" for path in json_keys.of_value(value)}
 
     def problem(self, what: str, output: str) -> None:
         """Note a step that has failed. The others go on, so that all that is missing is seen."""
