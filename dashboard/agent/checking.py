@@ -1,4 +1,4 @@
-"""``trex agent check``: finds without a cluster what would fail in a running agent."""
+"""``trex agent check``: finds what would fail in a running agent. It needs no cluster."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from trex_paxos.runtime.http.binding import listening
 
 
 def check_agent(file: Path, held_port: str | None) -> Settings:
-    """Raise unless this installation can run ``file``. With the ``held_port`` of a running agent,
-    any other port must be free, and the store's folder writable."""
+    """Raise unless this installation can run ``file``. At a reload, ``held_port`` is the running
+    agent's port. Then a different port must be free, and the store's folder must be writable."""
     settings = read_settings(file)
 
     def place(key: str) -> str:

@@ -1,11 +1,11 @@
-"""The agent's folder below ``/run``: the marks of unlisted members, and a socket for commands.
+"""The agent's folder below ``/run``: marker files for unlisted members, and the control socket.
 
 Only the folder's owner and root can enter it. A request and its answer are one line of JSON each.
-After an install, a new command asks an old agent, so the keys of both stay.
+After an upgrade, a new command talks to an old agent, so the keys of both must not change.
 
-A mark is a file if somebody has asked for the unlisting. It is a link once the server's unit has
-ended, and the link's text is ENDED, or says how the server has failed. Any agent sees that a link
-exists, and can read it whatever the umask of its writer.
+A marker is an empty file if the unlisting was requested. Once the server's unit has ended, it is a
+symbolic link whose target is ENDED, or says how the server has failed. An agent of any version
+sees that the link exists, and a link is readable whatever its writer's umask.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.durable import link_whole, write_whole
 
 SOCKET: Final = "agent.sock"
-MARK: Final = "unlisted"
+MARKER: Final = "unlisted"
 ENDED: Final = "ended"
 ATTEMPTS: Final = 5
 GOOD_RESULTS: Final = ("success", "exec-condition")
@@ -34,7 +34,7 @@ Answer: TypeAlias = dict[str, Any]
 
 
 def check_name(name: str) -> None:
-    """Raise :class:`ConfigError` unless ``name`` can be part of a mark's file name."""
+    """Raise :class:`ConfigError` unless ``name`` can be part of a marker's file name."""
     if not re.fullmatch(r"[\w@.-]{1,60}", name):
         raise ConfigError(
             f"{name!r} cannot be the NAME of [members.NAME], which has up to 60 letters, digits, "
@@ -52,42 +52,42 @@ def make_private(folder: Path) -> None:
         )
 
 
-def _mark(folder: Path, name: str | None) -> Path:
+def _marker_path(folder: Path, name: str | None) -> Path:
     if name is None:
-        return folder / MARK
+        return folder / MARKER
     check_name(name)
-    return folder / f"{MARK}.{name}"
+    return folder / f"{MARKER}.{name}"
 
 
 def is_unlisted(folder: Path, name: str) -> bool:
     """True if the member ``name`` is unlisted, alone or with all others."""
-    return os.path.lexists(_mark(folder, None)) or os.path.lexists(_mark(folder, name))
+    return any(os.path.lexists(_marker_path(folder, owner)) for owner in (None, name))
 
 
-def ending_of(folder: Path, name: str | None) -> str | None:
-    """The text of a mark that is a link, "" for a file, and None if there is no mark."""
-    mark = _mark(folder, name)
+def read_marker(folder: Path, name: str | None) -> str | None:
+    """The marker's target if it is a link, "" if it is a file, and None if there is none."""
+    marker = _marker_path(folder, name)
     try:
-        return str(mark.readlink())
+        return str(marker.readlink())
     except OSError:
-        return "" if os.path.lexists(mark) else None
+        return "" if os.path.lexists(marker) else None
 
 
 def failure_of(folder: Path, name: str) -> str:
     """How the server of ``name`` has failed; "" if it has not, or if its unlisting was planned."""
-    endings = [each for of in (name, None) if (each := ending_of(folder, of)) is not None]
-    return endings[0] if endings and ENDED not in endings and all(endings) else ""
+    texts = [each for owner in (name, None) if (each := read_marker(folder, owner)) is not None]
+    return texts[0] if texts and ENDED not in texts and all(texts) else ""
 
 
-def unlist(folder: Path, name: str | None, ending: str = "") -> None:
-    """Mark the member ``name``, or with None the whole machine."""
-    mark = _mark(folder, name)
+def unlist(folder: Path, name: str | None, target: str = "") -> None:
+    """Write the marker of the member ``name``, or with None that of the whole machine."""
+    marker = _marker_path(folder, name)
     make_private(folder)
-    # Both replace the mark: root must not follow a link that the agent's user has made.
-    if ending:
-        link_whole(mark, ending)
+    # Both replace the marker: root must not follow a link that the agent's user has made.
+    if target:
+        link_whole(marker, target)
     else:
-        write_whole(mark, [], synced=False)
+        write_whole(marker, [], synced=False)
 
 
 def note_stop(folder: Path, name: str | None, variables: Mapping[str, str]) -> None:
@@ -95,16 +95,16 @@ def note_stop(folder: Path, name: str | None, variables: Mapping[str, str]) -> N
     failure = _failure_in(variables)
     if "SERVICE_RESULT" not in variables or (variables.get("MAINPID") and not failure):
         unlist(folder, name)
-    elif ending_of(folder, name) != "":
+    elif read_marker(folder, name) != "":
         # Without a failure, the server has exited with 0, or the unit never had a main process.
-        # The agent tells these apart by a check.
+        # The agent tells these apart by a health check.
         unlist(folder, name, failure or ENDED)
 
 
 def note_end(folder: Path, name: str | None, variables: Mapping[str, str]) -> None:
-    """Unlist from a unit's ExecStopPost, which also runs after a failed start. A planned stop
-    excuses this end, however it went, but no later one."""
-    before = ending_of(folder, name)
+    """Unlist from a unit's ExecStopPost, which also runs after a failed start. After a planned
+    stop, this exit is no failure, whatever its result. A later exit can be one."""
+    before = read_marker(folder, name)
     unlist(folder, name, ENDED if before == "" else _failure_in(variables) or before or ENDED)
 
 
@@ -119,27 +119,27 @@ def _failure_in(variables: Mapping[str, str]) -> str:
 
 
 def relist(folder: Path, name: str | None) -> None:
-    """Remove the mark of the member ``name``, or with None all marks."""
-    _mark(folder, name).unlink(missing_ok=True)
+    """Remove the marker of the member ``name``, or with None all markers."""
+    _marker_path(folder, name).unlink(missing_ok=True)
     if name is None:
-        for each in folder.glob(f"{MARK}.*"):
+        for each in folder.glob(f"{MARKER}.*"):
             each.unlink(missing_ok=True)
 
 
 def ask(
     folder: Path, verb: str, name: str | None, deadline_s: float, **more: object
 ) -> Answer | None:
-    """The agent's answer; None if no agent runs. An older agent ignores ``more``. Raises
-    ``TimeoutError``."""
+    """Send a request, and return the answer; None if no agent runs. An older agent ignores the keys
+    in ``more``. Raises ``TimeoutError``."""
     for _ in range(ATTEMPTS):  # a reload ends the open connections
-        with socket.socket(socket.AF_UNIX) as link, suppress(ConnectionError):
-            link.settimeout(deadline_s)
+        with socket.socket(socket.AF_UNIX) as connection, suppress(ConnectionError):
+            connection.settimeout(deadline_s)
             try:
-                link.connect(str(folder / SOCKET))
+                connection.connect(str(folder / SOCKET))
             except (FileNotFoundError, ConnectionRefusedError):
                 return None
-            link.sendall(json.dumps({"verb": verb, "name": name, **more}).encode() + b"\n")
-            with link.makefile("rb") as lines:
+            connection.sendall(json.dumps({"verb": verb, "name": name, **more}).encode() + b"\n")
+            with connection.makefile("rb") as lines:
                 if (line := lines.readline()).endswith(b"\n"):
                     return dict(json.loads(line))
     raise TimeoutError

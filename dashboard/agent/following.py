@@ -1,7 +1,7 @@
 """The agent's listener, with its port and its files.
 
-They have a thread and an event loop of their own. However many requests and changes wait there, no
-check and no renewal of a lease queues behind them.
+They have a thread and an event loop of their own. So health checks and lease renewals never queue
+behind requests and changes, however many of those wait.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ READY_S: Final = 5.0
 
 
 def load_modules(settings: Settings) -> None:
-    """Import what ``settings`` need, and no more. Later, an install may have replaced the files."""
+    """Import just the modules that ``settings`` need, before an upgrade can replace their files."""
     modules = {
         "listeners.listener": True,
         "listeners.store.storage": settings.store,
@@ -53,8 +53,8 @@ def load_modules(settings: Settings) -> None:
 
 
 class Problems:
-    """Times the work that ``undone`` gives, and keeps the times in ``folder``. Otherwise an agent
-    that is reloaded or restarted twice a minute would never have a problem."""
+    """Measures how long each task from ``undone`` has been unfinished. The durations are saved in
+    ``folder``, or an agent that reloads or restarts twice a minute would never report a problem."""
 
     def __init__(self, undone: Callable[[], Iterator[Undone]], folder: Path) -> None:
         self._undone = undone
@@ -70,16 +70,16 @@ class Problems:
         lasting = {key: ms for key, ms in self._clock.lasted_ms.items() if ms}
         if lasting != self._saved:
             self._saved = lasting
-            with suppress(OSError):  # the next program then begins the times again
+            with suppress(OSError):  # the next program then counts from zero
                 self._file.write_bytes(msgspec.json.encode(lasting))
         return problems
 
 
-class Following:
+class ListenerThread:
     """Follows the cluster, and serves on ``sock``. The public methods are for other threads.
 
     ``unjoined`` names the members that are not joined, and ``is_refused`` is true after a refused
-    reload. ``folder`` is the agent's own, which outlasts a restart."""
+    reload. ``folder`` is the agent's own, which survives a restart."""
 
     def __init__(
         self,
@@ -108,14 +108,15 @@ class Following:
         self._has_ended.set()
 
     async def end(self) -> None:
-        """Answer the requests that have begun, end the files' commands, and close the store."""
+        """Finish the requests in progress, end the files' commands, and close the store."""
         if not self._must_end.done():
             self._must_end.set_result(None)
         with anyio.move_on_after(END_S):
             await self._has_ended.wait()
 
     def is_cut_off(self) -> bool:
-        """True if the listener has a state, which a new listener could not get. This blocks."""
+        """True if the listener has a state but cannot reach the voters, so a new listener would get
+        no state. This blocks."""
         if (listener := self._listener) is None or not listener.ready:
             return False
         try:
@@ -160,26 +161,28 @@ class Following:
     async def _run(self) -> None:
         load_modules(self._settings)
         collect_rarely()
-        self._loop, over = asyncio.get_running_loop(), anyio.Event()
-        asyncio.wrap_future(self._must_end).add_done_callback(lambda _: over.set())
+        self._loop, stopping = asyncio.get_running_loop(), anyio.Event()
+        asyncio.wrap_future(self._must_end).add_done_callback(lambda _: stopping.set())
         async with AsyncExitStack() as stack:
             port = None
             if self._sock is not None:
                 from trex_paxos.dashboard.agent.port import Port
 
                 port = Port(self._sock, stack)
-            await self._part.keep_trying(partial(self._try_to_follow, port, over), over)
+            await self._part.run_with_retries(
+                partial(self._try_to_follow, port, stopping), stopping
+            )
 
-    async def _try_to_follow(self, port: Port | None, over: anyio.Event) -> None:
+    async def _try_to_follow(self, port: Port | None, stopping: anyio.Event) -> None:
         try:
-            await self._follow(port, over)
+            await self._follow(port, stopping)
         except Exception:
             self._listener, self._files = None, {}
             if port is not None:
                 await port.refuse_reads()
             raise
 
-    async def _follow(self, port: Port | None, over: anyio.Event) -> None:
+    async def _follow(self, port: Port | None, stopping: anyio.Event) -> None:
         from trex_paxos.listeners.listener import open_listener, report_problems
 
         settings, (cluster, credentials) = self._settings, self._find()
@@ -197,8 +200,8 @@ class Following:
                 tasks.start_soon(file.run, listener)
             report_problems(listener, self._problems.look)
             if port is not None:
-                await port.serve(listener, over)
-            await over.wait()
+                await port.serve(listener, stopping)
+            await stopping.wait()
             tasks.cancel_scope.cancel()
 
     async def _report_wait(self, listener: Listener) -> None:
@@ -206,4 +209,4 @@ class Following:
             try:
                 await listener.wait_ready(READY_S)
             except TimeoutError as error:
-                self._part.note(error)
+                self._part.record_failure(error)

@@ -1,7 +1,7 @@
-"""A reload: the installed version checks the file, and then replaces this program in its process.
+"""A reload: the installed version checks the file, and then replaces this program by ``exec``.
 
-The next program may be of an older or a newer version. So the types here, and the command that
-checks, must stay as they are, and a new field needs a default.
+The next program may be of an older or a newer version. So the types here, and the command line
+of ``trex agent check``, must stay as they are. A new field needs a default.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.voters.client.holding.steered import Held
+from trex_paxos.voters.client.holding.agent_holder import HolderState
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
 VARIABLE_BYTES_MAX: Final = 120_000
@@ -24,10 +24,10 @@ VARIABLE_BYTES_MAX: Final = 120_000
 CHECK_S: Final = 60.0
 
 
-class PassedMember(msgspec.Struct, frozen=True):
+class HandoverMember(msgspec.Struct, frozen=True):
     """A member's lease and health, with the settings under which it was held."""
 
-    held: Held
+    held: HolderState
     digest: str
     ttl_ms: int
     linger_s: float
@@ -38,17 +38,17 @@ class PassedMember(msgspec.Struct, frozen=True):
 class Handover(msgspec.Struct, frozen=True):
     """The members by their ids, and the descriptors of listening sockets by their addresses."""
 
-    members: dict[str, PassedMember] = {}
+    members: dict[str, HandoverMember] = {}
     sockets: dict[str, int] = {}
     lost_lines: int = 0
-    """The lines of the log that the program before could not write in time."""
+    """The number of log lines that the previous program could not write in time."""
     whole: int | None = None
     """The descriptor of a file with the whole handover, if that is too large for the variable.
-    0.7.0 ignores it, and so takes its members up as after a crash."""
+    0.7.0 ignores it, and so joins its members again as after a crash."""
 
 
 def take_handover() -> Handover:
-    """What the program before has passed on; nothing after an ordinary start."""
+    """What the previous program has handed over; empty after an ordinary start."""
     handover = msgspec.json.decode(os.environ.pop(VARIABLE, "{}"), type=Handover)
     if handover.whole is None:
         return handover
@@ -59,7 +59,7 @@ def take_handover() -> Handover:
 def _program() -> list[str]:
     if sys.argv[0].endswith("__main__.py"):
         return [sys.executable, "-m", "trex_paxos.dashboard.cli"]
-    # Not this interpreter: a link in the path may lead to another environment by now.
+    # Not this interpreter: a symbolic link in the path may lead to another environment by now.
     return [str(Path(sys.argv[0]).absolute())]
 
 
@@ -74,12 +74,12 @@ def check_installed(file: Path, http: str) -> None:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ConfigError(f"the installed TRex does not run: {error}. Install it again") from error
     if ran.returncode:
-        why = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        if why.startswith("trex: "):
-            raise ConfigError(why.removeprefix("trex: "))
+        message = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        if message.startswith("trex: "):
+            raise ConfigError(message.removeprefix("trex: "))
         raise ConfigError(
             f"the installed TRex is damaged, or has no agent. `trex agent check` ended with "
-            f"{ran.returncode}: {why}"
+            f"{ran.returncode}: {message}"
         )
 
 
@@ -94,7 +94,7 @@ def _inheritable_file(content: bytes) -> int:
 
 
 def run_installed(handover: Handover) -> NoReturn:
-    """Replace this program."""
+    """Replace this program with the installed version."""
     for descriptor in handover.sockets.values():
         os.set_inheritable(descriptor, True)
     command = [*_program(), *sys.argv[1:]]

@@ -1,4 +1,4 @@
-"""The life of an agent: its start, the commands at its socket, a reload, and its stop."""
+"""The lifecycle of an agent: its start, the commands at its socket, a reload, and its stop."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ import anyio
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.agent.control import SOCKET, Answer, ask, make_private
-from trex_paxos.dashboard.agent.following import Following
+from trex_paxos.dashboard.agent.following import ListenerThread
 from trex_paxos.dashboard.agent.handover import (
     Handover,
     check_installed,
@@ -44,30 +44,33 @@ SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 
 def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
-    """Run the agent of ``file`` until SIGTERM. ``folder`` is for its marks and its socket."""
+    """Run the agent of ``file`` until SIGTERM. ``folder`` is for its markers and its socket."""
     queue_log()
-    past, settings = take_handover(), read_settings(file)
+    handover, settings = take_handover(), read_settings(file)
     make_private(folder)
-    if not past.sockets and ask(folder, "status", None, CONFIRM_S):
+    if not handover.sockets and ask(folder, "status", None, CONFIRM_S):
         raise ConfigError(f"another agent runs in {folder}. Stop it, or give another --run-dir")
     with ExitStack() as stack:
-        passed, sockets = dict(past.sockets), {}
+        inherited, sockets = dict(handover.sockets), {}
         for key, address in (("--run-dir", _address_in(folder)), ("http", settings.http)):
-            if address in passed:
-                sockets[address] = stack.enter_context(socket.socket(fileno=passed.pop(address)))
+            if address in inherited:
+                sockets[address] = stack.enter_context(socket.socket(fileno=inherited.pop(address)))
                 sockets[address].set_inheritable(False)
             elif address:
                 sockets[address], _ = stack.enter_context(listening(key, address))
-        for descriptor in passed.values():
+        for descriptor in inherited.values():
             os.close(descriptor)
         log_to_stderr(LOG, name=settings.name)
-        if past.lost_lines:
-            fields: dict[str, object] = {"lines": past.lost_lines, "why": "a reload could not wait"}
+        if handover.lost_lines:
+            fields: dict[str, object] = {
+                "lines": handover.lost_lines,
+                "why": "a reload could not wait",
+            }
             log_event(LOG, logging.WARNING, "process.log.dropped", fields)
         faulthandler.enable()  # systemd's watchdog ends a hung process with SIGABRT
 
         async def run() -> None:
-            members = Members(settings.members, past.members, folder)
+            members = Members(settings.members, handover.members, folder)
             agent = Agent(file, settings, find, members, sockets, folder)
             await agent.run(sockets[_address_in(folder)])
 
@@ -79,7 +82,7 @@ def _address_in(folder: Path) -> str:
 
 
 class Agent:
-    """The main thread of an agent. ``sockets`` are those that listen, by their addresses."""
+    """The main thread of an agent. ``sockets`` are the listening sockets, by address."""
 
     def __init__(
         self,
@@ -99,7 +102,7 @@ class Agent:
         self._sockets = sockets
         self._refusal = ""
         """Why the last reload was refused."""
-        self._following = Following(
+        self._listener = ListenerThread(
             settings,
             find,
             sockets.get(settings.http),
@@ -107,15 +110,15 @@ class Agent:
             lambda: bool(self._refusal),
             folder,
         )
-        self._over = anyio.Event()
+        self._stopping = anyio.Event()
         self._hangup = asyncio.Event()
         self._reloading = asyncio.Lock()
         self._may_hand_over = anyio.Event()
 
     async def run(self, control: socket.socket) -> None:
-        """Run until SIGTERM, or until another program takes the process."""
+        """Run until SIGTERM, or until a reload replaces this program."""
         for number in SIGNALS:
-            event = self._hangup if number == signal.SIGHUP else self._over
+            event = self._hangup if number == signal.SIGHUP else self._stopping
             asyncio.get_running_loop().add_signal_handler(number, event.set)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
         commands = Acceptor(
@@ -123,15 +126,15 @@ class Agent:
         )
         async with anyio.create_task_group() as tasks:
             async with anyio.create_task_group() as holding:
-                holding.start_soon(self._members.run, self._find, self._over)
-                for task in (self._following.run, self._on_hangup, self._hand_over, feed_watchdog):
+                holding.start_soon(self._members.run, self._find, self._stopping)
+                for task in (self._listener.run, self._on_hangup, self._hand_over, feed_watchdog):
                     tasks.start_soon(task)
                 log_event(LOG, logging.INFO, "agent.run.started", {"version": VERSION})
                 notify("READY=1")
-                await self._over.wait()
+                await self._stopping.wait()
                 log_event(LOG, logging.INFO, "agent.stop.asked", {})
                 notify("STOPPING=1")
-            await self._following.end()  # only now: servers route while they linger
+            await self._listener.end()  # last, because lingering servers still use the port
             tasks.cancel_scope.cancel()
         await commands.aclose()
 
@@ -147,25 +150,25 @@ class Agent:
 
     async def _answer(self, request: Answer) -> Answer:
         name = request["name"]
-        self._members.read_marks(name)
+        self._members.apply_markers(name)
         match request["verb"]:
             case "unlist":
-                return await self._members.unlisted(name)
+                return await self._members.confirm_unlisting(name)
             case "reload":
-                if await call_in_thread(partial(self._has_taken_up, request.get("after_file"))):
+                if await call_in_thread(partial(self._has_reloaded, request.get("after_file"))):
                     return {"is_current": True}
                 await self._begin_reload(tries_first=bool(request.get("try_first")))
                 return {}
             case "reloaded":
                 async with self._reloading:  # so only the next program answers
-                    return await self._members.reloaded()
+                    return await self._members.reload_result()
             case "status":
                 return {
                     "version": VERSION,
                     "pid": os.getpid(),
-                    "ring": self._following.ring(),
+                    "ring": self._listener.ring(),
                     "members": self._members.status(),
-                    "files": self._following.files(),
+                    "files": self._listener.files(),
                     "refused_reload": self._refusal,
                 }
             case _:
@@ -177,9 +180,9 @@ class Agent:
             with suppress(ConfigError):  # it is in the log
                 await self._begin_reload()
 
-    def _has_taken_up(self, written: str | None) -> bool:
-        """True if a file's ``then`` asks for a reload that has been done. A reload kills that
-        command, so the next program runs it again, and would reload without end."""
+    def _has_reloaded(self, written: str | None) -> bool:
+        """True if the ``then`` of the file ``written`` asks for a reload that is already done. A
+        reload kills that command, so the next program runs it again, and would reload for ever."""
         if not written:
             return False
         with suppress(OSError):
@@ -190,7 +193,7 @@ class Agent:
         return False
 
     async def _begin_reload(self, *, tries_first: bool = False) -> None:
-        """Check, and let the handover begin. After that, ``_reloading`` is never released."""
+        """Check the reload, and start the handover. ``_reloading`` then stays locked."""
         await self._reloading.acquire()
         self._hangup.clear()
         try:
@@ -206,12 +209,12 @@ class Agent:
         self._may_hand_over.set()
 
     def _check_reload(self) -> None:
-        """Raise :class:`ConfigError` if the next program would lack what this one has."""
+        """Raise :class:`ConfigError` if the next program could not replace this one."""
         check_installed(self._file, self._http)
-        if self._members.client or self._following.ring()["slot"] is not None:
+        if self._members.client or self._listener.ring()["slot"] is not None:
             cluster, credentials = self._find()
             Credentials(credentials, cluster.cluster_id_bytes)
-        if self._http and self._following.is_cut_off():
+        if self._http and self._listener.is_cut_off():
             raise ConfigError(
                 "it does not hear the voters, so after a reload its port would have no ring to "
                 "answer from. Reload when the voters are back. A restart loses the ring too"
@@ -219,20 +222,20 @@ class Agent:
 
     async def _hand_over(self) -> None:
         await self._may_hand_over.wait()
-        if self._over.is_set():
+        if self._stopping.is_set():
             return
         log_event(LOG, logging.INFO, "agent.reload.started", {})
-        await self._following.end()
+        await self._listener.end()
         await self._members.end_checks()
         lost_lines = await call_in_thread(flush_log)  # so that leases are still renewed
         # A blocked signal waits for the handlers of the next program.
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         await self._members.renew()
-        if self._over.is_set():
+        if self._stopping.is_set():
             return
         if self._hangup.is_set():
             signal.raise_signal(signal.SIGHUP)
         sockets = {address: each.fileno() for address, each in self._sockets.items()}
-        if not lost_lines:  # the log is read, and may have got more lines meanwhile
+        if not lost_lines:  # the log's reader keeps up, so also flush the lines added since
             lost_lines = flush_log()
-        run_installed(Handover(self._members.to_pass(), sockets, lost_lines))
+        run_installed(Handover(self._members.for_handover(), sockets, lost_lines))

@@ -16,107 +16,109 @@ from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.dashboard.agent.control import (
     ENDED,
     Answer,
-    ending_of,
     failure_of,
     is_unlisted,
+    read_marker,
     relist,
     unlist,
 )
-from trex_paxos.dashboard.agent.handover import PassedMember
+from trex_paxos.dashboard.agent.handover import HandoverMember
 from trex_paxos.dashboard.agent.parts import LOG, FindCluster, Part
 from trex_paxos.dashboard.agent.settings import MemberSettings, MemberTable
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.api import Client, connect
+from trex_paxos.voters.client.holding.agent_holder import AgentHolder, HolderState
 from trex_paxos.voters.client.holding.health import Outcome, Result
-from trex_paxos.voters.client.holding.steered import Held, SteeredHolder
 
 CONFIRM_S: Final = 5.0
-"""For how long a command waits for the voters."""
+"""How long a command waits for the voters."""
 RENEW_S: Final = 1.0
 FIRST_CHECK_S_MAX: Final = 30.0
-"""For how long a reload waits for a first check. systemd gives the whole command 90 s."""
+"""How long a reload waits for a first check. systemd gives the whole command 90 s."""
 
 
 class Members:
-    """Holds the ``wanted`` members, and gives up the others that were ``passed`` on."""
+    """Holds the ``wanted`` members, and deregisters the other ``inherited`` ones."""
 
     def __init__(
-        self, wanted: dict[str, MemberSettings], passed: dict[str, PassedMember], folder: Path
+        self, wanted: dict[str, MemberSettings], inherited: dict[str, HandoverMember], folder: Path
     ) -> None:
         self.client: Client | None = None
         self._wanted = wanted
-        self._passed = dict(passed)
+        self._inherited = dict(inherited)
         self._folder = folder
-        self._holders: dict[str, SteeredHolder] = {}
+        self._holders: dict[str, AgentHolder] = {}
         self._has_holder = {name: anyio.Event() for name in wanted}
         self._connection = Part("client")
         self._parts = {name: Part(f"members.{name}") for name in wanted}
         ttls_ms = {each.options.join.id: each.options.ttl_ms for each in wanted.values()}
-        # A lease cannot get another time to live.
-        self._dropped = {id_: old for id_, old in passed.items() if old.ttl_ms != ttls_ms.get(id_)}
+        # A lease's ttl cannot change, so a member with a new ttl is dropped too, and joins again.
+        self._dropped = {
+            id_: old for id_, old in inherited.items() if old.ttl_ms != ttls_ms.get(id_)
+        }
         self._has_dropped = anyio.Event()
-        old_digests = {each.digest for each in passed.values()}
+        old_digests = {each.digest for each in inherited.values()}
         self._changed = [name for name, each in wanted.items() if each.digest not in old_digests]
-        """The members that are new or changed since the program before."""
+        """The members that are new or changed since the previous program."""
         self._keep_unlistings()
 
     def _keep_unlistings(self) -> None:
         """A member stays unlisted if its table gets another name."""
         for name, each in self._wanted.items():
-            old = self._passed.get(each.options.join.id)
+            old = self._inherited.get(each.options.join.id)
             if old and old.name not in ("", name):
-                if (ending := ending_of(self._folder, old.name)) is not None:
-                    unlist(self._folder, name, ending)
+                if (target := read_marker(self._folder, old.name)) is not None:
+                    unlist(self._folder, name, target)
                 if old.name not in self._wanted:
                     relist(self._folder, old.name)
 
-    async def run(self, find: FindCluster, over: anyio.Event) -> None:
-        """Hold the members until ``over`` is set. Then unlist all together, and linger."""
+    async def run(self, find: FindCluster, stopping: anyio.Event) -> None:
+        """Hold the members until ``stopping`` is set. Then unlist them all, and linger."""
 
         async def hold_all() -> None:
             async with connect(*find()) as client, anyio.create_task_group() as tasks:
                 self.client, self._connection.error = client, ""
                 for name, part in self._parts.items():
-                    hold = partial(self._hold, client, name, over)
-                    tasks.start_soon(part.keep_trying, hold, over)
-                await self._give_up_dropped(client)
+                    hold = partial(self._hold, client, name, stopping)
+                    tasks.start_soon(part.run_with_retries, hold, stopping)
+                await self._deregister_dropped(client)
 
         if self._wanted or self._dropped:
-            await self._connection.keep_trying(hold_all, over)
+            await self._connection.run_with_retries(hold_all, stopping)
 
-    async def _give_up_dropped(self, client: Client) -> None:
+    async def _deregister_dropped(self, client: Client) -> None:
         async with anyio.create_task_group() as tasks:
             for member, old in self._dropped.items():
                 options = MemberTable(member, ttl=old.ttl_ms / 1000).options(self._folder)
-                tasks.start_soon(SteeredHolder(client, options, old.held).give_up)
+                tasks.start_soon(AgentHolder(client, options, old.held).deregister)
         wanted_ids = {each.options.join.id for each in self._wanted.values()}
         for member in self._dropped:
-            self._passed.pop(member, None)
+            self._inherited.pop(member, None)
             if member not in wanted_ids:
                 log_event(LOG, logging.WARNING, "agent.member.removed", {"member": member})
         self._has_dropped.set()
 
-    async def _hold(self, client: Client, name: str, over: anyio.Event) -> None:
+    async def _hold(self, client: Client, name: str, stopping: anyio.Event) -> None:
         options, ring, digest = self._wanted[name]
         if options.join.id in self._dropped:
             await self._has_dropped.wait()
-        past: Held | None = None
-        if old := self._passed.pop(options.join.id, None):
-            past = old.held if old.digest == digest else replace(old.held, is_changed=True)
-        holder = self._holders[name] = SteeredHolder(client, options, past, ring)
-        self._read_mark(name)
+        previous: HolderState | None = None
+        if old := self._inherited.pop(options.join.id, None):
+            previous = old.held if old.digest == digest else replace(old.held, is_changed=True)
+        holder = self._holders[name] = AgentHolder(client, options, previous, ring)
+        self._apply_marker(name)
         self._parts[name].error = ""
         self._has_holder[name].set()
         async with holder.holding(), anyio.create_task_group() as tasks:
-            if past:
+            if previous:
                 tasks.start_soon(
-                    self._parts[name].keep_trying, partial(self._check_ring, name), over
+                    self._parts[name].run_with_retries, partial(self._check_ring, name), stopping
                 )
-            await over.wait()
+            await stopping.wait()
             tasks.cancel_scope.cancel()
 
     async def _check_ring(self, name: str) -> None:
-        """A member that was passed on needs no join, which would show a wrong ring."""
+        """An inherited member does not join again, so only this check finds a wrong ring."""
         try:
             await self._holders[name].check_ring()
         except Rejected as error:
@@ -126,26 +128,27 @@ class Members:
             ) from error
         self._parts[name].error = ""
 
-    def read_marks(self, name: str | None) -> None:
-        """Unlist and relist as the marks say. Raises :class:`ConfigError` for a wrong ``name``."""
+    def apply_markers(self, name: str | None) -> None:
+        """Unlist and relist as the markers say. A wrong ``name`` raises :class:`ConfigError`."""
         for each in self._holders:
-            self._read_mark(each)
+            self._apply_marker(each)
         if name is not None and name not in self._wanted:
             names = ", ".join(self._wanted) or "none"
             raise ConfigError(f"the agent has no [members.{name}]. It has: {names}")
 
-    def _read_mark(self, name: str) -> None:
+    def _apply_marker(self, name: str) -> None:
         is_listed = not is_unlisted(self._folder, name)
         self._holders[name].set_listed(is_listed, failure_of(self._folder, name))
 
-    async def _judge_ending(self, name: str) -> None:
-        """A unit stops without a main process. If its server is gone, that was not planned."""
+    async def _detect_unplanned_exit(self, name: str) -> None:
+        """Check the server of a unit that stops without a main process. If the server is gone
+        already, its exit was not planned."""
         is_gone = not await self._holders[name].is_answering()
-        if is_gone and ending_of(self._folder, name) == ENDED:  # or a start has come between
+        if is_gone and read_marker(self._folder, name) == ENDED:  # unless it has restarted
             unlist(self._folder, name, "it has ended, although its unit was not asked to stop")
-            self._read_mark(name)
+            self._apply_marker(name)
 
-    async def unlisted(self, name: str | None) -> Answer:
+    async def confirm_unlisting(self, name: str | None) -> Answer:
         """Wait until the voters know that ``name``, or each member, is stopped."""
         names = [name] if name else list(self._wanted)
         unconfirmed = set(names)
@@ -159,8 +162,8 @@ class Members:
             async with anyio.create_task_group() as tasks:
                 for each in names:
                     tasks.start_soon(confirm, each)
-                if name in self._holders and ending_of(self._folder, name) == ENDED:
-                    tasks.start_soon(self._judge_ending, name)
+                if name in self._holders and read_marker(self._folder, name) == ENDED:
+                    tasks.start_soon(self._detect_unplanned_exit, name)
         linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
         refusals = {
             each: holder.registration.error.detail
@@ -169,7 +172,7 @@ class Members:
         }
         return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed), "refusals": refusals}
 
-    async def reloaded(self) -> Answer:
+    async def reload_result(self) -> Answer:
         """Wait until removed members are deregistered, and say which others the reload affects."""
         if self._dropped:
             with anyio.move_on_after(CONFIRM_S):
@@ -183,33 +186,35 @@ class Members:
 
     def up(self) -> dict[str, MemberSettings]:
         """The members that have a lease, and whose checks pass."""
-        held = {name: holder.held() for name, holder in self._holders.items()}
+        held = {name: holder.export_state() for name, holder in self._holders.items()}
         return {
-            name: self._wanted[name] for name, its in held.items() if its.lease and not its.down
+            name: self._wanted[name]
+            for name, state in held.items()
+            if state.lease and not state.down
         }
 
     async def end_checks(self) -> None:
-        """End the running checks, and begin no others."""
+        """End the running checks, and start no new ones."""
         async with anyio.create_task_group() as tasks:
             for holder in self._holders.values():
                 tasks.start_soon(holder.end_checks)
 
     async def renew(self) -> None:
-        """Give the next program the whole time of each lease for its start."""
-        leases = tuple(each.held.lease for each in self.to_pass().values())
+        """Renew all leases, so that the next program has a whole ttl in which to start."""
+        leases = tuple(each.held.lease for each in self.for_handover().values())
         if self.client and leases:
             with suppress(TrexError):
                 await self.client.driver.renew(leases, RENEW_S)
 
-    def to_pass(self) -> dict[str, PassedMember]:
+    def for_handover(self) -> dict[str, HandoverMember]:
         """The members that have a lease."""
-        passed = dict(self._passed)
+        members = dict(self._inherited)
         for name, holder in self._holders.items():
             options, _, digest = self._wanted[name]
-            if (held := holder.held()).lease:
-                member = PassedMember(held, digest, options.ttl_ms, options.linger_s, name)
-                passed[options.join.id] = member
-        return passed
+            if (held := holder.export_state()).lease:
+                member = HandoverMember(held, digest, options.ttl_ms, options.linger_s, name)
+                members[options.join.id] = member
+        return members
 
     def unjoined(self) -> list[str]:
         """The members that are not joined, or could not join again. Any thread may call this."""
@@ -238,7 +243,7 @@ class Members:
             "name": name,
             "id": self._wanted[name].options.join.id,
             "state": state,
-            # After a crash, nobody wants the member to be out.
+            # A crashed server has a marker too, but that is a failure, not an unlisting.
             "unlisted": is_unlisted(self._folder, name) and not failure_of(self._folder, name),
             "error": error,
             "output": output,

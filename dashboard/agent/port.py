@@ -27,9 +27,11 @@ def _reads(listener: Listener) -> ASGIApp:
         if scope["path"] in OPEN_PATHS:
             monitor.vitals = listener.vitals(replica_of(listener).network.certificate().until_s)
             await health(scope, receive, send)
-        elif scope["path"] == SQL_PATH:  # any user's query could take the memory of the holders
-            why = "The agent's port answers no SQL. Use `trex sql`, or the port of trex-listener"
-            await RefusedError(403, "forbidden", why).response()(scope, receive, send)
+        elif scope["path"] == SQL_PATH:  # any user's query could exhaust the agent's memory
+            message = (
+                "The agent's port answers no SQL. Use `trex sql`, or the port of trex-listener"
+            )
+            await RefusedError(403, "forbidden", message).response()(scope, receive, send)
         else:
             await api(scope, receive, send)
 
@@ -37,14 +39,15 @@ def _reads(listener: Listener) -> ASGIApp:
 
 
 async def _not_ready(scope: Scope, receive: Receive, send: Send) -> None:
-    why = "The agent cannot follow the cluster yet. `trex agent status` says why"
-    refusal = RefusedError(503, "not_ready", why).response()
+    message = "The agent cannot follow the cluster yet. `trex agent status` says why"
+    refusal = RefusedError(503, "not_ready", message).response()
     response = PlainTextResponse("ok\n") if scope["path"] == "/livez" else refusal
     await response(scope, receive, send)
 
 
 class Port:
-    """Serves on copies of ``sock``, which so stays open. Closing ``refusing`` ends the refusals."""
+    """Serves on duplicates of ``sock``, so that it stays open from one server to the next. The
+    stack ``refusing`` holds the server that answers with 503."""
 
     def __init__(self, sock: socket.socket, refusing: AsyncExitStack) -> None:
         self._sock = sock
@@ -58,12 +61,12 @@ class Port:
             server = serving(open_to_all(_not_ready), self._sock.dup(), drains=True)
             await self._refusing.enter_async_context(server)
 
-    async def serve(self, listener: Listener, over: anyio.Event) -> None:
-        """Answer from ``listener`` until ``over`` is set."""
+    async def serve(self, listener: Listener, stopping: anyio.Event) -> None:
+        """Answer from ``listener`` until ``stopping`` is set."""
         await self._refusing.aclose()
         self._refuses = False
         host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
         guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
         report_http(listener, EtcdState.ONLY_READS)
         async with serving(Guarded(_reads(listener), guard), self._sock.dup(), drains=True):
-            await over.wait()
+            await stopping.wait()

@@ -44,20 +44,20 @@ _FORMS: Final[dict[object, str]] = {
 
 def read_settings(path: Path) -> Settings:
     """The settings in the file ``path``, or in each ``*.toml`` of that folder."""
-    with at(str(path)):
+    with errors_at(str(path)):
         settings = Settings(_expanded(TopTable().name)[:NAME_BYTES_MAX])
         files = [path]
         if path.is_dir():  # editors keep their drafts and locks in hidden files
             files = [each for each in sorted(path.iterdir()) if each.match("[!.]*.toml")]
     for file in files:
-        with at(str(file)):
+        with errors_at(str(file)):
             _add(settings, file)
     return settings
 
 
 @contextmanager
-def at(place: str) -> Iterator[None]:
-    """A block whose faults are at ``place``."""
+def errors_at(place: str) -> Iterator[None]:
+    """Raise the block's errors as :class:`ConfigError`, with ``place`` before their text."""
     try:
         yield
     except (ValueError, RecursionError, Rejected) as error:
@@ -72,17 +72,17 @@ def _parsed(file: Path) -> dict[str, Any]:
     text = re.sub("\r\n?", "\n", read_regular(file)[0].decode("utf-8-sig", errors="replace"))
     if "\N{REPLACEMENT CHARACTER}" in text or "\0" in text:
         raise ValueError("it is not UTF-8 text. Save it again as UTF-8")
-    if not text.strip():  # as after a failed copy, which must not take all members out
+    if not text.strip():  # a failed copy must not deregister all members
         raise ValueError("it is empty. If that is meant, write a comment into it")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        why = f"it is not TOML: {error}"
-        if number := re.search(r"line (\d+)", why):  # escapes show curly quotes and odd spaces
+        message = f"it is not TOML: {error}"
+        if number := re.search(r"line (\d+)", message):  # escapes show curly quotes and odd spaces
             line = text.split("\n")[int(number[1]) - 1]
-            why += f": {line!a:.120}"
+            message += f": {line!a:.120}"
         advice = 'Write each key once, and put text and times in quotes, as in: grace = "2m"'
-        raise ValueError(f"{why}. {advice}") from error
+        raise ValueError(f"{message}. {advice}") from error
 
 
 def _add(settings: Settings, file: Path) -> None:
@@ -107,7 +107,7 @@ def _add(settings: Settings, file: Path) -> None:
         settings.name = top.name
     for name, given in members.items():
         claim(f"members.{name}")
-        with at(f"members.{name}"):
+        with errors_at(f"members.{name}"):
             check_name(name)
             member = _table(MemberTable, given)
             claim(f"the id {member.id!r}")
@@ -117,7 +117,7 @@ def _add(settings: Settings, file: Path) -> None:
             settings.members[name] = MemberSettings(options, member.ring or None, digest)
     for name, given in files.items():
         claim(f"files.{name}")
-        with at(f"files.{name}"):
+        with errors_at(f"files.{name}"):
             settings.files[name] = _table(FileTable, given).options(folder)
             claim(f"the file {os.path.realpath(settings.files[name].to)}")
 
@@ -147,7 +147,7 @@ def _table(kind: type[_Table], given: dict[str, Any]) -> _Table:
     fields = {each.name: each for each in msgspec.structs.fields(kind)}
     values = {}
     for key, value in given.items():
-        with at(key):
+        with errors_at(key):
             if key not in fields:
                 raise ValueError(f"there is no such key. {_advice(key, kind)}")
             values[key] = _value(value, fields[key].type)
@@ -169,16 +169,16 @@ def _advice(key: str, kind: type[msgspec.Struct]) -> str:
 
 
 def _value(value: object, hint: object) -> object:
-    kind, *marks = get_args(hint) if hasattr(hint, "__metadata__") else [get_origin(hint) or hint]
+    kind, *extras = get_args(hint) if hasattr(hint, "__metadata__") else [get_origin(hint) or hint]
     if isinstance(value, str) and not value.strip():
         raise ValueError("it is empty. Give a value, or omit the key")
     if isinstance(value, dict):
         value = {key: _expanded(v) if isinstance(v, str) else v for key, v in value.items()}
-    elif isinstance(value, str) and "shell" not in marks:
+    elif isinstance(value, str) and "shell" not in extras:
         value = _expanded(value)
         if value != value.strip() or not value.isprintable():
             raise ValueError(f"{value!a} has a space at an end, or a hidden character. Remove that")
-    if "url" in marks:
+    if "url" in extras:
         parse_url(str(value))
     if kind is float:
         value = seconds_in(str(value))

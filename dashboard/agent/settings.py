@@ -25,7 +25,7 @@ TTL_S_MIN: Final = 2
 """A lease must outlast the start of the next program at a reload."""
 DAY_S: Final = 86400.0
 
-# Each float is a time in seconds. The marks after a type are for ``reading``.
+# Each float is a time in seconds. The extras of ``Annotated`` are for ``reading``.
 Shell: TypeAlias = Annotated[str, "shell"]
 Url: TypeAlias = Annotated[str, "url"]
 Time: TypeAlias = Annotated[float, Meta(gt=0)]
@@ -66,7 +66,7 @@ class MemberTable(Struct, frozen=True):
     check: Url = ""
     """The member is up only while this URL answers: `http://`, `https://` or `tcp://HOST:PORT`."""
     check_command: Shell = ""
-    """The member is up only while this command ends with 0."""
+    """The member is up only while this command exits with 0."""
     check_interval: Time = CHECK_INTERVAL_S
     """The time from the start of one check to the next."""
     check_timeout: Time = CHECK_TIMEOUT_S
@@ -132,13 +132,13 @@ class FileTable(Struct, frozen=True):
     check: Shell = ""
     """A command that tests the new file, `$TREX_FILE`, before it replaces the old one."""
     then: Shell = ""
-    """A command to run after each change. It is tried until it succeeds."""
+    """A command to run after each change. It is retried until it succeeds."""
     allow_empty: bool = False
     """Write the file even if a list of members, or the whole text, is empty."""
     var: dict[str, str] = {}
     """What the template sees as `var`, such as `{ zone = "${ZONE}" }`."""
     pause: float = 0.0
-    """The least time from one run of `then` to the next change."""
+    """The minimum time from one run of `then` to the next change."""
     deadline: Time = 30.0
     """A command that takes longer is killed."""
 
@@ -159,7 +159,7 @@ class FileTable(Struct, frozen=True):
 
 
 class MemberSettings(NamedTuple):
-    """One member. ``digest`` stands for the keys that its table gives, in every version."""
+    """One member. ``digest`` is a hash of what its table sets, the same in every version."""
 
     options: Options
     ring: str | None
@@ -167,7 +167,7 @@ class MemberSettings(NamedTuple):
 
 
 class Settings(Struct):
-    """What all files of an agent say."""
+    """The settings from all of an agent's files."""
 
     name: str
     http: str = ""
@@ -175,6 +175,6 @@ class Settings(Struct):
     members: dict[str, MemberSettings] = {}
     files: dict[str, FileOptions] = {}
     places: dict[str, str] = {}
-    """For messages: where each thing is set that may be set only once."""
+    """For error messages: the file that sets each key, table, id and path, which must be unique."""
     digest: str = ""
-    """Stands for all that the files say."""
+    """A hash of the settings in all files."""

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from trex_paxos.dashboard.agent.control import Answer
 
 INTENDED_STATES: Final = ("standby", "drained", "set down")
-"""A member in one of these is out because its server or an operator wants that."""
+"""A member in one of these is out of service because its server or an operator wants that."""
 
 
 class Finding(NamedTuple):
@@ -24,12 +24,12 @@ def is_out_on_purpose(member: Answer) -> bool:
 
 
 def has_problem(member: Answer) -> bool:
-    """True if ``member`` should be up, and is not, or has an error."""
+    """True if ``member`` should be up, but is not up or has an error."""
     return not is_out_on_purpose(member) and (member["state"] != "up" or bool(member["error"]))
 
 
 def problems_in(status: Answer) -> Iterator[str]:
-    """The parts of the agent that do not do their job."""
+    """The parts of the agent that have a problem."""
     if status["ring"]["error"]:
         yield "the ring"
     yield from (f"member {each['name']}" for each in status["members"] if has_problem(each))

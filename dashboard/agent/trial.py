@@ -9,14 +9,14 @@ from trex_paxos.core.request_errors import Rejected, TrexError
 from trex_paxos.dashboard.agent.members import FIRST_CHECK_S_MAX
 from trex_paxos.dashboard.agent.settings import MemberSettings, Settings
 from trex_paxos.voters.client.api import Client
+from trex_paxos.voters.client.holding.agent_holder import AgentHolder
 from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.health import Outcome
-from trex_paxos.voters.client.holding.steered import SteeredHolder
 
 
 async def try_settings(client: Client, up: dict[str, MemberSettings], new: Settings) -> None:
-    """Raise :class:`ConfigError` if ``new`` would take out one of the members that are ``up``,
-    other than by deleting its table."""
+    """Raise :class:`ConfigError` if ``new`` would take one of the ``up`` members out of service.
+    Deleting a member's table does not count."""
     reasons: list[str] = []
     by_id = {each.options.join.id: each for each in new.members.values()}
 
@@ -50,16 +50,17 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
 async def _failure_of(client: Client, old: MemberSettings, new: MemberSettings) -> str:
     """Why a member could not join with the ``new`` settings, or would not serve; "" if it would."""
     try:
-        await SteeredHolder(client, new.options, None, new.ring).check_ring()
+        await AgentHolder(client, new.options, None, new.ring).check_ring()
     except Rejected as error:
         return f"it could not join again: {error}"
     assert new.options.checker is not None
     if failure := await _check(new.options.checker):
         return f"its new check fails: {failure}"
-    # A check may go to another port. An old address that is closed too may be no TCP server's.
-    had, has = old.options.join.address, new.options.join.address
-    if had != has and await _is_open(had, old) and not await _is_open(has, new):
-        return f"{had} accepts connections, but its new address ({has or 'none'}) does not"
+    # The check may use another port, so try the address too. If the old address is closed as well,
+    # the server may not use TCP.
+    before, after = old.options.join.address, new.options.join.address
+    if before != after and await _is_open(before, old) and not await _is_open(after, new):
+        return f"{before} accepts connections, but its new address ({after or 'none'}) does not"
     return ""
 
 

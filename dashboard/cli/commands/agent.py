@@ -46,13 +46,13 @@ RunDir = Annotated[
     typer.Option(
         "--run-dir",
         envvar="TREX_AGENT_RUN_DIR",
-        help="The folder of the agent's socket, and of the marks of unlisted members.",
+        help="The folder of the agent's socket, and of the marker files of unlisted members.",
     ),
 ]
 
 
 def _fail_on_warning(text: str) -> typer.models.OptionInfo:
-    # No variable: it would reach the lines of the units too, which must not fail for a warning.
+    # No environment variable: it would reach the units' commands, which no warning may fail.
     option: typer.models.OptionInfo = typer.Option("--fail-on-warning", help=text)
     return option
 
@@ -177,16 +177,16 @@ def reload(
         ),
     ] = False,
 ) -> None:
-    """Take up a changed file, changed templates, and a newly installed version of TRex.
+    """Load a changed file, changed templates, and a newly installed version of TRex.
 
     This does what SIGHUP does, and waits for the result. It names each member that it has removed,
     and each new or changed one that is not up after its first check. If the file or the
-    installation is faulty, the agent runs on as before, and the command ends with 1.
+    installation is faulty, the agent runs on as before, and the command exits with 1.
     """
     from trex_paxos.dashboard.agent.status import is_settled, member_warnings, removals
 
     before = _ask(directory, "status", ANSWER_S)
-    if fail_on_warning and "refused_reload" not in before:  # both came with one version
+    if fail_on_warning and "refused_reload" not in before:  # same release as try_first
         end(
             REFUSED,
             f"The agent still runs {before['version']}, so the command could not try first, and "
@@ -233,7 +233,7 @@ def unlist(
         ),
     ] = False,
 ) -> None:
-    """Make the member NAME, or all, stopped, and wait until routers have had their time.
+    """Set the member NAME, or all, to stopped, and wait while routers learn of that.
 
     That lasts until `trex agent relist` or a reboot. It needs neither the agent nor the voters.
     In a server's unit, it reports a crash or a failed start as a failure.
@@ -253,8 +253,8 @@ def unlist(
     if ended:
         return
     for each in answer["unconfirmed"]:
-        why = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
-        say(f"Warning: {each} may still get requests: {why}")
+        reason = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
+        say(f"Warning: {each} may still get requests: {reason}")
     time.sleep(answer["linger_s"])
     has_old_file = _warn(_file_warnings(directory))
     if fail_on_warning and (answer["unconfirmed"] or has_old_file):
@@ -269,7 +269,7 @@ def relist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
 
     with _using(directory):
         control.relist(directory, name)
-        answer = control.ask(directory, "status", name, ANSWER_S)  # each request reads the marks
+        answer = control.ask(directory, "status", name, ANSWER_S)  # the agent rereads markers
     if answer is None:
         say(f"No agent runs in {directory}. The checks decide when one starts")
     elif "error" in answer:

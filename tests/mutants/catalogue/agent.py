@@ -19,7 +19,7 @@ MUTANTS = (
     one("agent-open-folder", WHO, CONTROL, "mode=0o700", "mode=0o777", OWNER),
     one("agent-group-writes", WHO, CONTROL, "stat.S_IWGRP | ", "", OWNER),
     one("agent-others-write", WHO, CONTROL, " | stat.S_IWOTH", "", OWNER),
-    one("agent-follows-link", ROOT, CONTROL, "write_whole(mark, [], synced=False)", "mark.touch()", INSIDE),
+    one("agent-follows-link", ROOT, CONTROL, "write_whole(marker, [], synced=False)", "marker.touch()", INSIDE),
     one("agent-any-name", ROOT, CONTROL, "    check_name(name)\n", "", INSIDE),
     one("agent-any-address", LOCAL, READING, "if not is_loopback(host):", "if not host:", TEST + "the_port_is_local"),
     one("agent-no-guard", LOCAL, PORT, "Guarded(_reads(listener), guard)", "_reads(listener)", READS),

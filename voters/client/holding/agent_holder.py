@@ -1,4 +1,4 @@
-"""The holder of an agent's member. It can list the member again, and outlast an ``exec``."""
+"""The holder of an agent's member. It can relist the member, and its state survives an ``exec``."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from trex_paxos.voters.driver.connection_state import clock_s
 # ruff: noqa: SLF001 - the private parts of a client and a registration are for their holders
 
 
-class Held(msgspec.Struct, frozen=True):
-    """What a holder passes on. Other versions read it, so a new field needs a default."""
+class HolderState(msgspec.Struct, frozen=True):
+    """A holder's state in a handover. Other versions read it, so a new field needs a default."""
 
     lease: int
     is_changed: bool = False
@@ -53,11 +53,15 @@ class Held(msgspec.Struct, frozen=True):
         return Health(self.down, self.error, cause, streak=streak if self.failures else None)
 
 
-class SteeredHolder(Holder):
-    """Holds a member that has a check. It goes on from ``past``, and joins only ``ring``."""
+class AgentHolder(Holder):
+    """Holds a member that has a check. It resumes from ``previous``, and joins only ``ring``."""
 
     def __init__(
-        self, client: BaseClient, options: Options, past: Held | None, ring: str | None = None
+        self,
+        client: BaseClient,
+        options: Options,
+        previous: HolderState | None,
+        ring: str | None = None,
     ) -> None:
         super().__init__(client, client._keeper, options)
         self.last_result: Result | None = None
@@ -65,31 +69,31 @@ class SteeredHolder(Holder):
         self._state = "waiting"
         self._is_listed = self._may_check = True
         self._checking = anyio.CancelScope()
-        self._is_out = anyio.Event()
-        """Set when the voters have the unlisted member as stopped."""
-        self._lease = self._passed_lease = past.lease if past else 0
-        self._is_changed = past is not None and past.is_changed
+        self._unlist_confirmed = anyio.Event()
+        """Set when the voters have recorded the unlisted member as stopped."""
+        self._lease = self._inherited_lease = previous.lease if previous else 0
+        self._is_changed = previous is not None and previous.is_changed
         # A changed member stays as it is until its first check, and so need not go down.
         self._knows_health = anyio.Event()
         if not self._is_changed:
-            self._health = past.health() if past else STOPPED
+            self._health = previous.health() if previous else STOPPED
             self._knows_health.set()
 
     @property
     def state(self) -> str:
-        """The member's condition in the cluster, or "waiting" if it is not surely held."""
+        """The member's condition in the cluster, or "waiting" if its lease is not confirmed."""
         return self._state if self.registration.joined else "waiting"
 
     def set_listed(self, is_listed: bool, failure: str = "") -> None:
-        """Keep the member stopped, or let a check decide that begins after this call. ``failure``
-        says how the server of an unlisted member has failed, if it has."""
+        """Unlist or relist the member. After a relist, only a check that starts after this call
+        counts. ``failure`` says how the server of an unlisted member has failed, if it has."""
         if is_listed:
             health = self._health if self._is_listed or self._health.has_server_failed else STOPPED
         else:
             health = failed_server(failure) if failure else STOPPED
         if (is_listed, health) != (self._is_listed, self._health):
-            if self._is_out.is_set():
-                self._is_out = anyio.Event()
+            if self._unlist_confirmed.is_set():
+                self._unlist_confirmed = anyio.Event()
             self._is_listed, self._health = is_listed, health
             self._checking.cancel()
             self._knows_health.set()
@@ -101,7 +105,7 @@ class SteeredHolder(Holder):
         return self._health.error if self._health.has_server_failed else ""
 
     async def is_answering(self) -> bool:
-        """Check the server of an unlisted member once. A standby's no is an answer too."""
+        """Check the server of an unlisted member once. A standby's "no" counts as an answer."""
         assert self._options.checker is not None
         outcome = (await self._options.checker.result()).outcome
         return outcome is Outcome.PASSED or (
@@ -111,19 +115,19 @@ class SteeredHolder(Holder):
     async def wait_unlisted(self) -> None:
         """Wait until the voters have confirmed the unlisting."""
         if not self.registration.is_removed:
-            await self._is_out.wait()
+            await self._unlist_confirmed.wait()
 
     async def end_checks(self) -> None:
-        """Check no more, so that no command outlives this program."""
+        """Stop checking, so that no check command outlives this program."""
         assert self._options.checker is not None
         self._may_check = False
         self._checking.cancel()
         await self._options.checker.close()
 
-    def held(self) -> Held:
-        """What the next program needs. This one must write nothing afterwards."""
+    def export_state(self) -> HolderState:
+        """The state for the next program. After a handover, this one must write nothing."""
         streak = self._health.streak or Streak(0.0)
-        return Held(
+        return HolderState(
             lease=0 if self.registration.is_removed else self._lease,
             is_changed=self._is_changed,
             down=self._health.down,
@@ -137,16 +141,16 @@ class SteeredHolder(Holder):
     async def check_ring(self) -> None:
         """Raise :class:`Rejected` unless the id belongs to the ring that was asked for."""
         if self._ring is not None:
-            its = ring_name_of(specs_of(await Rings(self._client).list()), self._id)
-            if (its or "default") != (self._ring or "default"):
+            actual = ring_name_of(specs_of(await Rings(self._client).list()), self._id)
+            if (actual or "default") != (self._ring or "default"):
                 raise Rejected(
                     Reason.INVALID,
                     f"member {self._id!r} would not be in the ring {self._ring!r}. Create that "
                     "ring, or begin the id with its prefix, which `trex ring list` shows",
                 )
 
-    async def give_up(self) -> None:
-        """Free the id that was passed on, in place of holding it."""
+    async def deregister(self) -> None:
+        """Release the inherited member instead of holding it."""
         self._is_unlisted.set()  # so slow voters get the whole deadline
         await self.release()
 
@@ -186,9 +190,9 @@ class SteeredHolder(Holder):
         super()._note_obstacle(error)
 
     async def _next_lease(self) -> tuple[int, float]:
-        if lease := self._passed_lease:
-            self._passed_lease = 0
-            return lease, clock_s() - self._options.ttl_ms / 1000  # only a renewal makes it sure
+        if lease := self._inherited_lease:
+            self._inherited_lease = 0
+            return lease, clock_s() - self._options.ttl_ms / 1000  # expired until a renewal
         await self.check_ring()
         return await super()._next_lease()
 
@@ -206,5 +210,5 @@ class SteeredHolder(Holder):
             self._is_changed = False
             self._state = condition_of(found).why or found.state
             if not self._is_listed:
-                self._is_out.set()
+                self._unlist_confirmed.set()
         return has_written
