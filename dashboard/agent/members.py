@@ -60,17 +60,25 @@ class Members:
         old_digests = {each.digest for each in inherited.values()}
         self._changed = [name for name, each in wanted.items() if each.digest not in old_digests]
         """The members that are new or changed since the previous program."""
-        self._keep_unlistings()
+        try:
+            self._keep_unlistings()
+        except (OSError, ConfigError) as error:  # the agent's other work must go on
+            Part("unlistings").record_failure(error)
 
     def _keep_unlistings(self) -> None:
-        """A member stays unlisted if its table gets another name."""
-        for name, each in self._wanted.items():
-            old = self._inherited.get(each.options.join.id)
-            if old and old.name not in ("", name):
-                if (target := read_marker(self._folder, old.name)) is not None:
-                    unlist(self._folder, name, target)
-                if old.name not in self._wanted:
-                    relist(self._folder, old.name)
+        """An unlisting follows its member if the member's table gets another name."""
+        old_names = {
+            name: old.name
+            for name, each in self._wanted.items()
+            if (old := self._inherited.get(each.options.join.id)) and old.name not in ("", name)
+        }
+        # Two tables may have swapped their names.
+        markers = {name: read_marker(self._folder, old) for name, old in old_names.items()}
+        unlisted = {name: target for name, target in markers.items() if target is not None}
+        for name, target in unlisted.items():
+            unlist(self._folder, name, target)
+        for old_name in set(old_names.values()) - unlisted.keys():
+            relist(self._folder, old_name)
 
     async def run(self, find: FindCluster, stopping: anyio.Event) -> None:
         """Hold the members until ``stopping`` is set. Then unlist them all, and linger."""

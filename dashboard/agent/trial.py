@@ -36,10 +36,12 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
         async with anyio.create_task_group() as tasks:
             for name, old in up.items():
                 tasks.start_soon(try_member, name, old)
-    except* TrexError as errors:
-        raise ConfigError(
-            f"it could not try first: {errors.exceptions[0]}. Reload when the voters answer"
-        ) from None
+    except ExceptionGroup as errors:  # Python 3.11.2 would wrap an error from `except*` again
+        error = errors.exceptions[0]
+        if not isinstance(error, TrexError):
+            raise
+        message = f"it could not try first: {error}. Reload when the voters answer"
+        raise ConfigError(message) from None
     if reasons:
         raise ConfigError(
             f"a reload would take out {'; and '.join(sorted(reasons))}. Correct the agent's file. "

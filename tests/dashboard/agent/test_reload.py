@@ -113,8 +113,14 @@ def test_a_renamed_table_stays_unlisted(machine):
     (machine.files / "list.toml").unlink()
     assert "No longer updates" in machine.do("reload", STRICT).err
     assert (machine.row("b")["state"], machine.row("b")["unlisted"]) == ("stopped", True)
-    machine.do("relist", "b")
-    machine.wait(b="up")
+    machine.member("c", id="other")
+    machine.do("reload", STRICT)
+    machine.member("c", id="web")
+    machine.write("a", '[members.b]\nid = "other"\nttl = 60\nlinger = 0')
+    machine.do("reload", STRICT)
+    assert (machine.row("b")["state"], machine.row("c")["state"]) == ("up", "stopped")
+    machine.do("relist", "c")
+    machine.wait(c="up")
 
 
 def test_without_voters_a_ring_cannot_be_tried(machine, trex_cluster):
