@@ -40,6 +40,12 @@ def test_distant_followers_do_not_fetch_what_is_on_its_way():
     assert not try_voters(scene).failures
 
 
+@pytest.mark.parametrize("seed", [40, 48, 60])
+def test_engines_vote_on_the_first_accepts_while_later_ones_are_on_their_way(seed):
+    """If they all shared one envelope, the link would idle until the answer to the whole."""
+    assert not try_engines(draw(seed)).failures
+
+
 @both
 def test_the_judge_of_progress_notices_a_deaf_leader_that_stays(play, monkeypatch):
     def deafen_leader(trial):

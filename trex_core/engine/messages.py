@@ -33,6 +33,9 @@ from trex_paxos.core.wire.messages import (
 
 MESSAGE_BYTES_MAX: Final = RUN_BYTES_MAX + (64 << 10)
 """The size of the largest message that an engine sends: 1 MiB + 64 KiB."""
+ENVELOPE_BYTES: Final = 64 << 10
+"""Messages share an envelope only up to this size. An envelope arrives whole, so a larger one would
+hide the progress on a slow link, and a candidate that fetches values would give up."""
 RETRY_TICKS: Final = 10
 """A request to another engine is repeated after at least this many ticks without progress."""
 PROBE_TICKS: Final = 4
@@ -181,17 +184,17 @@ def founders_code(voters: tuple[int, ...]) -> int:
     return max(JOINING + 1, zlib.crc32(encode_body(voters)))
 
 
-def bodies(items: Sequence[object], *head: object) -> list[bytes]:
+def bodies(items: Sequence[object], *head: object, bytes_max: int = RUN_BYTES_MAX) -> list[bytes]:
     """Encode ``items`` in as few arrays as possible, each of which begins with ``head``. Only an
-    array of one item exceeds RUN_BYTES_MAX by much."""
+    array of one item exceeds ``bytes_max`` by much."""
     if not (items or head):
         return []
-    if len(items) <= FEW_ITEMS and len(whole := encode_body([*head, *items])) <= RUN_BYTES_MAX:
+    if len(items) <= FEW_ITEMS and len(whole := encode_body([*head, *items])) <= bytes_max:
         return [whole]
     batches: list[list[object]] = [[*head]]
     size = 0
     for data in map(encode_body, items):
-        if size and size + len(data) > RUN_BYTES_MAX:
+        if size and size + len(data) > bytes_max:
             batches.append([*head])
             size = 0
         batches[-1].append(msgspec.Raw(data))
@@ -235,7 +238,8 @@ class Outbox:
         before, encoded = None, list[bytes]()
         for to, messages in self.waiting.items():
             if (contents := (notice(to), messages)) != before:  # most often, followers get the same
-                before, encoded = contents, bodies(messages, contents[0])
+                before = contents
+                encoded = bodies(messages, contents[0], bytes_max=ENVELOPE_BYTES)
             envelopes += [
                 (to, frame(self._me, Channel.ENGINE, body, salt=code, counter=to))
                 for body in encoded

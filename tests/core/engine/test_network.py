@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from tests.core.engine.group import MIB, Tape, damaged, envelope, serving
-from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart, bodies
+from trex_paxos.core.engine.messages import AskLog, Entries, Outbox, SnapshotPart, bodies
 from trex_paxos.core.wire.frames import Channel, Identity, frame
-from trex_paxos.core.wire.messages import Accept
+from trex_paxos.core.wire.messages import NO_BALLOT, Accept, Fetched
 from trex_paxos.engine import MESSAGE_BYTES_MAX, Compacted, EngineWork
 
 
@@ -143,6 +143,14 @@ def test_a_request_for_a_part_that_does_not_exist_is_not_fatal():
 def test_messages_share_as_few_envelopes_as_possible(items, count):
     half = bytes(MIB // 2 - 5)  # its encoding has five bytes more
     assert len(list(bodies([half] * items))) == count
+
+
+@pytest.mark.parametrize(("pieces", "count"), [(2, 1), (3, 2), (20, 10)])
+def test_large_messages_leave_in_several_envelopes(pieces, count):
+    outbox = Outbox(Identity(bytes(16), 1, 1, 1))
+    for slot in range(pieces):
+        outbox.send(2, Fetched(NO_BALLOT, slot, NO_BALLOT, (bytes(30_000),)))
+    assert len(outbox.take_envelopes(0, lambda _: None)) == count
 
 
 def test_a_download_from_a_dead_voter_goes_on_at_another():

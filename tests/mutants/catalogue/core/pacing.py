@@ -262,6 +262,14 @@ MUTANTS = (
         _ENGINE + "replies_grow_only_while_they_arrive_quickly",
     ),
     one(
+        "pacing-engine-hides-progress-in-one-envelope",
+        "R3: a candidate sees the progress of its fetch",
+        "trex_core/engine/messages.py",
+        "bytes_max=ENVELOPE_BYTES",
+        "bytes_max=RUN_BYTES_MAX",
+        "simulation/test_overload.py::test_a_candidate_sees_the_progress_of_its_fetch_on_a_slow_link",
+    ),
+    one(
         "pacing-engine-waits-for-a-dead-voter",
         "a download leaves a dead voter soon",
         CATCHUP,
