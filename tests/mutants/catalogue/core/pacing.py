@@ -263,11 +263,11 @@ MUTANTS = (
     ),
     one(
         "pacing-engine-hides-progress-in-one-envelope",
-        "R3: a candidate sees the progress of its fetch",
+        "S1: an engine sees progress on a slow link",
         "trex_core/engine/messages.py",
         "bytes_max=ENVELOPE_BYTES",
         "bytes_max=RUN_BYTES_MAX",
-        "simulation/test_overload.py::test_a_candidate_sees_the_progress_of_its_fetch_on_a_slow_link",
+        "core/engine/test_network.py::test_large_messages_leave_in_several_envelopes",
     ),
     one(
         "pacing-engine-waits-for-a-dead-voter",
