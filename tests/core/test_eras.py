@@ -156,3 +156,12 @@ def test_why_a_change_has_no_effect_is_said_in_words():
         (now, 60, (seats[0], seats[0]), "Each voter needs an id of its own"),
     ):
         assert why_no_effect(eras, EraChange(after, its)) == words
+
+
+@pytest.mark.parametrize(
+    "value",
+    [encode_value(Value(Kind.ERA, BALLOT, command=b"\xc1")), change(7, Seat(4, 104))[0]],
+    ids=["unreadable", "based on other voters"],
+)
+def test_a_change_without_effect_leaves_the_voters_as_they_are(value):
+    assert eras_after(None, GENESIS, 1, (FORMED, value)) == first_eras(GENESIS)

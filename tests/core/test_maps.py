@@ -117,3 +117,10 @@ def test_many_entries_at_once(make):
     before = make({1: "a", 2: "b"})
     assert dict(before.update({2: "c", 3: "d"})) == {1: "a", 2: "c", 3: "d"}
     assert dict(before) == {1: "a", 2: "b"}
+
+
+@both
+def test_only_a_new_or_deleted_key_changes_the_length(make):
+    held = make({"a": 1, "b": 2})
+    versions = make(), held, held.set("a", 3), held.set("c", 3), held.delete("a")
+    assert [len(each) for each in versions] == [0, 2, 2, 3, 1]

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.core.metadata.applied import log_of
 from tests.core.metadata.checks import check
 from tests.core.metadata.test_kv_model import exactly
 from trex_paxos.core import sessions, sessions_fastpath
@@ -137,6 +138,35 @@ def test_metadata_at_a_limit(monkeypatch, limit, most):
         for snapshot, held, expected in seen:
             assert list(snapshot) == list(encoding.state_chunks(expected)), seed
             check(held)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_done"),
+    [
+        (encode_command(ConfigPut("a", "b"))[:-1], False),
+        (encode_command(ConfigPut("", "b")), False),
+        (encode_command(ConfigPut("new", "b" * 1000)), False),
+        (encode_command(ConfigPut("leased", "b")), True),
+        (encode_command(ConfigPut("bytes", "b")), True),
+    ],
+    ids=["cut off", "empty key", "state too large", "key on a lease", "binary value"],
+)
+def test_a_put_that_cannot_be_buffered_is_applied_as_usual(monkeypatch, command, is_done):
+    log = log_of(LeaseGrant(1000), KeyPut("leased", "a", 2), BytesPut("bytes", b"\xff", 0))
+    monkeypatch.setattr(commands, "STATE_BYTES_MAX", log.state.row_bytes + 1000)
+    machine, slot = MetadataMachine(log.state), log.state.slot + 1
+    expected, result, changes = transitions.apply(log.state, slot, command)
+    assert isinstance(commands.decode_result(result), commands.Done) == is_done
+    assert machine.apply(slot, command) == result
+    assert (machine.state, exactly(machine.changes)) == (expected, exactly(changes))
+
+
+def test_leases_and_members_are_read_without_merging_the_buffered_writes():
+    log = log_of(LeaseGrant(1000), commands.MemberJoin("m"))
+    machine = MetadataMachine(log.state)
+    machine.apply(log.state.slot + 1, encode_command(ConfigPut("a", "b")))
+    assert (list(machine.leases), list(machine.members)) == ([2], ["m"])
+    assert list(machine._written) == ["a"]
 
 
 def test_a_restore_forgets_what_was_collected():

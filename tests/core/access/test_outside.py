@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import ssl
 import time
 
@@ -11,6 +12,7 @@ from cryptography import x509
 
 from tests.outside import CLIENTS, DAY_S, SERVERS, Made, authority, rule_for
 from trex_paxos.core.access import Grant, grant_of, uri_of, why_denied, why_no_stream
+from trex_paxos.core.access.chains import ChainLink
 from trex_paxos.core.access.grants import NAME_CHARS_MAX, why_unreadable
 from trex_paxos.core.access.outside import (
     NO_RULES,
@@ -210,6 +212,19 @@ def test_any_name_that_is_shut_out_shuts_the_certificate_out(name):
     made = COMPANY.issue(WEB_1.upper(), "alias.example.com", uris=["spiffe://d/Cart"])
     assert holder(made, name).refusal == f"an admin has shut out the name {name!r}"
     assert holder(made, f"x{name}").refusal == ""
+
+
+def test_the_limits_of_a_rule_outlast_the_rights_that_it_gives():
+    """A port does not count the end of its own certificate in the chain that it passes."""
+    now_s, valid = time.time(), COMPANY.issue(WEB_1)
+    rules, granted = rules_of(WEB_1, fleet=FLEET), holder(valid).grant
+    for made in (valid, COMPANY.issue(WEB_1, left_s=-1)):
+        own, *above = made.chain
+        read = outside_certificate(own.der, (ChainLink(own.der, math.inf), *above))
+        assert rules.holder_for(read, now_s).refusal
+        assert rules.limit_for(read, now_s) == granted
+    with pytest.raises(ConfigError, match="no rule fits"):
+        rules.limit_for(COMPANY.issue("db.example.com").read, now_s)
 
 
 def test_a_rule_of_another_cluster_is_off_and_no_later_rule_steps_in():

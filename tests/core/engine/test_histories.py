@@ -5,9 +5,10 @@ import pytest
 from tests.core.engine.group import Group, Tape, envelope, founded_from, serving
 from trex_paxos.core.engine.messages import AskLog, Entries, SnapshotPart
 from trex_paxos.core.engine.status import SILENT_TICKS
-from trex_paxos.core.wire.messages import Accept
+from trex_paxos.core.wire.messages import NO_BALLOT, Accept, Kind, Value, encode_value
 
 FOREIGN = "are ignored, because they belong to another history"
+NOOP = encode_value(Value(Kind.NOOP, NO_BALLOT))
 
 
 def warned(group, voter):
@@ -180,6 +181,17 @@ def test_another_history_is_reported_beside_a_leader_until_it_is_replaced():
     assert group.read(3) == b"new"
     group.tick(SILENT_TICKS)
     assert warned(group, 1) == ""
+
+
+def test_entries_that_continue_another_history_are_reported_and_not_applied():
+    """An engine of 0.7.0 does not announce its history, so only the hash of its log shows it."""
+    group = serving()
+    group.tick(20)
+    applied = group[2].status().applied
+    group[2].receive(envelope(3, 2, Entries(applied + 1, bytes(32), (NOOP,), applied + 1)))
+    group.settle()
+    assert f"Messages from voter 3 {FOREIGN}" in warned(group, 2)
+    assert group[2].status().applied == applied
 
 
 def test_a_sole_founder_that_is_formatted_again_is_reported_on_both_sides():

@@ -2,12 +2,14 @@
 
 import pytest
 
+from tests.core.monitoring.hashes import state_hash
 from trex_paxos.core.machine import TooOld
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import Declined, Lost, Raised, Returned
 from trex_paxos.core.metadata.commands import CommandError, ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError
+from trex_paxos.core.sessions import NO_SESSIONS
 
 CALL = calls.ServiceCall("push", 2, {"item": b"\x01"})
 HEAD = calls.StateHead("Stack", 1, 2, 3)
@@ -104,6 +106,13 @@ def test_results_are_compared_without_texts_and_with_all_else():
     assert list(map(compared, worded)) == list(map(compared, different[3:]))
     done = MetadataMachine().apply(1, PUT)
     assert calls.without_texts(done) == done
+
+
+def test_the_program_that_wrote_a_snapshot_is_stored_but_not_compared():
+    heads = [calls.StateHead("Stack", 1, 2, 3, origin=each) for each in (b"", b"old", b"new")]
+    states = [list(calls.joined_state(head, [], [b"own"])) for head in heads]
+    assert [calls.split_state(b"".join(chunks))[0] for chunks in states] == heads
+    assert len({state_hash(NO_SESSIONS, chunks) for chunks in states}) == 1
 
 
 def test_a_snapshot_splits_into_its_parts_and_every_cut_is_noticed():

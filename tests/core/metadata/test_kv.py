@@ -52,6 +52,7 @@ from trex_paxos.core.metadata.kv.commands import (
     KvRevoke,
     KvTxn,
 )
+from trex_paxos.core.metadata.kv.ids import id_of
 from trex_paxos.core.metadata.kv.keys import count_in, entries_in
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.state import StateError, state_of
@@ -377,6 +378,17 @@ def test_the_ring_follows_a_prepared_command():
         machine.preparation(slot, command)()
         machine.apply(slot, command)
         assert list(machine.ring.ranges()) == list(MetadataMachine(machine.state).ring.ranges())
+
+
+def test_a_compared_value_must_fit_every_key_of_the_range():
+    log = log_after(KvPut(b"a", b"1"), KvPut(b"b", b"2"))
+    for relation, value, held in ((">", b"0", True), (">", b"1", False), ("=", b"1", False)):
+        assert log.do(KvTxn((KvCompare(*ALL, "value", relation, 0, value),))).held == (held,)
+
+
+def test_the_id_of_a_name_never_changes_and_fits_a_signed_field():
+    """Clients of etcd keep the ids. The SHA-256 of "abc" begins with ba7816bf8f01cfea."""
+    assert id_of(b"abc") == 0x5D3C_0B5F_C780_E7F5
 
 
 def test_a_compared_value_counts_by_the_shorter_side(monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from importlib import import_module
 
 import msgspec
 import pytest
@@ -434,3 +435,25 @@ def test_ordered_refuses_to_remove_what_is_missing_or_add_what_is_there():
         held.edited((3,), ())
     with pytest.raises(KeyError):
         held.edited((), (2,))
+
+
+def test_the_tokens_that_a_member_had_anyway_move_nothing():
+    derived = member("a")
+    before = EMPTY_RING.with_changes([change(None, derived), change(None, member("b"))])
+    given = member("a", tokens=tuple(member_tokens(derived, before.settings.tokens_per_weight)))
+    after, delta = before.updated([change(derived, given)])
+    assert after.places_as(before) and delta == before.updated([])[1]
+    assert after.keeps_place("a", given)
+
+
+@pytest.mark.parametrize(
+    ("tokens", "meets"), [((9, 21, 41), False), ((9, 10), True), ((21, 40), True), ((), False)]
+)
+def test_two_effects_meet_if_one_edits_a_token_that_the_other_looks_at(tokens, meets):
+    editing = ring.Effect((), tokens, (), frozenset())
+    looking = ring.Effect((), (), ((10, 20), (30, 40)), frozenset())
+    assert editing.meets(looking) == looking.meets(editing) == meets
+
+
+def test_the_module_that_the_manual_names_has_the_token_of_a_key():
+    assert import_module("trex_paxos.core.metadata.ring").key_token is key_token

@@ -269,6 +269,12 @@ def test_all_or_nothing_and_the_result_names_what_failed():
     assert msgspec.structs.replace(log.state, slot=before.slot) == before
 
 
+def test_a_member_is_read_as_the_earlier_operations_have_left_it():
+    log = Raised()
+    before, _, after = log.txn(MemberGet("m"), MemberJoin("m"), MemberGet("m")).results
+    assert (before, after) == (None, log.state.members["m"])
+
+
 def test_the_lease_granted_is_known_to_what_follows():
     log = Raised()
     result = log.txn(

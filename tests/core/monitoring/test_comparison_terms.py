@@ -12,6 +12,7 @@ from trex_paxos.core.monitoring.fingerprints import (
     OwnHashes,
     StateBasis,
     StateHash,
+    WorkChunk,
 )
 from trex_paxos.core.sessions import NO_SESSIONS, Delivered
 from trex_paxos.core.wire.messages import ComparedSoFar
@@ -172,6 +173,13 @@ def test_the_basis_of_a_state_is_that_of_all_its_parts():
         LazyChunks(lambda _: [BasisChunk("ca")]),
     ]
     assert StateHash(NO_SESSIONS, chunks).read().basis == StateBasis(tuple("abc"), "", True, True)
+
+
+def test_the_work_of_other_processes_is_added_up_and_is_no_part_of_the_state():
+    plain = StateHash(NO_SESSIONS, [b"state"]).read()
+    worked = StateHash(NO_SESSIONS, [WorkChunk(0.5), b"state", WorkChunk(2.0)]).read()
+    assert (plain.others_s, worked.others_s) == (0, 2.5)
+    assert (worked.value, worked.size_bytes) == (plain.value, plain.size_bytes)
 
 
 def test_loose_hashes_only_warn_also_after_a_restart_and_once_they_are_exact_again():

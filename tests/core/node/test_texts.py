@@ -86,6 +86,7 @@ def test_versions_keep_their_form():
     first = version_after((), 26, ID)
     assert first == f"v0000-000000000000001a-000000000000-{ID}"
     assert version_after([first], 26, ID) == f"v0000-000000000000001a-000000000001-{ID}"
+    assert version_after([first], 27, ID) == f"v0000-000000000000001b-000000000000-{ID}"
     assert version_after([first], 2, ID) == f"v0001-0000000000000002-000000000000-{ID}"
     assert not any(map(is_version, ("", "7", first + "\n", first.upper(), first[:-1])))
 

@@ -152,6 +152,19 @@ def _delivered(one, believed, slot):
     return slot
 
 
+def test_a_datagram_alone_is_believed_only_with_its_signature_and_its_own_values():
+    genuine = run(1, 2)
+    assert Believer().proof.alone(1, genuine) == [(1, genuine)]
+    assert Believer().proof.alone(1, replace(genuine, signature=b"forged")) == []
+    assert Believer().proof.alone(1, replace(genuine, values=(b"a", b"b"))) is None
+
+
+def test_a_datagram_alone_with_a_bad_signature_waits_for_a_tip_that_proves_it():
+    one = Believer()
+    assert one.proof.alone(1, replace(run(1, 2), signature=b"forged")) == []
+    assert slots(one.hear(tips=[2])) == {1: VALUES[0], 2: VALUES[1]}
+
+
 @pytest.mark.parametrize("seed", range(300))
 def test_a_datagram_alone_is_believed_as_any_other(seed, monkeypatch):
     draw = random.Random(seed)

@@ -21,6 +21,7 @@ from trex_paxos.core.wire.messages import (
     LISTENER_REPORT_TAG,
     NO_BALLOT,
     Accept,
+    Answer,
     Ballot,
     CatchupRequest,
     HeartbeatAck,
@@ -50,6 +51,7 @@ MESSAGES = [
         StreamRun(NO_BALLOT, 1, b"c" * 32, (b"v",), 1, b"d" * 32),
     ),
     (wire.Channel.CLIENT, wire.decode_request, Submit(1, 1, 2, 3, 3, b"command")),
+    (wire.Channel.CLIENT, wire.decode_reply, Answer(1, 9, b"answer")),
     (wire.Channel.CATCHUP, wire.decode_catchup, CatchupRequest("me", 4)),
     (
         wire.Channel.JOURNAL,

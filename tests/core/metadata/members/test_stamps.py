@@ -13,6 +13,7 @@ from trex_paxos.core.metadata.members import stamps
 from trex_paxos.core.metadata.members.routing import TableRouting
 from trex_paxos.core.metadata.members.stamps import Past, Stamps
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.metadata.rings.specs import settings_in, specs_in
 from trex_paxos.core.metadata.state import EMPTY
 
@@ -98,6 +99,16 @@ def test_what_moves_no_key_changes_no_stamp():
     ):
         assert history.write(rows) == before
     assert list(history.past.rings) == [""]
+
+
+def test_a_key_gets_the_slot_of_the_last_member_that_has_left_its_way():
+    start = key_token(KEYS[0])
+    rows = [member(name, tokens=((start + at) % 2**64,)) for at, name in enumerate("bcad")]
+    history = History(*rows)
+    history.write({"c": None})
+    stamp = history.write({"b": None})[KEYS[0]]
+    assert stamp == history.state.slot
+    assert history.write({"d": None})[KEYS[0]] == stamp, "its token lies behind the pick's"
 
 
 def test_a_member_leaves_as_its_id_goes_to_a_new_ring():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import count
 
 from tests.core.metadata.applied import Log
+from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, steps
 from trex_paxos.core.metadata.nodes.status import status_of
@@ -99,3 +100,9 @@ class NodeLog(Log):
         self.fetch()
         self.step()
         assert self.view.started is None
+
+
+class Level8Log(NodeLog):
+    """The same at the level that can rename a node, and change the settings of a ring."""
+
+    level = STAMPS_LEVEL

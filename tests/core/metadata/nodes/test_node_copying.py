@@ -8,6 +8,7 @@ from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import copying, layout
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+from trex_paxos.core.metadata.nodes.restoring import restored_key
 from trex_paxos.core.metadata.nodes.view import KeptViews, named
 from trex_paxos.core.metadata.plans import Plan
 from trex_paxos.core.metadata.rings import ring_of
@@ -216,3 +217,12 @@ def test_a_node_deletes_only_what_nobody_may_still_copy():
     assert copying.deletable(log.view, "b", before) is None
     log.begin("leave", "d")
     assert copying.deletable(log.view, "a", before) is None
+
+
+def test_nothing_is_deleted_after_a_restore_until_an_operator_ends_that():
+    log = NodeLog()
+    others, key = copying.deletable(log.view, "a", 0), restored_key(log.state.rings, "")
+    log.must(c.ConfigPut(key, ""))
+    assert others is not None and copying.deletable(log.view, "a", 0) is None
+    log.must(c.ConfigDelete(key))
+    assert copying.deletable(log.view, "a", 0) == others

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from tests.core.metadata.applied import member
 from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import faults, health
+from trex_paxos.core.metadata.nodes import faults, health, notes
 from trex_paxos.core.metadata.nodes.health import ShortShares
+from trex_paxos.core.metadata.owners import Owner, as_owner
 from trex_paxos.core.metadata.plans import Plan, failure_key, fetched_key, probe_key
 from trex_paxos.core.metadata.rings.ring import Move
 
@@ -29,6 +30,32 @@ def test_the_shares_that_lack_copies():
     assert health.short_shares(log.view) == ShortShares(0.75, 0, 0)
     assert health.short_shares(log.view, "bc") == ShortShares(1, 1, 0.25)
     assert health.short_shares(NodeLog("ab").view) == ShortShares(1, 0, 0)
+
+
+def test_the_share_that_each_node_stores():
+    log = NodeLog()
+    log.start("e")
+    assert health.stored_shares(log.view) == dict.fromkeys("abcd", 0.75)
+
+
+def test_a_node_that_runs_in_another_zone_is_named_until_it_has_moved_there():
+    log = NodeLog("abcd", "xxyz")
+    log.must(notes.zone_step(log.state.members["a"], "y"))
+    assert health.other_zones(log.view) == {"a": "y"}
+    log.begin("move", "a", zone="y")
+    log.finish()
+    assert health.other_zones(log.view) == {}
+
+
+def test_an_owner_is_described_with_its_status():
+    log = NodeLog("abc", "xyz")
+    log.expire("bc")
+    log.start("c", address="10.0.0.3:80")
+    assert [as_owner(log.state.members[name]) for name in "abc"] == [
+        Owner("a", None, "x", "current", is_current=True),
+        Owner("b", None, "y", "down", is_current=False),
+        Owner("c", "10.0.0.3:80", "z", "returning", is_current=False),
+    ]
 
 
 def test_what_the_loss_of_each_zone_would_cost():
@@ -103,6 +130,33 @@ def test_each_node_that_is_not_current_says_why():
     assert node_waits(log)["a"] == ("returning", "Copying its ranges", False)
     log.must(c.ConfigPut(failure_key("a"), "disk full"))
     assert node_waits(log)["a"] == ("returning", "a fails to copy: disk full", True)
+
+
+def test_a_plan_repeats_why_its_node_has_not_copied_yet():
+    log = NodeLog()
+    log.start("e")
+    log.step()
+    log.must(notes.wait_step(log.state.members["e"], notes.WaitNote("b is busy", ("b",))))
+    assert plan_waits(log) == [(("e",), "Waiting for e to copy. e: b is busy", False)]
+
+
+def test_a_returning_node_names_the_members_that_it_waits_for_unless_its_copy_fails():
+    log = NodeLog()
+    log.expire("a")
+    log.start("a")
+    log.must(notes.wait_step(log.state.members["a"], notes.WaitNote("b is busy", ("b", "gone"))))
+    (wait,) = health.node_waits(log.view, ())
+    assert (wait.members, wait.why, wait.is_stuck) == (("b",), "b is busy", False)
+    log.must(c.ConfigPut(failure_key("a"), "disk full"))
+    assert node_waits(log) == {"a": ("returning", "a fails to copy: disk full", True)}
+
+
+def test_dead_nodes_whose_removal_is_due_are_grouped_by_why_they_are_kept():
+    log = NodeLog(remove_after_s=60)
+    log.expire("ac")
+    assert health.kept_nodes(log.view, 59_999) == {}
+    why = "More than a quarter of the nodes are not current: 2 of 4"
+    assert health.kept_nodes(log.view, 60_000) == {why: ["a", "c"]}
 
 
 def test_whom_a_plan_of_ordinary_members_waits_for():

@@ -6,8 +6,9 @@ import pytest
 
 from tests.core.metadata.nodes.logs import NodeLog
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.nodes import copying, steps
+from trex_paxos.core.metadata.nodes import copying, faults, steps
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
+from trex_paxos.core.metadata.plans import failure_key, progress_key
 
 
 def obstacle(log):
@@ -138,6 +139,83 @@ def test_a_joining_node_carries_the_consent_for_its_plan():
     assert log.status("e") == "current"
 
 
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_plan_is_cancelled_once_one_of_its_leavers_has_left(returns):
+    log = NodeLog("abcde")
+    log.begin("leave", "b")
+    log.ask("leave", "a", others=("b",))
+    log.finish()
+    if returns:
+        log.start("b")
+    log.step()
+    assert not log.view.plans and log.status("a") == "current"
+
+
+def test_the_join_of_a_node_that_has_joined_is_cancelled():
+    log = NodeLog()
+    log.ask("join", "a")
+    log.step()
+    assert not log.view.plans and log.status("a") == "current"
+
+
+# --- plans whose copies fail or stand still
+
+
+def queue(log):
+    """The members of the started plan, and then of the waiting ones."""
+    return [plan.member for plan in (log.view.started, *steps.waiting(log.view))]
+
+
+def with_two_joins():
+    """The join of e has started at the time 0, and f waits."""
+    log = NodeLog()
+    log.start("e")
+    log.step(now_ms=0)
+    log.start("f")
+    return log
+
+
+def test_a_silent_plan_lets_another_pass_and_its_next_turn_is_twice_as_long():
+    log, turn_ms = with_two_joins(), steps.SILENT_TURN_MS
+    assert log.next(turn_ms - 1) is None
+    log.step(turn_ms)
+    assert queue(log) == ["f", "e"]
+    log.step(2 * turn_ms)
+    assert queue(log) == ["e", "f"]
+    assert log.next(4 * turn_ms - 1) is None
+    log.step(4 * turn_ms)
+    assert queue(log) == ["f", "e"]
+
+
+def test_a_plan_keeps_its_turn_while_no_other_waits():
+    log = NodeLog()
+    log.begin("leave", "a")
+    assert log.next(now_ms=10**12) is None
+
+
+def test_nodes_join_without_the_one_whose_copy_fails():
+    log = NodeLog()
+    log.start("ef")
+    log.step(now_ms=0)
+    log.must(c.ConfigPut(failure_key("e"), "disk full"))
+    assert log.next(steps.FAILING_TURN_MS - 1) is None
+    log.step(steps.FAILING_TURN_MS)
+    log.step()
+    assert queue(log) == ["f", "e"]
+    log.finish()
+    assert [log.status(name) for name in "ef"] == ["joining", "current"]
+
+
+def test_progress_gives_a_plan_the_long_turn_although_another_copy_fails():
+    log = NodeLog()
+    log.start("ef")
+    log.step(now_ms=0)
+    log.must(c.ConfigPut(failure_key("e"), "disk full"))
+    log.must(c.ConfigPut(progress_key("f"), "5000"))
+    assert log.next(5000 + steps.SILENT_TURN_MS - 1) is None
+    assert log.next(5000 + steps.SILENT_TURN_MS) is not None
+
+
 # --- removing dead nodes (ST7)
 
 
@@ -168,3 +246,18 @@ def test_a_removal_ends_when_its_node_returns():
     log.start("a")
     log.step()
     assert not log.view.plans and log.status("a") == "returning"
+
+
+def test_the_time_of_a_dead_node_counts_from_the_end_of_its_hold():
+    log = NodeLog(remove_after_s=60)
+    log.expire("a")
+    log.must(c.ConfigPut(faults.fault_key("a"), '{"by": "op", "why": "fan", "is_held": true}'))
+    log.step()
+    assert log.next(now_ms=100_000) is None
+    log.must(c.ConfigDelete(faults.fault_key("a")))
+    log.step(now_ms=100_000)
+    why = steps.why_not_removed(log.view, log.state.members["a"], 130_500)
+    assert why == "Its time counts from the end of its hold, so 30 s are left"
+    assert log.next(now_ms=159_999) is None
+    log.step(now_ms=160_000)
+    assert [plan.leavers for plan in log.view.plans] == [("a",)]

@@ -130,6 +130,12 @@ def test_a_worker_that_is_away_gives_up_what_is_beyond_its_share():
     assert after == {"a": ("0",), "b": ("2",), "c": ("1",), "d": ("3",)}
 
 
+def test_the_share_that_a_worker_lacks_goes_to_the_others_while_it_is_away():
+    after = assign(numbered(9), dict.fromkeys("abc", 1), {"a": ["0"]}, away=["a"])
+    assert list(after["a"]) == ["0"] and shares_of(after) == {"a": 1, "b": 4, "c": 4}
+    assert all_of(after) == sorted(numbered(9))
+
+
 def test_a_partition_that_is_listed_twice_stays_with_the_first_worker():
     before = {"b": ("1", "0"), "a": ("1", "1", "2")}
     assert assign(numbered(4), {"b": 1, "a": 1}, before) == {"a": ("1", "2"), "b": ("0", "3")}
