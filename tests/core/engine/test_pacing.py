@@ -97,6 +97,20 @@ def test_a_command_that_was_given_up_leaves_the_queue_of_the_leader(voter):
     assert group.read(1) == b"ac"
 
 
+def test_a_command_that_is_given_up_just_before_its_repetition_is_skipped_once():
+    group = serving()
+    group.hold(Forward)
+    request = group[2].submit(b"a")
+    group.settle()
+    for _ in range(10):  # without its work, so the repetition is only due
+        group[2].tick()
+    group[2].give_up(request)
+    group.hold()
+    group.settle()
+    assert [forward.commands for _, _, forward in group.sent[Forward]] == [(b"a",), (None,)]
+    assert group.submit(2, b"b") == b"1"
+
+
 def behind():
     """Voter 3 lacks 1.5 MB of the log."""
     group = serving()

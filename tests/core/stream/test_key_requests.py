@@ -45,6 +45,15 @@ def test_a_failed_request_is_repeated_after_a_pause_that_grows_until_the_keys_wo
     assert requests.due_s == 30 + PAUSE_S
 
 
+def test_a_datagram_that_cannot_be_decrypted_counts_only_once_the_leader_is_silent():
+    requests = KeyRequests(lambda: 0.5)
+    requests.heard(10, spread_s=4, lacks_key=False)
+    requests.undecrypted(9 + HEARD_S, spread_s=4)
+    assert requests.due_s is None
+    requests.undecrypted(10 + HEARD_S, spread_s=4)
+    assert requests.due_s == 12 + HEARD_S
+
+
 def flooded(seed: int, *, leader_until_s: float, seconds: float = 300) -> list[float]:
     """The times of a listener's requests while 50 forged datagrams arrive each second. Until
     ``leader_until_s``, one heartbeat of the leader arrives each second too."""

@@ -422,6 +422,14 @@ def test_it_knows_that_it_leaves_listeners_out_until_they_would_have_reported_ag
     assert 2 * report_interval_ms(LISTENERS_MAX, 1.0) <= LEFT_OUT_MS, "one report may be lost"
 
 
+def test_each_pair_of_levels_is_named_once_until_its_listeners_are_forgotten():
+    roster = Roster()
+    for instance, known in enumerate((8, 9, 9)):
+        roster.heard(replace(report(instance=instance), level_known=known), 0)
+    assert sorted(roster.levels(0)) == [(8, 0), (9, 0)]
+    assert roster.levels(FORGOTTEN_MS + 1) == ()
+
+
 def test_its_levels_are_those_of_its_entries_however_they_come_and_go(monkeypatch):
     monkeypatch.setattr("trex_paxos.core.stream.roster.LISTENERS_MAX", 4)
     roster, chance, now = Roster(), random.Random(1), 0

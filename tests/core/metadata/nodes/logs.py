@@ -102,7 +102,7 @@ class NodeLog(Log):
         assert self.view.started is None
 
 
-class Level8Log(NodeLog):
+class StampedLog(NodeLog):
     """The same at the level that can rename a node, and change the settings of a ring."""
 
     level = STAMPS_LEVEL

@@ -6,9 +6,8 @@ import random
 
 import pytest
 
-from tests.core.metadata.nodes.logs import NodeLog
+from tests.core.metadata.nodes.logs import NodeLog, StampedLog
 from tests.work import Work
-from trex_paxos.core.levels import STAMPS_LEVEL
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.metadata.nodes import transitions
@@ -21,10 +20,6 @@ from trex_paxos.node.core.actions import Wait
 from trex_paxos.node.core.holding_states import Phase
 from trex_paxos.node.core.machine import NodeMachine
 from trex_paxos.node.core.process import NodeProcess
-
-
-class StampedLog(NodeLog):
-    level = STAMPS_LEVEL
 
 
 def groups(view):
@@ -59,6 +54,15 @@ def some_command(log, draw):
             c.MemberUpdate(name, address=f"host:{draw.randrange(100)}"),
         ]
     )
+
+
+def test_a_node_counts_as_without_stamps_until_it_writes_its_holder_key():
+    log, kept = StampedLog("a"), KeptViews()
+    kept.jump(log.state)
+    assert kept.has_nodes_without_stamps("")
+    log.must(c.ConfigPut(holder_key("a"), holder_text(log.state.members["a"].lease, "disk")))
+    kept.follow(log.state, log.changes)
+    assert not kept.has_nodes_without_stamps("")
 
 
 @pytest.mark.parametrize("seed", range(5))

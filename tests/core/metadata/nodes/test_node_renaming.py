@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.metadata.nodes.logs import Level8Log
+from tests.core.metadata.nodes.logs import StampedLog
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import steps, transitions
 from trex_paxos.core.metadata.nodes.view import holder_key, holder_text
@@ -19,7 +19,7 @@ def start_with_disk_of(log, old, new, *, has_label=True):
 
 def with_successor(*, has_label=True):
     """The node a is down, and e runs with its disk."""
-    log = Level8Log("abcd", "wxyz")
+    log = StampedLog("abcd", "wxyz")
     log.expire("a")
     start_with_disk_of(log, "a", "e", has_label=has_label)
     return log

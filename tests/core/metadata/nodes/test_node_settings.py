@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tests.core.metadata.nodes.logs import Level8Log
+from tests.core.metadata.nodes.logs import StampedLog
 from tests.core.metadata.nodes.test_node_steps import obstacle
 from trex_paxos.core.metadata import commands as c
 from trex_paxos.core.metadata.nodes import asked_settings, steps
@@ -24,14 +24,14 @@ def request(log, **changed):
 
 
 def test_more_copies_than_nodes_wait_for_another_node():
-    log = Level8Log("abc")
+    log = StampedLog("abc")
     log.must(request(log, replication_factor=4))
     assert obstacle(log).why == "The ring has 3 nodes, too few for 4 copies. Start another first"
     assert log.next() is None
 
 
 def test_the_tokens_of_all_nodes_must_stay_within_the_limit(monkeypatch):
-    log = Level8Log()
+    log = StampedLog()
     monkeypatch.setattr(steps, "TOKENS_MAX", 8)
     fitting, too_many = (replace(settings_of(log), tokens_per_weight=each) for each in (2, 3))
     assert steps.why_unfit(log.view, fitting) == ""
@@ -40,7 +40,7 @@ def test_the_tokens_of_all_nodes_must_stay_within_the_limit(monkeypatch):
 
 
 def test_with_another_number_of_tokens_no_node_keeps_those_that_it_was_given():
-    log = Level8Log()
+    log = StampedLog()
     log.must(request(log, tokens_per_weight=2))
     log.step()
     log.finish()
@@ -49,7 +49,7 @@ def test_with_another_number_of_tokens_no_node_keeps_those_that_it_was_given():
 
 
 def test_writes_need_more_owners_only_once_all_nodes_are_current():
-    log = Level8Log("abcde")
+    log = StampedLog("abcde")
     log.expire("a")
     log.must(request(log, replication_factor=5))
     why = "Writes will need 3 owners, so all nodes must be current. Not current: a"
@@ -63,7 +63,7 @@ def test_writes_need_more_owners_only_once_all_nodes_are_current():
 
 
 def test_a_request_that_was_changed_without_the_right_is_never_applied():
-    log = Level8Log()
+    log = StampedLog()
     before = settings_of(log)
     log.must(request(log, replication_factor=2))
     log.must(c.ConfigPut(ASKED, FORGED))
@@ -73,7 +73,7 @@ def test_a_request_that_was_changed_without_the_right_is_never_applied():
 
 
 def test_only_the_key_of_an_earlier_request_can_be_applied():
-    log = Level8Log()
+    log = StampedLog()
     asking = request(log, replication_factor=2)
     assert NOT_ASKED in log.why_not(*asking.then, c.SettingsApply(ASKED))
     log.must(asking)
@@ -83,7 +83,7 @@ def test_only_the_key_of_an_earlier_request_can_be_applied():
 
 
 def test_applying_settings_is_no_proof_for_a_new_request():
-    log = Level8Log()
+    log = StampedLog()
     log.must(request(log, replication_factor=2))
     log.step()
     log.fetch()
