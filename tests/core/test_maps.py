@@ -100,6 +100,7 @@ def test_the_map_of_immutables_is_used_where_it_is_installed():
     assert maps.Map.__module__.startswith("immutables" if installed else maps.__name__)
 
 
+@pytest.mark.computes
 def test_the_core_does_the_same_without_immutables():
     which = f"test_maps.py::{test_the_map_of_immutables_is_used_where_it_is_installed.__name__}"
     run = subprocess.run(

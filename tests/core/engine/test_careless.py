@@ -22,6 +22,7 @@ USUAL_OUTCOMES = {
 }
 
 
+@pytest.mark.computes
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.__name__)
 def test_a_mistake_has_its_usual_outcome(mistake):
     """Each seed is judged. They run until one has that outcome, since others are lawful too."""

@@ -2,8 +2,12 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.core.engine.simulation.mixed import MixedWorld
 from tests.core.engine.simulation.world import simulate
+
+pytestmark = pytest.mark.computes
 
 SEEDS = range(100)
 """One range for all mutants, because any change of the engine changes what a single seed does."""

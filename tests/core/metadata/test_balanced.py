@@ -134,6 +134,7 @@ def check_history(seed):
         rows = expected
 
 
+@pytest.mark.computes
 @pytest.mark.parametrize("jumps", [False, True])
 @pytest.mark.parametrize("seeds", [12, 200])
 def test_any_history_is_as_in_the_model(monkeypatch, seeds, jumps):
