@@ -97,13 +97,14 @@ class Agent:
         self.issuers.append(issuer)
         return self.folder
 
-    def keep_renewing(self, life_s: int) -> None:
-        """Until :meth:`stop`, complete a renewal at nine tenths of each certificate's life."""
+    def keep_renewing(self, left_s: int, life_s: int) -> None:
+        """Until :meth:`stop`, complete a renewal at nine tenths of each certificate's life. A new
+        certificate has ``left_s`` seconds of its life left."""
 
         def renew() -> None:
             ahead_s = life_s / 10 + BETWEEN_FILES_S
             while not self._stopped.wait(self.until_s - ahead_s - time.time()):
-                self.issue(life_s, between_s=BETWEEN_FILES_S)
+                self.issue(left_s, life_s=life_s, between_s=BETWEEN_FILES_S)
 
         threading.Thread(target=renew, daemon=True).start()
 

@@ -1,4 +1,4 @@
-"""A fleet's year in three minutes: machines start, are renewed, and end. One is stolen."""
+"""A fleet's year in two minutes: machines start, are renewed, and end. One is stolen."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ from tests.waiting import until
 from trex_paxos import connect_blocking
 
 LIFE_S = 80
-FIRST_LEFT_S = 35
-"""A machine's first certificate is partly used up, which shortens the year."""
+LEFT_S = 30
+"""Each new certificate is partly used up. That shortens the year, but not the time between a
+renewal and the end of the old certificate, which a busy machine needs."""
 SHUT_OUT_S = 2.0
 ESTABLISHED = "01"
 
@@ -38,8 +39,8 @@ class Machine:
     def __init__(self, cluster, issuer, name):
         self.name, self.member = name, f"web/{name}/app"
         self.agent = Agent(cluster, issuer, name)
-        folder = self.agent.issue(FIRST_LEFT_S, life_s=LIFE_S)
-        self.agent.keep_renewing(LIFE_S)
+        folder = self.agent.issue(LEFT_S, life_s=LIFE_S)
+        self.agent.keep_renewing(LEFT_S, LIFE_S)
         environment = {"PYTHONPATH": str(ROOT), "TREX_CREDENTIALS": str(folder)}
         self.child = cluster.start(name, "tests.e2e.fleet.machine", name, extra=environment)
 
@@ -89,11 +90,11 @@ class Fleet:
     def write_until(self, look):
         until(lambda: self.write() and look(), 2 * LIFE_S, every_s=0.5)
 
-    def write_until_all_have(self, count, issuer):
-        """Write until each agent has got ``count`` certificates of ``issuer``, and the
-        certificates before those have expired."""
-        agents = [each.agent for each in self.healthy]
-        self.write_until(lambda: all(each.issuers.count(issuer) >= count for each in agents))
+    def write_until_all_have(self, issuer, *, is_new=False):
+        """Write until each agent has a certificate of ``issuer``, and the certificates before that
+        have expired. With ``is_new``, one that it has already does not count."""
+        known = {each.agent: len(each.agent.issuers) if is_new else 0 for each in self.healthy}
+        self.write_until(lambda: all(issuer in each.issuers[known[each] :] for each in known))
         expired_s = time.time() + LIFE_S / 10 + 1
         self.write_until(lambda: time.time() > expired_s)
 
@@ -169,7 +170,7 @@ def test_a_fleets_year(tmp_path, release, mode):
         admin = stack.enter_context(connect_blocking(*files, deadline_s=DEADLINE_S))
         fleet = Fleet(cluster, admin, mode, stack)
         brief, stolen, *lasting = (fleet.start(first, f"web-{each}") for each in range(4))
-        fleet.write_until_all_have(2, first)
+        fleet.write_until_all_have(first, is_new=True)
 
         # The company moves to another authority.
         trust(cluster, [first, second])
@@ -181,9 +182,9 @@ def test_a_fleets_year(tmp_path, release, mode):
         known_to_thief = set(fleet.written)
         fleet.end(brief)
         fleet.start(second, "web-4")
-        fleet.write_until_all_have(1, second)
+        fleet.write_until_all_have(second)
         trust(cluster, [second])
-        fleet.write_until_all_have(2, second)
+        fleet.write_until_all_have(second, is_new=True)
 
         assert all(len(each.agent.issuers) >= 4 for each in lasting)
         for machine in list(fleet.healthy):
