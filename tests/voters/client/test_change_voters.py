@@ -127,9 +127,12 @@ async def test_an_idle_client_finds_out_after_its_connection_ended(monkeypatch):
 async def test_an_idle_client_asks_now_and_then(monkeypatch):
     monkeypatch.setattr(driver, "LOOK_S", 0.05)
     monkeypatch.setattr(driver, "LOOK_IDLE_S", 0.2)
-    async with FakeCluster(4, patient=True) as fake:
+    async with FakeCluster(4) as fake:
         fake.vote(1, 2, 3)
-        async with connect(naming(fake, 1, 2, 3), folder(fake.config)) as client:
+        # An idle connection wakes after half the time for which a voter may be silent: here 10 s.
+        timing = msgspec.structs.replace(fake.config.timing, election_ticks_max=1000)
+        config = msgspec.structs.replace(naming(fake, 1, 2, 3), timing=timing)
+        async with connect(config, folder(fake.config)) as client:
             await client.put("k", "v")
             made = fake.connections
             fake.vote(1, 3, 4, number=1)
