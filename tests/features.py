@@ -45,6 +45,8 @@ FEATURES = {
     "status, doctor, cert show": "e2e/security/test_security.py::test_no_secret_is_in_any_log_or_listing",
     "trex render": "dashboard/render/test_following.py::test_a_reload_that_was_owed_at_a_kill_is_made_up_for",
     "trex agent": "dashboard/agent/test_life.py::test_a_reload_with_a_new_member_fails_no_request",
+    "a reload that tries first": "dashboard/agent/test_reload.py::test_with_the_flag_a_typo_changes_nothing",
+    "the problems of agents": "dashboard/agent/test_problems.py::test_all_tools_name_each_problem_until_it_ends",
     "trex-dash": "e2e/test_dash.py::test_a_cluster_is_watched_recorded_and_replayed",
     "trex dev, and etcd's API": "e2e/test_dev.py::test_two_run_at_once_and_their_commands_work_as_printed",
     "an embedded voter": "e2e/test_embedded_voter.py::test_a_machine_is_replicated_from_threads_and_survives_a_restart",
