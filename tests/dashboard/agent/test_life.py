@@ -241,3 +241,17 @@ def test_after_a_crash_it_names_its_old_lease(machine, trex_client):
     assert "old lease" in machine.do("unlist").err
     trex_client.revoke(trex_client.member("a").lease)
     machine.wait(a="stopped")
+
+
+def test_with_a_store_it_routes_after_a_start_without_voters(machine, trex_cluster, run_dir):
+    machine.write("top", f'http = "127.0.0.1:{machine.port}"\nstore = "{run_dir}/store"')
+    machine.server("a")
+    machine.start()
+    query = "sql", "--dir", f"{run_dir}/store", "--json", "select state from members"
+    machine.until(lambda: (ran := Ran(*query)).code == 0 and ran.rows == [{"state": "up"}])
+    trex_cluster.stop(1)
+    machine.process.kill()
+    machine.process.wait()
+    machine.start()
+    machine.until(lambda: request(machine.port, "/v1/ring/pick?key=a&read=stale")[0] == 200)
+    assert request(machine.port, "/v1/ring/pick?key=a")[0] == 503
