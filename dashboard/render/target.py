@@ -42,7 +42,7 @@ class TargetFile:
         self._file = self._find_file()
         """Where the links in ``path`` have led at the last write."""
         self._permissions: os.stat_result | None = None
-        """Those of the file in the release before. A switch must not show a secret to others."""
+        """The mode and owner of the file before a link was switched, so a secret stays private."""
         # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
         self._note = self._open_note()
         self._is_owed = False
