@@ -37,9 +37,9 @@ WAIT_TICKS_MAX: Final = 400
 
 
 class _Request(msgspec.Struct):
-    """A request without a reply. It was first sent at ``first_tick``, and last at ``tick``."""
+    """An open request. Its time counts from ``start_tick``. It was last sent at ``tick``."""
 
-    first_tick: int
+    start_tick: int
     tick: int
     is_lost: bool = False
 
@@ -105,8 +105,10 @@ class CatchingUp:
     def on_probed(self, sender: int, reply: Probed) -> None:
         """Take the reply to a probe. If an earlier request is unanswered, its reply was lost."""
         request = self._requests.get(sender)
-        if request is not None and reply.tick > request.tick:
+        if request is not None and not request.is_lost and reply.tick > request.tick:
             request.is_lost = True
+            # No earlier probe got through. A partition must not count as the time of a reply.
+            request.start_tick += reply.tick - request.tick
 
     def on_entries(self, state: State, sender: int, entries: Entries) -> Learn | None:
         """The event for a reply that has the next slot, or shows that the sender lacks it (R8)."""
@@ -157,7 +159,7 @@ class CatchingUp:
     def _note_progress(self, state: State, request: _Request | None) -> None:
         self._since_tick, self._repeats = state.tick, 0
         if request is not None:
-            self._backoff.measure(state.tick - request.first_tick)
+            self._backoff.measure(state.tick - request.start_tick)
 
     def _repeat(self, state: State, voter: int) -> None:
         request, waited = self._requests.get(voter), state.tick - self._asked_tick
@@ -174,8 +176,8 @@ class CatchingUp:
         if request is not None and not request.is_lost:
             self._outbox.send(voter, Probe(state.tick))
             return
-        first_tick = state.tick if request is None else request.first_tick
-        self._requests[voter] = _Request(first_tick, state.tick)
+        start_tick = state.tick if request is None else request.start_tick
+        self._requests[voter] = _Request(start_tick, state.tick)
         self._asked_tick = state.tick
         have = (download.digest, len(download.parts)) if download else (b"", 0)
         self._outbox.send(voter, AskLog(self._next(state), *have))

@@ -138,6 +138,20 @@ def test_a_lost_reply_is_asked_for_again():
     assert len(group.sent[AskLog]) < 30
 
 
+def test_a_partition_does_not_count_as_the_time_of_a_reply():
+    group = behind()
+    group.hold(AskLog, Probe)
+    group.tick(300)
+    group.held.clear()
+    group.hold(Entries)
+    group.until(lambda: group.held)
+    group.release()
+    group.until(lambda: group.held)
+    group.held.clear()  # the second reply is lost
+    group.hold()
+    group.until(lambda: group.machines[3].data == group.machines[1].data, 50)
+
+
 @pytest.mark.parametrize(("ticks", "sizes"), [(0, [1, 1, 2, 4, 8, 14]), (25, [1] * 6)])
 def test_replies_grow_only_while_they_arrive_quickly(ticks, sizes):
     group = behind()

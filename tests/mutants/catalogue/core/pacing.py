@@ -249,8 +249,8 @@ MUTANTS = (
         "pacing-engine-asks-again-blindly",
         "S2: a voter is asked once while its reply may come",
         CATCHUP,
-        "_Request(first_tick, state.tick)",
-        "_Request(first_tick, state.tick, True)",
+        "_Request(start_tick, state.tick)",
+        "_Request(start_tick, state.tick, True)",
         _ENGINE + "each_voter_is_asked_once_while_its_reply_may_be_on_its_way",
     ),
     one(
@@ -281,8 +281,16 @@ MUTANTS = (
         "pacing-engine-download-is-impatient",
         "a download's wait follows its parts",
         CATCHUP,
-        "            self._backoff.measure(state.tick - request.first_tick)\n",
+        "            self._backoff.measure(state.tick - request.start_tick)\n",
         "            pass\n",
         _ENGINE + "slow_parts_make_a_download_patient",
+    ),
+    one(
+        "pacing-engine-remembers-a-partition",
+        "a partition does not lengthen the wait for later replies",
+        CATCHUP,
+        "request.start_tick += reply.tick - request.tick",
+        "pass",
+        _ENGINE + "a_partition_does_not_count_as_the_time_of_a_reply",
     ),
 )
