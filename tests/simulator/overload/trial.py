@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import combinations, permutations
 from random import Random
@@ -209,7 +210,10 @@ class Trial:
         elected = cluster.elections() - elections
         self._judge("elections", elected, not elected, "the overload has caused an election")
         problem = f"a small command takes {after_s:.2f} s, and at most {before_s:.2f} s before"
-        self._judge("normal", after_s, after_s <= before_s + TICK_S, problem)
+        # A command may wait a round trip for the proposal before it. That depends on the phase of
+        # the load, which drifts more slowly than MEASURE_S, with or without an overload.
+        slack_s = max(TICK_S, 2 * scene.delay_s)
+        self._judge("normal", after_s, after_s <= before_s + slack_s, problem)
         quick = set(self._voters) - {self._slow_follower}
         behind = max(0, leaders_slot - min(map(cluster.applied, quick)))
         self._judge("caught up", behind, not behind, f"a voter still lacks {behind} old slots")
@@ -281,10 +285,16 @@ class Trial:
         size = (self._slow_fillers() - self._shared_fillers[majority]) * len(FILLER)
         return size * SLOW_FACTOR / self._scene.link_bytes_per_s
 
+    def _progress(self, majorities: Iterable[tuple[int, ...]]) -> tuple[int, ...]:
+        """Numbers that change with each commit. A majority may first have to commit slots that a
+        voter outside of it has applied already, and those add no command to the count."""
+        cluster = self._cluster
+        return cluster.committed(), *(max(map(cluster.applied, each)) for each in majorities)
+
     def _faults(self) -> None:
         cluster = self._cluster
         end_s = cluster.now_s() + FAULTS_S
-        committed, committed_s = cluster.committed(), cluster.now_s()
+        committed_s = cluster.now_s()
         since_s: dict[tuple[int, ...], float] = {}
         longest_s, worst = 0.0, Faults()
         self._shared_fillers = dict.fromkeys(worst.majorities(self._voters), self._slow_fillers())
@@ -295,14 +305,16 @@ class Trial:
                 each: since_s.get(each) or now_s + self._least_time_s(each)
                 for each in faults.majorities(self._voters)
             }
+            progress = self._progress(since_s)
             until_s = now_s + self._random.choice((0.5, 2, PROGRESS_S + 1, PROGRESS_S + 1))
             while (now_s := cluster.now_s()) < until_s:
-                if cluster.committed() > committed:
-                    committed, committed_s = cluster.committed(), now_s
                 idle_s = now_s - max(committed_s, min(since_s.values(), default=now_s))
                 if idle_s > longest_s:
                     longest_s, worst = idle_s, faults
                 self._step(self._scene.steady_share)
+                before, progress = progress, self._progress(since_s)
+                if progress != before:
+                    committed_s = cluster.now_s()
             self._shared_fillers.update(dict.fromkeys(since_s, self._slow_fillers()))
         problem = f"a connected majority has committed nothing for {longest_s:.1f} s, with {worst}"
         self._judge("progress", longest_s, longest_s <= PROGRESS_S, problem)

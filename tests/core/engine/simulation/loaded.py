@@ -80,7 +80,8 @@ class LoadedEngines(World):
         return len(self.judge.applied)
 
     def applied(self, voter: int) -> int:
-        return self.hosts[voter].engine.status().applied
+        engine = self.hosts[voter].engine
+        return 0 if engine is None else engine.status().applied
 
     def submit(self, write: Write) -> None:
         """One engine gets all commands. During faults, any may get the small ones, since that
