@@ -23,12 +23,12 @@ PACKAGES = (
     "voters",
     "listeners",
     "dashboard",
+    "src/trex_paxos/engine",
     "src/trex_paxos/etcd",
     "src/trex_paxos/node",
     "src/trex_paxos/partitions",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
-    "listeners/writes",
 )
 TOTALS = {
     "voters.gateway": "whatever comes is answered, or closes the connection",
@@ -126,6 +126,7 @@ KNOWN = {
     "src/trex_paxos/runtime/http/certificates.py": "ports.foreigner_of",
     "src/trex_paxos/runtime/http/users.py": "ports.read_users",
     "src/trex_paxos/runtime/http/validity.py": None,  # the certificate that the operator has named
+    "src/trex_paxos/runtime/http/ruled_callers.py": None,  # a certificate that TLS has verified
     "trex_core/snapshot.py": "snapshot.",
     "trex_core/chain.py": "journal.survey",
     "trex_core/access/grants.py": "access.",
@@ -138,6 +139,10 @@ KNOWN = {
     "trex_core/engine/messages.py": "engine.envelope",
     "trex_core/engine/records.py": "engine.records",
     "trex_core/engine/leading.py": None,  # the owner of a session, which a leader has packed
+    "trex_core/engine/commands.py": None,  # the same
+    "src/trex_paxos/engine/file_format.py": "engine.file",
+    "src/trex_paxos/engine/lock_file.py": None,  # two numbers with a checksum
+    "src/trex_paxos/engine/connection.py": None,  # three fields of a fixed size, after TLS
     "trex_core/cluster.py": "cluster.",
     "src/trex_paxos/runtime/logs.py": None,  # lines that its own child writes
     "src/trex_paxos/runtime/portable.py": None,  # the user of a socket, from the kernel
@@ -176,6 +181,7 @@ KNOWN = {
     "dashboard/agent/control.py": None,  # lines of a socket that only its own user can reach
     "dashboard/agent/life.py": None,  # the same
     "dashboard/agent/handover.py": None,  # what its own process has passed on
+    "dashboard/agent/following.py": None,  # its own file, which is ignored if it cannot be read
     "dashboard/tui/past_events.py": None,  # a row of its own listener's store
     "src/trex_paxos/node/http/tickets.py": "http.ticket",
     "src/trex_paxos/node/http/caller.py": None,  # an error that its own service has encoded
