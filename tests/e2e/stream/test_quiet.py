@@ -127,8 +127,9 @@ async def test_quiet_listeners_repair_a_lost_last_datagram_and_know_a_helper(clu
         learning = replica_of(lossy)._learning
         learning.state = replace(learning.state, helpers=())
         await until(lossy, lambda: replica_of(helper).source.instance in helpers())
+        at_rest = lossy.counters["gap_closed_by_repair"]  # the start may have had a gap too
         with anyio.fail_after(DEADLINE_S):
-            while not lossy.counters["gap_closed_by_repair"]:  # else a tip was lost instead
+            while lossy.counters["gap_closed_by_repair"] == at_rest:  # a tip may be lost instead
                 losing = True
                 await lossy.wait_applied((await client.put("lost", "once")).slot, DEADLINE_S)
         assert lossy.counters["repairs_sent_to_quiet"] > 0

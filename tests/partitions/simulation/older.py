@@ -15,6 +15,7 @@ PACKAGES = {
 MOVED = {
     "voters.client.plan_steps import now_ms": "voters.driver.connection_state import now_ms",
     "voters.client.registration import EXPIRY_S": "voters.client.leases import EXPIRY_S",
+    "call_aside": "call_in_thread",
     "voters.driver.errors": "core.request_errors",
 }
 """What the older workers import from today's client under another name."""
