@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -21,6 +21,7 @@ from tests.voters.server.test_divergence import (
     snapshots_only,  # noqa: F401
 )
 from tests.waiting import until_async
+from trex_paxos.core.request_errors import Failed
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server.startup import format_voter
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -174,7 +175,10 @@ async def test_no_voter_takes_a_snapshot_from_before_the_cluster_was_formatted_a
 @pytest.mark.usefixtures("eager")
 async def test_a_voter_that_fails_a_new_command_is_reported_until_its_disk_is_replaced(tmp_path):
     async with founded(tmp_path, Text(), Text(), OldText()) as here:
-        await write(here, b"a ", b"new")
+        await write(here, b"a ")
+        async with Driver(here.cluster, folder(here.cluster), SOON_S).opened() as driver:
+            with suppress(Failed):  # the answer of voter 3, if it has won the election
+                await driver.submit(b"new", SOON_S)
         await here.until(lambda: outvoted(here) == [3])
         await here.until(lambda: here.leading() in (here.running[1], here.running[2]))
 
