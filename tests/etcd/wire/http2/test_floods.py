@@ -232,8 +232,9 @@ async def test_gets_that_are_answered_at_once_stop_if_their_client_never_reads(
         flood.transport.get_extra_info("socket").setsockopt(
             socket.SOL_SOCKET, socket.SO_SNDBUF, 4096
         )
-        for n in range(1, 8000, 2):
-            flood.client.writer.write(frame(HEADERS, n, GET, WHOLE) + frame(DATA, n, body, END))
+        streams = range(1, 8000, 2)
+        gets = (frame(HEADERS, n, GET, WHOLE) + frame(DATA, n, body, END) for n in streams)
+        flood.client.writer.write(b"".join(gets))  # in one piece, so that the first turn is full
         await until(lambda: flood.transport.get_write_buffer_size() > wire.UNREAD_BYTES_MAX)
         await flood.stopped()
         assert TURN // 4 <= len(answered) < 1000 and sum(flood.turns) < 8000

@@ -207,8 +207,8 @@ MUTANTS = (
         "engine-failed-write-counts",
         "a storage that raises ends the voter",
         VOTER,
-        "partial(self._fail, what, error)",
-        "partial(self._input, self._engine.stored, write.number)",
+        "tell(self._loop, partial(self._fail, what, error))\n            return False",
+        "return True",
         "engine/test_open_engine.py::test_a_command_whose_write_fails_names_the_cause",
     ),
     one(
