@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
@@ -88,6 +89,10 @@ class Fleet:
             return member and (marks_of(member).down or "up") == condition
 
         until(is_reached, SOON_S)
+
+    def is_listening(self, number):
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self._ports[number])) == 0
 
     def ask(self, number, user, **more):
         url = f"http://127.0.0.1:{self._ports[number]}/profile"
@@ -253,8 +258,7 @@ def voters_go_away_and_a_machine_starts(fleet):
     cached = fleet.values_at(1)
     with paused(-fleet.voters.pid):
         fleet.start(3)
-        # uvicorn prints "startup complete" before it listens.
-        fleet.machines[3].wait_for_line("check_passed", SOON_S)
+        until(lambda: fleet.is_listening(3), SOON_S)  # uvicorn's "startup complete" comes earlier
         assert fleet.ask(3, "early")["profile"]
         until(lambda: fleet.listener.status.age_s > LEASE_S + 2)
         fleet.wait_routed(1, 2)
