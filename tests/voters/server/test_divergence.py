@@ -238,7 +238,9 @@ async def test_a_restarted_majority_does_not_outvote_the_voter_that_kept_running
         await submit(driver, b"x", 2 * CHAIN_CHECK_SLOTS)
         await here.until(lambda: (d := found(here)[3]) and d.voters == (1, 2))
         await each_second(here, 5)
-        assert [bool(here.running[v].status().restored_slot) for v in (1, 2, 3)] == [1, 1, 0]
+        *restarted, kept = (here.running[voter].status().restored_slot for voter in (1, 2, 3))
+        assert not kept
+        assert min(restarted) >= slot - 2, "the replay counts, not only the founders' snapshot"
         assert not outvoted(here) and "state" not in monitored(here.running[3])[0]
         assert not logged(caplog, "voter.leader.resigns")
         advice = [each["advice"] for each in logged(caplog, "voter.divergence.found")]
