@@ -97,8 +97,6 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     .venv/bin/python -m tests.simulator --seeds {{seeds}}
     .venv/bin/python -m tests.simulator --locks --events 3000 --seeds {{seeds}}
     .venv/bin/python -m tests.simulator --spares --seeds {{seeds}}
-    .venv/bin/python -m tests.simulator.overload --seeds 1000
-    .venv/bin/python -m tests.simulator.overload --engines --seeds 1000
     .venv/bin/python -m tests.simulator.staleness --seeds 1000
     .venv/bin/python -m tests.node.simulation --seeds {{seeds}}
     .venv/bin/python -m tests.core.engine.simulation --seeds {{seeds}}
@@ -110,6 +108,8 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     .venv/bin/python -m tests.adversary --datagrams {{datagrams}}
     TREX_TEST_ATTACK_S={{attack_s}} .venv/bin/python -m pytest -q -s --timeout 3600 tests/e2e/security/test_adversary.py -k stole
     .venv/bin/python -m tests.linear --minutes {{minutes}}
+    .venv/bin/python -m tests.simulator.overload --seeds 1000
+    .venv/bin/python -m tests.simulator.overload --engines --seeds 1000
 
 # every mutant of the sources, each killed by the test named for it (45 minutes); --only WORD
 mutants *args:
