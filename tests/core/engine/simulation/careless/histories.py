@@ -101,9 +101,10 @@ class FounderFormattedAgain(TwoHistories):
         return True
 
     def conclude(self) -> str:
-        status = self.hosts[1].engine.status()
-        if not status.is_voting:
-            assert "was not added" in status.why_no_leader, status
+        status = self.hosts[1].engine.status
+        if not status().is_voting:
+            # For a moment, a stray message may be given as the reason.
+            self._wait_for("the reason", lambda: "was not added" in status().why_no_leader)
             return "reported: it heard the cluster first, and says that it is no voter"
         self.wait_for_warnings()
         return "reported: both sides warn, but two clusters answer"
