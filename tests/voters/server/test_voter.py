@@ -893,6 +893,8 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
 
     monkeypatch.setattr(ClientConnection, "flush", flush_noted)
     monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", SOON_S)  # whatever the machine is worth
+    one_answer = 5 * 200_000 + 1000
+    most = 2 * (requests.ANSWERS_BYTES_PER_TURN + one_answer)  # reads local, and linearizable
     await here.start()
     leader = await here.leader()
     me = leader.config.voter
@@ -905,10 +907,9 @@ async def test_a_flood_of_large_reads_stalls_no_turn_and_is_not_held_at_once(her
             for linearizable in (True, False) * 50:
                 rude.begin(lambda i, sure=linearizable: Query(i, page, sure))
             while leader.counters.get("client.busy", 0) < 60:  # the first ones are answered
+                assert max(held) < most, "replies of one turn, in bytes"
                 assert (await client.put(session, sequence + 1)).status == OutcomeStatus.APPLIED
                 sequence += 1
-    one_answer = 5 * 200_000 + 1000
-    most = 2 * (requests.ANSWERS_BYTES_PER_TURN + one_answer)  # reads local, and linearizable
     assert max(held) < most, "replies of one turn, in bytes"
 
 
