@@ -18,6 +18,7 @@ from tests.releases import (
     FIRST,
     FOURTH,
     LAST,
+    NINTH,
     RELEASES,
     ROOT,
     SECOND,
@@ -77,7 +78,7 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH, NINTH])
 def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -113,10 +114,12 @@ def test_its_replicated_stack(releases, commit, tmp_path):
     assert "pop: bottom" in output
 
 
-def test_its_three_engines_in_one_loop(releases, tmp_path):
-    output = python(releases[EIGHTH] / "examples" / "engine" / "one_loop.py", cwd=tmp_path)
-    guide = releases[EIGHTH] / "docs" / "guides" / "engine.md"
-    assert f"It prints `{output.strip()}`" in guide.read_text()
+@pytest.mark.parametrize(
+    ("commit", "page"), [(EIGHTH, "docs/guides/engine.md"), (NINTH, "examples/engine/README.md")]
+)
+def test_its_three_engines_in_one_loop(releases, commit, page, tmp_path):
+    output = python(releases[commit] / "examples" / "engine" / "one_loop.py", cwd=tmp_path)
+    assert f" prints `{output.strip()}`" in (releases[commit] / page).read_text()
 
 
 def test_its_user_service(releases, tmp_path):
