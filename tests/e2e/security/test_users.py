@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import time
 
 import httpx
 import pytest
@@ -15,6 +16,7 @@ from tests.etcd.processes import SOON_S, client, cluster, event, ports, put, sta
 from tests.waiting import until
 from trex_paxos import connect_blocking
 from trex_paxos.core.access import Grant
+from trex_paxos.runtime.http.guard import AGAIN_S
 
 pytestmark = pytest.mark.e2e
 
@@ -42,6 +44,16 @@ def file(cluster, ports):  # noqa: F811
 
 def said(response):
     return response.json()["code"], response.json()["error"].removeprefix("etcdserver: ")
+
+
+def later_writes(admin):
+    """Write a new value at each step, and yield it. A stream may show some, because it is promised
+    to end only within a second. One that shows them all fails here, and not by a timeout."""
+    deadline_s = time.monotonic() + 20 * AGAIN_S
+    while (now_s := time.monotonic()) < deadline_s:
+        admin.put("app/a", f"at {now_s}")
+        yield f"at {now_s}"
+    raise AssertionError("the stream goes on")
 
 
 def test_a_password_from_the_login_to_the_removal(cluster, file, ports):  # noqa: F811
@@ -80,11 +92,15 @@ def test_a_password_from_the_login_to_the_removal(cluster, file, ports):  # noqa
                 assert json.loads(next(lines))["result"]["created"]
                 trex_user(file, edit)
                 with connect_blocking(cluster.config_path, deadline_s=SOON_S) as admin:
-                    admin.put("app/a", f"after {edit}")  # a stream that goes on would show it
-                assert why in next(lines)
-                with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
-                    for line in changes.iter_lines():
-                        assert f"after {edit}" not in line
+                    written = later_writes(admin)
+                    newest = next(written)
+                    while '"events"' in (line := next(lines)):
+                        newest = next(written)
+                    assert why in line
+                    with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):  # noqa: PT012
+                        for line in changes.iter_lines():
+                            if newest in line:
+                                newest = next(written)
 
 
 def test_a_user_revokes_no_lease_of_another_users_kept_member(cluster, file, ports):  # noqa: F811
