@@ -210,10 +210,7 @@ class Trial:
         elected = cluster.elections() - elections
         self._judge("elections", elected, not elected, "the overload has caused an election")
         problem = f"a small command takes {after_s:.2f} s, and at most {before_s:.2f} s before"
-        # A command may wait a round trip for the proposal before it. That depends on the phase of
-        # the load, which drifts more slowly than MEASURE_S, with or without an overload.
-        slack_s = max(TICK_S, 2 * scene.delay_s)
-        self._judge("normal", after_s, after_s <= before_s + slack_s, problem)
+        self._judge("normal", after_s, after_s <= before_s + TICK_S, problem)
         quick = set(self._voters) - {self._slow_follower}
         behind = max(0, leaders_slot - min(map(cluster.applied, quick)))
         self._judge("caught up", behind, not behind, f"a voter still lacks {behind} old slots")
