@@ -288,6 +288,10 @@ def voter_of(grant: Grant) -> int:
     return int(number) if good else 0
 
 
+class DamagedListError(ConfigError):
+    """The list of revoked certificates cannot be read."""
+
+
 def revoked_serials(text: str) -> frozenset[str]:
     """Parse the value of REVOKED_KEY into the serial numbers of the revoked certificates. Raises
     :class:`ConfigError` if the value is malformed.
@@ -295,7 +299,8 @@ def revoked_serials(text: str) -> frozenset[str]:
     try:
         return frozenset(msgspec.json.decode(text.encode(), type=list[str]))
     except (ValueError, UnicodeError) as error:
-        raise ConfigError(f"{REVOKED_KEY} is not a JSON array of serials") from error
+        why = f"{REVOKED_KEY} is not a JSON array of serials. `trex doctor` says how to repair it"
+        raise DamagedListError(why) from error
 
 
 def revoked_in(entry: ConfigEntry | None) -> frozenset[str]:

@@ -16,6 +16,7 @@ import msgspec
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.access.reading import answer_within, version_within, why_not_answer
+from trex_paxos.core.access.writes import why_damaging
 from trex_paxos.core.chain import FixedRun
 from trex_paxos.core.machine import Machine, TooOld
 from trex_paxos.core.metadata.calls import is_service
@@ -169,10 +170,12 @@ class Replica(MachineReplica[Machine]):
     def why_inadmissible(self, command: bytes) -> str:
         """The reason why ``command`` must not be proposed; "" for an admissible command. A command
         of a feature level that some replica does not know would stop that replica, and again at
-        each restart.
+        each restart. Nor may a command damage a key on which rights depend.
         """
-        if level_of(command) <= 1 or not isinstance(self.machine, MetadataMachine):
+        if not isinstance(self.machine, MetadataMachine):
             return ""
+        if level_of(command) <= 1:
+            return why_damaging(command, self.machine.state)
         if is_service(command):
             why = self.machine.why_no_call(command)
             if not why and self.service and (lacking := self.lacking()):
@@ -182,7 +185,7 @@ class Replica(MachineReplica[Machine]):
             return why
         needed, level = level_of(command), self.level
         if needed <= level:
-            return ""
+            return why_damaging(command, self.machine.state)
         return (
             f"this command needs feature level {needed}, and the cluster is at level {level}. An "
             "admin can raise it: `trex upgrade raise`"

@@ -223,6 +223,7 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
     and ``folder`` has the user's credentials."""
     import anyio
 
+    from trex_paxos.core.access.grants import DamagedListError
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.request_errors import TrexError, Unauthorized, Unavailable
     from trex_paxos.dashboard.admin.authority import read_authority
@@ -245,6 +246,8 @@ def _revoked(cluster: ClusterConfig, base: Path, folder: Path) -> frozenset[str]
             "Your certificate may not read the list of revoked ones. Certificates that were "
             "revoked elsewhere are not marked."
         )
+    except DamagedListError as error:
+        say(f"{error}. Certificates that were revoked elsewhere are not marked.")
     except (TrexError, ConfigError):
         say("The voters did not answer. Certificates that were revoked elsewhere are not marked.")
     try:

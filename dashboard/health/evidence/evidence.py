@@ -167,7 +167,8 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The voters whose certificates were revoked."""
     missed_revocations: Mapping[int, frozenset[str]] = {}
     """For each voter, the certificate serials that it accepts although others have revoked them."""
-    revoked_serials: frozenset[str] = frozenset()
+    revoked_serials: frozenset[str] | None = frozenset()
+    """The list of revoked certificates; None if it is damaged."""
     machine: str = ""
     """The name of the state machine, as recorded in a voter's directory on this machine."""
     trust: TrustRead = TrustRead()

@@ -16,6 +16,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.access import REVOKED_KEY, revoked_in, revoked_serials
+from trex_paxos.core.access.grants import DamagedListError
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.request_errors import TrexError, Unavailable
 from trex_paxos.core.wire.messages import RevokeRequest, Status
@@ -82,11 +83,15 @@ async def read_revoked(
 
 async def revoked_if_known(
     cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
-) -> frozenset[str]:
-    """As :func:`read_revoked`, but empty if the list cannot be read."""
+) -> frozenset[str] | None:
+    """As :func:`read_revoked`, but empty if the cluster does not send its list, and None if the
+    list is damaged."""
     if any(isinstance(each, Status) and each.leader for each in found.values()):
         with suppress(TrexError, ConfigError):
-            return await read_revoked(cluster, folder, found)
+            try:
+                return await read_revoked(cluster, folder, found)
+            except DamagedListError:
+                return None
     return frozenset()
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.access import REVOKED_KEY
 from trex_paxos.core.access.hiding import Hiding, hidings
 from trex_paxos.core.access.issuers import Authority, authority_id, authority_of, is_root, valid_at
 from trex_paxos.core.access.outside import OutsideRules, Rule
@@ -143,15 +144,27 @@ def other_ends(evidence: Evidence) -> Iterator[Finding]:
 
 
 def revocations(evidence: Evidence) -> Iterator[Finding]:
-    """Warn if a voter lacks a revocation, or if the list of them is filling up."""
-    for voter, serials in evidence.missed_revocations.items():
+    """Warn if a voter lacks a revocation, or if the list of them is damaged or filling up."""
+    for voter, missed in evidence.missed_revocations.items():
         yield Finding(
             "certificates", "bad", f"voter {voter}",
-            f"it still accepts {plural(len(serials), 'certificate')} that other voters refuse",
-            f"`trex cert revoke {min(serials)}` sends the revocation again, or says why it fails.",
+            f"it still accepts {plural(len(missed), 'certificate')} that other voters refuse",
+            f"`trex cert revoke {min(missed)}` sends the revocation again, or says why it fails.",
             "revocation_missed", "accepts revoked certificates",
         )  # fmt: skip
     serials = evidence.revoked_serials
+    if serials is None:
+        put = f"trex config put {REVOKED_KEY}"
+        yield Finding(
+            "certificates", "bad", "cluster",
+            f"has a damaged list of revoked certificates in {REVOKED_KEY}, so each voter or "
+            "listener accepts them again after its next start",
+            f"In the folder that has the authority, run `{put} --file authority/revoked.json`. If "
+            f"that file does not exist, run `{put} '[]'`. Then repeat each revocation that was "
+            "made on another machine.",
+            "revocations_damaged", "the list of revocations is damaged",
+        )  # fmt: skip
+        return
     is_in_file = has_own_machine(evidence.statuses.values())
     most = SERIALS_IN_FILE_MAX if is_in_file else SERIALS_IN_KEY_MAX
     if not is_filling(len(serials), most):

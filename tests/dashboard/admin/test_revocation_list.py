@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.command import trex
+from tests.damage import as_before_the_check
 from tests.dashboard.with_machine import Counter, running
 from tests.voters.here import SOON_S, no_archive
 from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
@@ -28,6 +29,8 @@ from trex_paxos.dashboard.health.gather.replies import evidence_of
 from trex_paxos.dashboard.health.judge import certificates
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.testing import open_cluster
+from trex_paxos.voters import Rejected, do
 from trex_paxos.voters.client import Client
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.server import status
@@ -212,6 +215,41 @@ def test_the_doctor_warns_of_a_long_list_and_its_advice_shortens_it(tmp_path, mo
         advised = shlex.split(re.search("`trex (.*?)`", found["advice"])[1])
         assert cluster.trex(*advised, *PATIENT).code == 0
         assert listed(cluster) == set()
+
+
+async def test_a_malformed_list_is_refused_before_it_is_proposed():
+    async with open_cluster() as cluster:
+        admin = await cluster.client()
+        with pytest.raises(Rejected, match="must be a JSON array"):
+            await admin.put(REVOKED_KEY, "1a2b3c")
+        with pytest.raises(Rejected, match="must be a JSON array"):
+            await admin.txn(then=[do.put(REVOKED_KEY, "1a2b3c")])
+        assert await admin.get(REVOKED_KEY) is None
+
+
+@pytest.mark.parametrize("has_revoked", [True, False])
+def test_the_doctor_fails_for_a_damaged_list_and_its_advice_repairs_it(
+    tmp_path, monkeypatch, has_revoked
+):
+    def doctor():
+        ran = cluster.trex("doctor", "--seconds", "1.2", "--json")
+        return ran.code, [each for each in json.loads(ran.out) if REVOKED_KEY in each["words"]]
+
+    monkeypatch.setattr(revoked, "ASK_S", SOON_S)
+    monkeypatch.chdir(tmp_path)
+    with running(tmp_path, 1, MetadataMachine) as cluster:
+        serials = {issue(cluster, "app")} if has_revoked else set()
+        revokes(cluster, *serials)
+        with as_before_the_check():
+            assert cluster.trex("config", "put", REVOKED_KEY, "1a2b3c", *PATIENT).code == 0
+        assert "`trex doctor` says how" in cluster.trex("cert", "revoke", UNKNOWN, *PATIENT).err
+        code, (found,) = doctor()
+        assert (code, found["level"]) == (1, "bad")
+        from_file, empty = map(shlex.split, re.findall("`trex (.*?)`", found["advice"]))
+        assert (tmp_path / from_file[-1]).exists() == has_revoked
+        assert cluster.trex(*(from_file if has_revoked else empty), *PATIENT).code == 0
+        assert listed(cluster) == serials
+        assert doctor()[1] == []
 
 
 def test_a_full_list_is_named(tmp_path):

@@ -18,6 +18,8 @@ import typer.main
 from tests.dashboard import samples
 from tests.dashboard.fakes import FakeFeed, FakeListener
 from tests.dashboard.tui.staging import after, settled, staged
+from tests.outside import authority, rule_for
+from trex_paxos.core.access.outside import rule_text
 from trex_paxos.core.metadata.commands import ClaimPut, LeaseGrant, MemberJoin
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.cli import __main__ as cli
@@ -137,6 +139,7 @@ cert trust X --ca X.json
 cert trust r --ca X.json
 cert shut-out X
 config put trex/trust/X X
+config put trex/trust/X --file rule.json
 config put trex/shut-out/X X
 cert rules
 cert trust X --remove
@@ -199,6 +202,7 @@ def test_no_command_prints_a_control_character(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
     (tmp_path / f"{X}.json").write_text(json.dumps({f"{X}3": X, f"{X}4": {}}))
     (tmp_path / f"{X}.j2").write_text("{{ members() }}")
+    (tmp_path / "rule.json").write_text(rule_text(rule_for(bytes(16), "a", authority("a"))))
     (tmp_path / "txn.json").write_text('{"then": [{"list": {}}, {"members": {}}]}')
     with LocalCluster(tmp_path / "c", voters=1, name=json.dumps(X)[1:-1]) as cluster:
         for name, value in {**cluster.environment, "TREX_DEADLINE": "60", "TERM": "xterm"}.items():

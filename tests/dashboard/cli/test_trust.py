@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from tests.command import Ran, trex
 from tests.company import Issued, certificate
+from tests.damage import as_before_the_check
 from tests.dashboard.admin.restoring import PATIENT
 from tests.outside import DAY_S, authority
 from tests.waiting import SOON_S, until
@@ -197,7 +198,8 @@ def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca
     assert "decides" not in rule("a", "*.db.example.com").err
     assert "'b' decides before 'c'" in rule("c", "one.*.example.com").err
     assert "'d' decides before 'b'" in rule("d", "two.web.example.com").err
-    trex_cluster.client().put("trex/trust/e", "nonsense")
+    with as_before_the_check():
+        trex_cluster.client().put("trex/trust/e", "nonsense")
     listed = [(row["rule"], row["state"]) for row in cert("rules", "--json").rows]
     assert listed == [*((name, "on") for name in "dabc"), ("e", "unreadable")]
     assert "'e' admits nobody" in cert("rules").err

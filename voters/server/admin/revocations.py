@@ -9,13 +9,13 @@ If a voter misses that, they may come back to the others, which does no harm.
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Set as AbstractSet
 from pathlib import Path
 from typing import Final, Protocol
 
 from trex_paxos.core.access import revoked_serials, revoked_text
 from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX
+from trex_paxos.core.access.writes import SERIAL
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
@@ -23,8 +23,6 @@ from trex_paxos.voters.storage.segments import JournalError
 
 REVOKED_FILE: Final = "revoked.json"
 """The file in a voter's directory: a JSON array of serials."""
-
-_SERIAL: Final = re.compile(r"[0-9a-f]{1,40}")
 
 
 class SharesRevocations(Protocol):
@@ -65,7 +63,7 @@ class RevocationFile:
                 f"at most {SERIALS_IN_FILE_MAX:,} certificates can be revoked. `trex doctor` says "
                 "how to shorten the list"
             )
-        if not all(map(_SERIAL.fullmatch, added)):
+        if not all(map(SERIAL.fullmatch, added)):
             return "a serial number has 1 to 40 hexadecimal digits, in lower case"
         self._expired |= leaving
         return self._store(serials)
