@@ -86,7 +86,7 @@ class Followers:
 
     def __init__(self, config: ClusterConfig, keys: Path) -> None:
         self._config = config
-        self._context = Credentials(keys, config.cluster_id_bytes).client
+        self._own = Credentials(keys, config.cluster_id_bytes)
         self._who = Identity(config.cluster_id_bytes)
 
     async def be(self, way: Way, roles: dict[int, Role]) -> None:
@@ -120,7 +120,7 @@ class Followers:
             with suppress(ConnectionError):
                 follow = Follow("bench", instance)
                 place = (entry.host, entry.archive_port)
-                feed = await open_feed(*place, self._context, lambda _: "", self._who, follow)
+                feed = await open_feed(*place, self._own, lambda _: "", self._who, follow)
                 try:
                     await self._use(feed, role)
                 finally:
@@ -146,7 +146,7 @@ class Followers:
         while True:
             with suppress(OSError):
                 reader, writer = await asyncio.open_connection(
-                    entry.host, entry.archive_port, ssl=self._context
+                    entry.host, entry.archive_port, ssl=self._own.client
                 )
                 try:
                     writer.write(request)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -128,3 +129,15 @@ def rule_for(cluster_id: bytes, match: str, *bundle: Made, role="writer", **righ
     """A rule that trusts the authorities in ``bundle``."""
     ca = b"".join(each.pem for each in bundle).decode()
     return Rule(cluster_id.hex(), ca, match, role, **rights)
+
+
+def trust_everywhere(monkeypatch, system: Made) -> None:
+    """Let every TLS context trust ``system`` too, as ``truststore.inject_into_ssl()`` does with the
+    authorities of the machine."""
+    wrap_bio = ssl.SSLContext.wrap_bio
+
+    def trusting(context, *arguments, **options):
+        context.load_verify_locations(cadata=system.der)
+        return wrap_bio(context, *arguments, **options)
+
+    monkeypatch.setattr(ssl.SSLContext, "wrap_bio", trusting)

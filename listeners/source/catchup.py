@@ -251,7 +251,7 @@ class CatchupConnection:
             check = partial(why_not_ask, helper, self._revoked)
             gate = self._gate if helper > VOTER_ID_MAX else None
             self._link = await CatchupLink.open(
-                self._places(helper), gate or self._credentials.client, self._identity, check
+                self._places(helper), gate or self._credentials, self._identity, check
             )
             self._helper = helper
             if gate is not None:

@@ -173,8 +173,9 @@ class KeyFetcher:
         link = None
         try:
             check = partial(why_not_ask, voter, revoked)
-            context = self._credentials.client
-            link = await CatchupLink.open(places, context, self._identity, check, Channel.CLIENT)
+            link = await CatchupLink.open(
+                places, self._credentials, self._identity, check, Channel.CLIENT
+            )
             # The public keys need no quorum, so the listener can catch up without a leader.
             given = await _given(link, KeysRequest(1))
             self._credentials.give_public(given.public)

@@ -262,7 +262,7 @@ class UnicastSubscriber:
     async def _ask(self, place: Upstream, revoked: Revoked) -> FollowerFeed | ConnectionError:
         """Try to follow ``place``. Returns the feed or the error."""
         check = partial(why_not_ask, place.voter or VOTER_ID_MAX + 1, revoked)
-        context = self._credentials.client if place.voter else self._gate
+        trust = self._credentials if place.voter else self._gate
         self._shown = self._credentials.holder
         follow = replace(self._follow, has_rules=bool(self._gate.rules.rules))
         if self._shown.is_outside:
@@ -270,6 +270,6 @@ class UnicastSubscriber:
         else:
             follow = replace(follow, helps=self.helps)
         try:
-            return await open_feed(place.host, place.port, context, check, self._identity, follow)
+            return await open_feed(place.host, place.port, trust, check, self._identity, follow)
         except ConnectionError as error:
             return error

@@ -14,6 +14,7 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import anyio
@@ -67,6 +68,13 @@ def context_of(folder: Path, protocol: int = ssl.PROTOCOL_TLS_CLIENT) -> ssl.SSL
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.load_cert_chain(folder / files.certificate, folder / files.key)
     return context
+
+
+def unchecked(folder: Path, cluster_id: bytes):
+    """In place of the ``Credentials`` in ``folder``: those of :func:`context_of`."""
+    return SimpleNamespace(
+        client=context_of(folder), cluster_id=cluster_id, has_issued=lambda *_: True
+    )
 
 
 def relay_port(listener: Listener) -> int:
@@ -166,7 +174,7 @@ class Site:
         port = of_voter.get(door) or relay_port(self.listener)
         channel = Channel.CLIENT if door == "client" else Channel.CATCHUP
         link = await CatchupLink.open(
-            [(HOST, port)], context_of(folder), Identity(self.id), lambda _: "", channel
+            [(HOST, port)], unchecked(folder, self.id), Identity(self.id), lambda _: "", channel
         )
         try:
             yield link

@@ -59,7 +59,7 @@ class Connections:
         feed = await fanout.open_feed(
             HOST,
             site.config.voter(1).archive_port,
-            own.client,
+            own,
             lambda _: "",
             Identity(site.id, incarnation=1 << 20),
             Follow("machine", 1 << 20),

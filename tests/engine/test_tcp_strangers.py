@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 import anyio
 import pytest
 
+from tests.doors.sites import context_of
 from tests.engine.tcp_site import (
     KEY,
     OTHER_KEY,
@@ -20,6 +21,7 @@ from tests.engine.tcp_site import (
     passes_in_the_end,
     say_until_closed,
 )
+from tests.outside import authority, trust_everywhere
 from tests.stream_server import StreamServer
 from tests.waiting import SOON_S, until_async
 from trex_paxos.engine import connection, tcp
@@ -80,6 +82,31 @@ async def test_a_server_without_the_key_is_sent_nothing(site):
         await reader.read()
 
     await site.enter(StreamServer(greet, site.ports[2], ssl=trusting_all(contexts([OTHER_KEY])[1])))
+    with pytest.raises(ConnectionError, match="it has another key"):
+        await (await site.network(1)).send(2, b"secret")
+
+
+@pytest.fixture
+def of_system(tmp_path, monkeypatch):
+    """A folder with a certificate that every context of the process trusts."""
+    system = authority("system")
+    trust_everywhere(monkeypatch, system)
+    return system.issue().write(tmp_path / "printer", b"")
+
+
+async def test_an_authority_of_the_system_admits_no_caller(site, of_system):
+    one, two = await site.network(1), await site.network(2)
+    assert await forge(site.ports[2], context_of(of_system)) == b""
+    await passes(one, two)
+
+
+async def test_an_authority_of_the_system_admits_no_server(site, of_system):
+    async def greet(reader, writer):
+        writer.write(b"\0\0\0\x0aTxNet\x01\0\2\0\0")
+        await reader.read()
+
+    context = context_of(of_system, ssl.PROTOCOL_TLS_SERVER)
+    await site.enter(StreamServer(greet, site.ports[2], ssl=context))
     with pytest.raises(ConnectionError, match="it has another key"):
         await (await site.network(1)).send(2, b"secret")
 

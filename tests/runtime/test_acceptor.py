@@ -22,6 +22,7 @@ from tests.voters.here import SOON_S, some_cluster
 from tests.waiting import until_async
 from trex_paxos.core.wire.frames import Channel
 from trex_paxos.listeners.sql.unix_socket import serve_sql
+from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.http import connection
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.server import serving
@@ -46,6 +47,7 @@ async def voter_port(_folder):
             "test", cluster.cluster_id_bytes, Channel.PEER, context, Counter().update, **limits
         )
         server.connection = lambda: FrameConnection(server)
+        server.identify = lambda session: other_end(session, papers(cluster))
         await server.listen(HERE, cluster.voter(1).peer_port, "peer_port")
         yield (HERE, cluster.voter(1).peer_port), papers(cluster).client
         await server.aclose()

@@ -79,8 +79,8 @@ class Service:
         self.ended.set()
 
     async def link(self, *before, check=lambda _holder: ""):
-        context = papers(CLUSTER, "listener").client
-        return await CatchupLink.open((*before, self.place), context, WHO, check)
+        own = papers(CLUSTER, "listener")
+        return await CatchupLink.open((*before, self.place), own, WHO, check)
 
 
 @asynccontextmanager

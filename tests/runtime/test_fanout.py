@@ -58,9 +58,9 @@ class Node:
             writer.transport.abort()
 
     async def follow(self, instance=LISTENER, *, own=False, check=lambda _: "", helps=""):
-        context = papers(CLUSTER, "listener").client
+        held = papers(CLUSTER, "listener")
         follow = Follow("f", instance, own, helps)
-        return await open_feed("127.0.0.1", self.port, context, check, WHO, follow)
+        return await open_feed("127.0.0.1", self.port, held, check, WHO, follow)
 
     async def until(self, holds):
         while not holds():

@@ -24,7 +24,7 @@ def anyio_backend(request):
 
 
 async def as_listener(place, held):
-    await connect_checked(*place, held.client, CLUSTER.cluster_id_bytes, str, 60)
+    await connect_checked(*place, held, str, 60)
 
 
 async def as_client(place, held):

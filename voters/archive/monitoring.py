@@ -89,6 +89,7 @@ class Monitoring:
                 tokens=tokens,
                 hosts=site.hosts,
                 origins=site.origins,
+                is_of_cluster=tls.is_of_cluster if tls else None,
             )
             app = Guarded(self._monitor.application(status=True), guard)
             async with serving(app, sock, tls):

@@ -212,7 +212,7 @@ class StreamRelay:
         for host, port in places:
             try:
                 feed = await open_feed(
-                    host, port, self._credentials.client, why_not, self._identity, follow
+                    host, port, self._credentials, why_not, self._identity, follow
                 )
             except ConnectionError as error:
                 failed = error

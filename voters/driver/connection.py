@@ -239,10 +239,10 @@ class _Link(asyncio.BufferedProtocol):
         self._abort()
 
 
-def _why_not_of(link: _Link, entry: VoterEntry, cluster_id: bytes) -> str:
+def _why_not_of(link: _Link, entry: VoterEntry, credentials: Credentials) -> str:
     """Why the other end of ``link`` is not the voter of ``entry``; "" if it is the right voter."""
     try:
-        who = other_end(link.session, cluster_id)
+        who = other_end(link.session, credentials)
     except ConfigError as error:
         return str(error)
     return why_not_voter(who.grant, entry.id or voter_of(who.grant))
@@ -262,7 +262,7 @@ async def _link_at(
             ssl=credentials.client,
             server_hostname=entry.host,
         )
-        if why := _why_not_of(link, entry, cluster_id):
+        if why := _why_not_of(link, entry, credentials):
             raise _LinkLost(why)
     except BaseException:
         link.close()

@@ -195,9 +195,7 @@ class VoterCatchup:
             if not places:
                 raise ConfigError("its address is not known")
             check = partial(self._why_rejected, voter)
-            self._link = await CatchupLink.open(
-                places, self._credentials.client, self._identity, check
-            )
+            self._link = await CatchupLink.open(places, self._credentials, self._identity, check)
             self._linked_voter = voter
         return self._link
 

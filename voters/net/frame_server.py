@@ -28,7 +28,6 @@ from trex_paxos.core.access import Holder
 from trex_paxos.core.addresses import with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Frame, FrameBuffer, FrameError
-from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.acceptor import GOODBYE_S, ContextSource, HandshakeLimits, TlsAcceptor
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
@@ -312,9 +311,9 @@ class FrameServer:
         """Called when a TLS handshake from ``address`` was rejected. May be overridden."""
 
     def identify(self, session: ssl.SSLObject | None) -> Holder:
-        """The holder at the other end of ``session``. Raises :class:`ConfigError`. Must be
-        overridden if the context lets other authorities pass."""
-        return other_end(session, self.cluster_id)
+        """The holder at the other end of ``session``. Raises :class:`ConfigError`. Subclasses must
+        override this."""
+        raise NotImplementedError
 
     def why_denied(self, holder: Holder) -> str:
         """Why ``holder`` may not connect here at all; "" if the holder may connect."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import ssl
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -97,9 +98,13 @@ class _LinkServer(FrameServer):
         )
         self.connected: Final = on_connected
         self._on_frame = on_frame
+        self._credentials = credentials
 
     def connection(self) -> FrameConnection:
         return _Inbound(self)
+
+    def identify(self, session: ssl.SSLObject | None) -> Holder:
+        return other_end(session, self._credentials)
 
     def why_denied(self, holder: Holder) -> str:
         return super().why_denied(holder) or ("" if voter_of(holder.grant) else "no voter")
@@ -127,7 +132,6 @@ class PeerLink(asyncio.Protocol):
         self,
         me: int,
         peer: int,
-        cluster_id: bytes,
         credentials: Credentials,
         where: Callable[[], tuple[Address, ...]],
         greeting: Callable[[Holder], bytes],
@@ -143,7 +147,6 @@ class PeerLink(asyncio.Protocol):
         self._revoked: frozenset[str] = frozenset()
         self._me = me
         self._peer = peer
-        self._cluster_id = cluster_id
         self._credentials = credentials
         self._where = where
         self._reached: Address | None = None
@@ -327,7 +330,7 @@ class PeerLink(asyncio.Protocol):
         """Check the certificate, then send the greeting and the queue."""
         self._transport = transport  # type: ignore[assignment]  # uvloop's has its own class
         try:
-            holder = other_end(transport.get_extra_info("ssl_object"), self._cluster_id)
+            holder = other_end(transport.get_extra_info("ssl_object"), self._credentials)
         except ConfigError:
             self._leave("peer_tcp.wrong_voter")
             return
@@ -416,7 +419,6 @@ class Links:
             link = self._links[peer] = PeerLink(
                 self._identity.sender,
                 peer,
-                self._identity.cluster_id,
                 self._credentials,
                 partial(self._where, peer),
                 self._greeting,

@@ -159,6 +159,6 @@ async def _serial(cluster: ClusterConfig, credentials: Credentials, voter: int) 
     entry = cluster.voter(voter)
     _, writer = await open_tls(entry.host, entry.client_port, credentials.client)
     try:
-        return other_end(writer.get_extra_info("ssl_object"), cluster.cluster_id_bytes).serial
+        return other_end(writer.get_extra_info("ssl_object"), credentials).serial
     finally:
         writer.close()

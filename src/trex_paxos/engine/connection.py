@@ -59,12 +59,14 @@ class Frames:
 class Connection(asyncio.Protocol):
     """A connection of the voter ``me``: to ``peer``, or from any voter if ``peer`` is 0.
 
+    The other end must show one of the ``trusted`` certificates (DER).
     ``on_change`` is called when the connection is made, when it is ready, and when it has ended.
     """
 
     def __init__(
         self,
         context: ssl.SSLContext,
+        trusted: frozenset[bytes],
         me: int,
         peer: int,
         on_change: Callable[[Connection], None],
@@ -76,6 +78,7 @@ class Connection(asyncio.Protocol):
         self.close_reason = ""
         self.changed: Final = asyncio.Event()
         """Set whenever the connection becomes writable, is replaced, or ends."""
+        self._trusted = trusted
         self._me = me
         self._on_change = on_change
         self._on_message = on_message
@@ -158,6 +161,8 @@ class Connection(asyncio.Protocol):
             self._tls.do_handshake()
         finally:  # after a failure, this sends the TLS alert with the reason
             self._transport.write(self._outgoing.read())
+        if self._tls.getpeercert(binary_form=True) not in self._trusted:
+            raise ssl.SSLCertVerificationError
         self._is_encrypted = True
         self.send(_GREETING.pack(_MAGIC, self._me, self.peer))
 

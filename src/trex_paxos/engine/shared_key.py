@@ -45,6 +45,13 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
     return client, server
 
 
+def certificates(keys: Sequence[str | bytes]) -> frozenset[bytes]:
+    """The certificates of ``keys``, as DER. A peer must show one of them. A handshake alone does
+    not prove that: after ``truststore.inject_into_ssl()``, every context of the process also trusts
+    the system's authorities."""
+    return frozenset(ssl.PEM_cert_to_DER_cert(_derived(key)[1]) for key in keys)
+
+
 def _derived(key: object) -> tuple[Ed25519PrivateKey, str]:
     """The private key and the certificate of ``key``."""
     data = key.strip().encode() if isinstance(key, str) else key

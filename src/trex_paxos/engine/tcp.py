@@ -18,7 +18,7 @@ from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
 from trex_paxos.core.engine.records import voter_ids
 from trex_paxos.engine.connection import GREETING_S, Connection
 from trex_paxos.engine.network import Mailbox, ManagedNetwork
-from trex_paxos.engine.shared_key import contexts
+from trex_paxos.engine.shared_key import certificates, contexts
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
@@ -76,7 +76,9 @@ class TcpNetwork(ManagedNetwork):
         if listen is None and voter not in addresses:
             raise ValueError(f"The addresses lack that of voter {voter} itself")
         self._listen = self._addresses[voter] if listen is None else _address(listen)
-        self._client, self._server = contexts([key] if isinstance(key, str | bytes) else key)
+        keys = [key] if isinstance(key, str | bytes) else key
+        self._client, self._server = contexts(keys)
+        self._trusted = certificates(keys)
         self._acceptor: Acceptor | None = None
         self._connections: dict[Connection, None] = {}
         """The oldest first."""
@@ -185,7 +187,9 @@ class TcpNetwork(ManagedNetwork):
 
     def _connection(self, peer: int) -> Connection:
         context = self._client if peer else self._server
-        return Connection(context, self.voter, peer, self._on_change, self._on_message)
+        return Connection(
+            context, self._trusted, self.voter, peer, self._on_change, self._on_message
+        )
 
     def _on_message(self, connection: Connection, data: bytes) -> None:
         if connection.peer < self.voter:

@@ -7,12 +7,14 @@ keys. The certificate may also be of another authority, whose agent renews the f
 
 from __future__ import annotations
 
+import base64
 import logging
 import math
 import os
+import re
 import ssl
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum
 from pathlib import Path
@@ -23,6 +25,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from trex_paxos.core.access import Grant, Holder, holder_of
+from trex_paxos.core.access.chains import is_signed_by
 from trex_paxos.core.access.issuers import Authority
 from trex_paxos.core.access.outside_certificates import certificates_of, subject_of
 from trex_paxos.core.cluster import ConfigError
@@ -48,11 +51,13 @@ from trex_paxos.core.monitoring.certificates import is_issuer_due
 from trex_paxos.core.wire.keys import Key, KeyRing
 from trex_paxos.runtime.files import how_to_own, read_regular
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.tls_chains import verified_certificates
 
 RENEWAL_S: Final = 5.0
 """Another authority's agent replaces the certificate and the key one after the other. So for this
 many seconds after a change, files that do not fit together are no fault."""
 RENEWAL_LOOK_S: Final = 0.05
+_PEM_CERTIFICATE: Final = re.compile(rb"BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]+)-----END")
 
 
 def date(seconds: int) -> str:
@@ -100,7 +105,7 @@ class Credentials:
     """The keys of the folder, and those that the voters have given."""
     server: ssl.SSLContext
     client: ssl.SSLContext
-    """The contexts that trust only the cluster's authority."""
+    """The contexts for connections within the cluster. Pass each one to :func:`other_end`."""
 
     def __init__(self, folder: Path, cluster_id: bytes) -> None:
         self.folder: Final = folder.absolute()
@@ -108,6 +113,8 @@ class Credentials:
         self.cluster_id: Final = cluster_id
         self.authorities: frozenset[bytes] = frozenset()
         """The certificates of the cluster's authority that this process has read, as DER."""
+        self._anchors: set[bytes] = set()
+        """The same, and those of a ``ca.pem`` that only OpenSSL can read."""
         self.are_files_refused = False
         """True if the folder has changed into something unusable, so older files are in use."""
         self.still_shown: Holder | None = None
@@ -430,8 +437,20 @@ class Credentials:
     def _read_authority(self) -> None:
         found = self._authorities_now()
         self.authorities = self.authorities.union(found)
+        self._anchors.update(found or _unparsed_certificates(self.folder / AUTHORITY_FILE))
         ends = (x509.load_der_x509_certificate(each).not_valid_after_utc for each in found)
         self._authority_until_s = max((int(each.timestamp()) for each in ends), default=0)
+
+    def has_issued(self, shown: bytes, verified: Iterable[bytes]) -> bool:
+        """True if the certificate ``shown`` is of the cluster's authority. ``verified`` is its
+        chain, as TLS has verified it. All are DER.
+
+        A handshake alone does not prove this: after ``truststore.inject_into_ssl()``, every context
+        of the process also trusts the system's authorities."""
+        # In OpenSSL's format TRUSTED CERTIFICATE, settings follow the certificate.
+        if any(anchor.startswith(link) for link in verified for anchor in self._anchors):
+            return True
+        return is_signed_by(shown, self.authorities)  # a resumed session has no chain
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
@@ -467,6 +486,16 @@ class Credentials:
             raise ConfigError(f"{why}. `trex cert issue` makes new ones") from error
 
 
+def _unparsed_certificates(file: Path) -> list[bytes]:
+    """The bytes of each certificate in the PEM ``file``, whatever they hold."""
+    found = []
+    with suppress(OSError):
+        for text in _PEM_CERTIFICATE.findall(read_regular(file)[0]):
+            with suppress(ValueError):
+                found.append(base64.b64decode(text))
+    return found
+
+
 def trust_also(context: ssl.SSLContext, others: Collection[bytes], own: Collection[bytes]) -> None:
     """Let the certificates of the authorities ``others`` pass TLS. They need not be roots. ``own``
     are the certificates of the cluster's authority. All are DER."""
@@ -495,14 +524,14 @@ def etcd_hosts(
     return tuple(str(each.value) for each in hosts)
 
 
-def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, cluster_id: bytes) -> Holder:
-    """The holder of the peer's certificate on a TLS connection, whose context must trust only the
-    cluster's authority. Raises :class:`ConfigError` if the peer has shown no certificate, or the
-    certificate does not belong to this cluster."""
-    certificate = session.getpeercert(binary_form=True) if session is not None else None
-    if not certificate:
+def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, own: Credentials) -> Holder:
+    """The holder of the peer's certificate on a TLS connection. Raises :class:`ConfigError` if the
+    peer has shown no certificate, or the certificate does not belong to the cluster of ``own``."""
+    if session is None or not (certificate := session.getpeercert(binary_form=True)):
         raise ConfigError("no certificate was shown")
-    return holder_of(certificate, cluster_id)
+    if not own.has_issued(certificate, verified_certificates(session)):
+        raise ConfigError(TlsFault.UNTRUSTED.value)
+    return holder_of(certificate, own.cluster_id)
 
 
 class TlsFault(Enum):

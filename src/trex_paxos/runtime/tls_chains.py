@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import ssl
+from collections.abc import Sequence
 from typing import Any, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -13,16 +14,24 @@ CHAINS_KEPT: Final = 20_480
 """Number of clients whose chains are kept for resumed sessions. OpenSSL keeps as many sessions."""
 
 
+def _verified(session: ssl.SSLObject | ssl.SSLSocket) -> Sequence[Any]:
+    """Python has a public method for this only from 3.13 on."""
+    return cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
+
+
+def verified_certificates(session: ssl.SSLObject | ssl.SSLSocket) -> list[bytes]:
+    """The certificates of :func:`verified_chain`, as DER. This is cheaper, as it reads no dates."""
+    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in _verified(session)]
+
+
 def verified_chain(session: ssl.SSLObject) -> Chain:
-    """The chain that TLS has verified; empty for a resumed session. Python has a public method for
-    this only from 3.13 on."""
-    chain = cast("Any", session)._sslobj.get_verified_chain() or ()  # noqa: SLF001
+    """The chain that TLS has verified; empty for a resumed session."""
     return tuple(
         ChainLink(
             ssl.PEM_cert_to_DER_cert(each.public_bytes()),
             ssl.cert_time_to_seconds(each.get_info()["notAfter"]),
         )
-        for each in chain
+        for each in _verified(session)
     )
 
 

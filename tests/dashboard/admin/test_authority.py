@@ -269,7 +269,7 @@ def test_the_authority_is_renewed_before_it_would_cut_a_certificate_short(
     (tmp_path / "now" / AUTHORITY_FILE).write_bytes(first)  # signed by the same key
     new = Credentials(tmp_path / "now", ID)
     for server, client in ((old, new), (new, old)):
-        assert other_end(connected(server, client), ID).grant.name == client.grant.name
+        assert other_end(connected(server, client), server).grant.name == client.grant.name
 
 
 def connected(server: Credentials, client: Credentials) -> ssl.SSLObject:

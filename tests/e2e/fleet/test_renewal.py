@@ -81,10 +81,10 @@ async def follow_archive(cluster, instance, *, has_rules=False):
     """A feed from the voter's archive. Without ``has_rules``, the request is that of 0.5.0."""
     config = config_of(cluster)
     voter, cluster_id = config.voter(1), config.cluster_id_bytes
-    context = Credentials(cluster.credentials("listener"), cluster_id).client
+    own = Credentials(cluster.credentials("listener"), cluster_id)
     identity = Identity(cluster_id, incarnation=instance)
     follow = Follow(f"filler-{instance}", instance, has_rules=has_rules)
-    return await open_feed(voter.host, voter.archive_port, context, lambda _: "", identity, follow)
+    return await open_feed(voter.host, voter.archive_port, own, lambda _: "", identity, follow)
 
 
 @asynccontextmanager

@@ -50,7 +50,7 @@ async def test_with_tls_both_see_the_certificate_and_each_gets_its_protocol():
                 assert sessions[True].selected_alpn_protocol() == "h2"
                 assert sessions[False].selected_alpn_protocol() == "http/1.1"
                 for session in sessions.values():
-                    assert other_end(session, cluster.cluster_id_bytes) == theirs.holder
+                    assert other_end(session, mine) == theirs.holder
 
 
 async def test_the_first_bytes_may_come_one_by_one():

@@ -352,7 +352,7 @@ async def test_a_relay_drops_a_follower_whose_certificate_is_revoked(backbone):
     trust = trusting(backbone)
     async with relaying(backbone, trust, Counter(), revoked=lambda: frozenset(lost)) as relay:
         host, _, port = relay.address.rpartition(":")
-        place = host, int(port), papers.client, lambda _: "", identity
+        place = host, int(port), papers, lambda _: "", identity
         feed = await open_feed(*place, Follow("one", HELPER + 1))
         lost.add(papers.holder.serial)
         feed.send(())

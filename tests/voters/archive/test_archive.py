@@ -943,7 +943,8 @@ def test_the_process_takes_up_a_renewed_certificate(tmp_path: Path) -> None:
         async def shown() -> str:
             follower = Follower(*await linked(port))
             await follower.follow(voter, 1)
-            serial = other_end(follower.writer.get_extra_info("ssl_object"), CLUSTER).serial
+            session = follower.writer.get_extra_info("ssl_object")
+            serial = other_end(session, papers(CONFIG)).serial
             follower.writer.close()
             await follower.writer.wait_closed()
             return serial

@@ -62,7 +62,7 @@ class Follower:
         while True:
             try:
                 self.feed = await open_feed(
-                    self.entry.host, self.entry.archive_port, held(self.cluster).client,
+                    self.entry.host, self.entry.archive_port, held(self.cluster),
                     lambda _: "", who, Follow("f", self.instance),
                 )  # fmt: skip
                 while True:

@@ -11,6 +11,7 @@ from tests.credentials import papers
 from tests.listeners.backbone import make_cluster
 from tests.voters.here import SOON_S
 from trex_paxos.core.wire.frames import Channel
+from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.voters.net import links
 from trex_paxos.voters.net.frame_server import FrameConnection, FrameServer
@@ -28,6 +29,7 @@ def test_a_connection_may_be_used_until_its_end_is_reported(loop, reset, caplog)
         server = FrameServer(
             "test", CLUSTER.cluster_id_bytes, Channel.CLIENT, context, counted.update, **limits
         )
+        server.identify = lambda session: other_end(session, papers(CLUSTER))
         listening = await running.create_server(
             lambda: FrameConnection(server), "127.0.0.1", 0, ssl=context
         )

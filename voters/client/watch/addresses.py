@@ -39,6 +39,7 @@ from trex_paxos.runtime.credentials import (
 )
 from trex_paxos.runtime.files import read_regular
 from trex_paxos.runtime.net.tls_streams import open_plain, open_tls
+from trex_paxos.runtime.tls_chains import verified_certificates
 
 VARIABLE: Final = "TREX_VIA"
 _UNIX: Final = "unix:"
@@ -147,7 +148,7 @@ class PortDialer:
             raise Unauthorized(why)
         grant = None
         with suppress(ssl.SSLCertVerificationError):  # the certificate may be an operator's own
-            streams, grant = await _handshake(address, held.client, self._cluster_id)
+            streams, grant = await _handshake(address, held.client, self._cluster_id, only=held)
             if grant is not None and grant.has_stream:
                 return streams
             streams[1].transport.abort()
@@ -174,14 +175,20 @@ def _is_good_for_its_hosts(grant: Grant | None) -> bool:
 
 
 async def _handshake(
-    address: PortAddress, context: ssl.SSLContext, cluster_id: bytes
+    address: PortAddress,
+    context: ssl.SSLContext,
+    cluster_id: bytes,
+    only: Credentials | None = None,
 ) -> tuple[Streams, Grant | None]:
     """A TLS connection, and what the server's certificate allows; None if the server's certificate
     belongs to no cluster. Raises :class:`ConfigError` if the certificate is of another cluster than
-    ``cluster_id``."""
+    ``cluster_id``, and ``SSLCertVerificationError`` if it is not of the authority of ``only``."""
     reader, writer = await open_tls(address.host, address.port, context)
     session: ssl.SSLObject = writer.get_extra_info("ssl_object")
     shown = session.getpeercert(binary_form=True) or b""
+    if only is not None and not only.has_issued(shown, verified_certificates(session)):
+        writer.transport.abort()
+        raise ssl.SSLCertVerificationError
     try:
         # A certificate of another authority names no cluster. Its ca.pem then decides alone.
         named = _CLUSTER.search(shown)

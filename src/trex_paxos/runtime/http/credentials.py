@@ -120,6 +120,11 @@ class Tls:
         self._ruled = RuledCallers(self._credentials, self.chains, rules)
         return self._ruled
 
+    def is_of_cluster(self, session: ssl.SSLObject) -> bool:
+        """True if the caller's certificate is of the cluster's authority."""
+        shown = session.getpeercert(binary_form=True) or b""
+        return self._credentials.has_issued(shown, (link.der for link in self.chains.of(session)))
+
     @property
     def rules(self) -> OutsideRules | None:
         """The rules that :meth:`refresh` would use now, if the port admits by rules."""

@@ -124,6 +124,8 @@ class Guard:
     """The value of ``--client-cert-auth``."""
     ruled: RuledCallers | None = None
     """The rules for other authorities, if TLS passes their certificates."""
+    is_of_cluster: Callable[[ssl.SSLObject], bool] | None = None
+    """Checks the authority of a caller's certificate. A port with TLS needs this or ``ruled``."""
     refusals: RefusalLog = field(default_factory=RefusalLog)
 
     def admit(self, shown: Presented) -> Admitted:
@@ -183,6 +185,9 @@ class Guard:
         certificate. Raises :class:`RefusedError` if the certificate is not accepted, or the port
         requires a certificate and there is none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
+            if self.is_of_cluster is not None and not self.is_of_cluster(shown.session):
+                why = "your certificate is of another authority. Use one from `trex cert issue`"
+                raise RefusedError(403, "forbidden", why, {"connection": "close"})
             holder = (
                 self._by_rule(shown.session)
                 or self._foreigner(certificate, shown.session)

@@ -7,7 +7,6 @@ The caller decides what to trust: a voter trusts the certificate, a listener onl
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -27,7 +26,7 @@ from trex_paxos.core.wire.frames import (
     frame,
 )
 from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, StatusRequest
-from trex_paxos.runtime.credentials import other_end
+from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
@@ -46,17 +45,16 @@ certificate."""
 async def connect_checked(
     host: str,
     port: int,
-    context: ssl.SSLContext | Gate,
-    cluster_id: bytes,
+    trust: Credentials | Gate,
     check: Check,
     timeout_s: float,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
     """Open a TLS connection, and return the streams and the holder of the server's certificate.
     Raises ``OSError`` (including ``TimeoutError``), or :class:`ConfigError` if the certificate is
-    rejected. ``check`` returns why that certificate is rejected, or "". Only with a gate in
-    place of a ``context`` can the certificate be of another authority."""
+    rejected. ``check`` returns why that certificate is rejected, or "". Only with a gate as
+    ``trust`` can the certificate be of another authority."""
     await until_known([host])
-    connect = partial(_connect_at, port=port, context=context, cluster_id=cluster_id, check=check)
+    connect = partial(_connect_at, port=port, trust=trust, check=check)
     try:
         async with asyncio.timeout(timeout_s):
             return await connect_to_any(host, connect, lambda opened: opened[1].transport.abort())
@@ -65,14 +63,13 @@ async def connect_checked(
 
 
 async def _connect_at(
-    address: str, port: int, context: ssl.SSLContext | Gate, cluster_id: bytes, check: Check
+    address: str, port: int, trust: Credentials | Gate, check: Check
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Holder]:
-    identify: Callable[[ssl.SSLObject], Holder] = partial(other_end, cluster_id=cluster_id)
-    if isinstance(context, Gate):
-        identify, context = context.identify, context.client()
+    context = trust.client() if isinstance(trust, Gate) else trust.client
     reader, writer = await open_tls(address, port, context)
     try:
-        holder = identify(writer.get_extra_info("ssl_object"))
+        session = writer.get_extra_info("ssl_object")
+        holder = trust.identify(session) if isinstance(trust, Gate) else other_end(session, trust)
         if why := check(holder):
             raise ConfigError(why)
     except BaseException:
@@ -114,7 +111,7 @@ class CatchupLink:
     async def open(
         cls,
         places: Sequence[tuple[str, int]],
-        context: ssl.SSLContext | Gate,
+        trust: Credentials | Gate,
         identity: Identity,
         check: Check,
         channel: int = Channel.CATCHUP,
@@ -124,9 +121,7 @@ class CatchupLink:
         Another ``channel`` is for a voter's client port, where a listener asks for keys."""
 
         async def connect(host: str, port: int) -> CatchupLink:
-            opened = await connect_checked(
-                host, port, context, identity.cluster_id, check, CONNECT_S
-            )
+            opened = await connect_checked(host, port, trust, check, CONNECT_S)
             return cls(*opened, identity, channel)
 
         for place in places[:-1]:

@@ -17,7 +17,6 @@ import asyncio
 import os
 import random
 import socket
-import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
@@ -47,7 +46,7 @@ from trex_paxos.core.wire.messages import (
     Follow,
     FollowAccepted,
 )
-from trex_paxos.runtime.credentials import tls_trouble
+from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import Check, connect_checked
 from trex_paxos.runtime.net.gate import Gate
 
@@ -457,7 +456,7 @@ class FollowerFeed:
 async def open_feed(
     host: str,
     port: int,
-    context: ssl.SSLContext | Gate,
+    trust: Credentials | Gate,
     check: Check,
     identity: Identity,
     follow: Follow,
@@ -466,9 +465,7 @@ async def open_feed(
     node's certificate is rejected, or "". Raises ``ConnectionError`` with the reason of a failure,
     or :class:`AskedOtherError` if the node refuses and may suggest others."""
     try:
-        reader, writer, holder = await connect_checked(
-            host, port, context, identity.cluster_id, check, CONNECT_S
-        )
+        reader, writer, holder = await connect_checked(host, port, trust, check, CONNECT_S)
     except (OSError, ConfigError) as error:
         raise ConnectionError(_why(error)) from error
     feed = FollowerFeed(identity, reader, writer, holder)

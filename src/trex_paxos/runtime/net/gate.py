@@ -81,7 +81,7 @@ class Gate:
         missing or unreadable, or is the cluster's but names no role in this cluster."""
         credentials = self._credentials
         if session is None or session.context in (credentials.server, credentials.client):
-            return other_end(session, credentials.cluster_id)
+            return other_end(session, credentials)
         shown = session.getpeercert(binary_form=True)
         if not shown:
             raise ConfigError("no certificate was shown")
