@@ -117,6 +117,20 @@ async def test_a_forked_process_has_a_connection_and_a_session_of_its_own(fake, 
     assert len(fake.sessions.open) == 0, "each process closed its own"
 
 
+async def test_a_process_that_was_forked_as_by_uwsgi_opens_its_own_client(fake, tmp_path):
+    code = """
+import ctypes, os
+from trex_paxos import connect_blocking
+if not ctypes.PyDLL(None).fork():  # runs none of Python's hooks
+    with connect_blocking(deadline_s=20) as client:
+        client.put("colour", "green")
+        print(client.get("colour").value, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    assert await ran(tmp_path, fake, code) == "green\n"
+
+
 async def test_a_forked_process_does_not_hold_the_lease_of_its_parent(fake, tmp_path):
     code = """
 import os

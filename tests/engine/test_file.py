@@ -132,6 +132,22 @@ FileStorage(sys.argv[1])
     assert loaded(path) == [b"a", b"b"]
 
 
+def test_a_child_that_was_forked_as_by_uwsgi_may_use_only_its_own_storage(path):
+    then = """
+import ctypes
+if not ctypes.PyDLL(None).fork():  # runs none of Python's hooks
+    with FileStorage(sys.argv[1] + '-own') as own:
+        own.append([b'own'])
+    storage.append([b'child'])
+    sys.exit()
+os.wait()
+storage.append([b'parent'])
+"""
+    assert "was forked from it" in in_another_process(path, then).stderr
+    assert loaded(path) == [b"parent"]
+    assert loaded(Path(f"{path}-own")) == [b"own"]
+
+
 def test_a_forked_child_does_not_keep_the_lock(path):
     then = """
 (from_child, to_parent), (from_parent, to_child) = os.pipe(), os.pipe()

@@ -1,4 +1,4 @@
-"""Which sockets a forked child loses, where all sockets have the same inode, as on macOS."""
+"""What a forked child loses: sockets, also where all have one inode as on macOS, and lookups."""
 
 from __future__ import annotations
 
@@ -43,3 +43,22 @@ def test_a_child_loses_our_open_sockets_and_keeps_those_that_reuse_a_number(loop
     pytest.importorskip(loop)
     done = subprocess.run([sys.executable, "-c", PROGRAM, loop], capture_output=True, text=True)
     assert done.stdout == "AF_UNIX AF_INET AF_INET AF_INET AF_UNIX\n", done.stderr
+
+
+LOOKUP = """
+import ctypes, os, threading
+from trex_paxos.runtime.net import resolver
+
+resolver._ask = lambda host, family: threading.Event().wait()
+resolver.name_of("voter").refresh()
+if not ctypes.PyDLL(None).fork():  # runs none of Python's hooks
+    print(resolver.name_of("voter").is_pending, flush=True)
+    os._exit(0)
+os.wait()
+print(resolver.name_of("voter").is_pending)
+"""
+
+
+def test_a_child_that_was_forked_as_by_uwsgi_does_not_wait_for_a_lookup_of_its_parent():
+    done = subprocess.run([sys.executable, "-c", LOOKUP], capture_output=True, text=True)
+    assert done.stdout == "False\nTrue\n", done.stderr

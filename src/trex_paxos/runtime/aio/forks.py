@@ -27,8 +27,6 @@ class Numbered(Protocol):
         ...
 
 
-_here = os.getpid()
-"""The cached id of this process. With a system call filter, each ``getpid`` costs a microsecond."""
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 """The descriptors passed to :func:`keep_from_children`, each with the identity of the file that was
 open then, because descriptor numbers are reused."""
@@ -42,10 +40,11 @@ _NOTICE_BYTES_MAX: Final = 4096
 def why_not_here(what: str, process: int) -> str:
     """Why ``what``, such as "client", cannot be used here: this process is a fork of the process
     that opened it, whose id is ``process``. Returns "" in that process itself."""
-    if process == _here:
+    here = os.getpid()  # never cached: a server such as uWSGI forks without Python's hooks
+    if process == here:
         return ""
     return (
-        f"This {what} was opened in process {process}. Process {_here} was forked from it and "
+        f"This {what} was opened in process {process}. Process {here} was forked from it and "
         f"cannot use it. Open a new {what} in this process, after the fork."
     )
 
@@ -123,8 +122,6 @@ def _is_still_ours(descriptor: int, file: tuple[int, int]) -> bool:
 
 
 def _begin_child() -> None:
-    global _here  # noqa: PLW0603 - it belongs to the process
-    _here = os.getpid()
     if not _sockets:
         return
     closed, other_end = socket.socketpair()

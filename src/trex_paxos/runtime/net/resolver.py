@@ -170,12 +170,13 @@ class Name:
 
 _names: Final[dict[tuple[str, bool], Name]] = {}
 _lock = threading.Lock()
+_process = os.getpid()
 
 
 def _begin_child() -> None:
     """A forked child keeps the addresses, but has none of the parent's threads."""
-    global _lock  # noqa: PLW0603 - another thread may have held the lock
-    _lock = threading.Lock()
+    global _lock, _process  # another thread may have held the lock
+    _lock, _process = threading.Lock(), os.getpid()
     for name in _names.values():
         name.forget_lookup()
 
@@ -185,6 +186,8 @@ os.register_at_fork(after_in_child=_begin_child)
 
 def name_of(host: str, *, only_ipv6: bool = False) -> Name:
     """The entry of the host name ``host``, or the separate entry of its IPv6 addresses."""
+    if _process != os.getpid():  # forked without Python's hooks, as by uWSGI
+        _begin_child()
     key = (host, only_ipv6)
     with _lock:
         name = _names.pop(key, None) or Name(host, only_ipv6=only_ipv6)
