@@ -51,6 +51,11 @@ may not import a client.
 """
 
 
+def _ceiling(listener: Listener, folder: Path | None) -> Ceiling | None:
+    replica = replica_of(listener)
+    return Ceiling(folder, replica.cluster_id, replica.access.outside_rules) if folder else None
+
+
 @asynccontextmanager
 async def guarded(
     listener: Listener,
@@ -90,9 +95,7 @@ async def guarded(
         origins=setup.site.origins,
         users=users,
         authorities=tls.authorities if tls else None,
-        ceiling=Ceiling(setup.ceiling, replica.cluster_id, replica.access.outside_rules)
-        if setup.ceiling
-        else None,
+        ceiling=_ceiling(listener, setup.ceiling),
         is_plain=is_plain,
         needs_certificate=callers.needs_certificate,
         ruled=tls.admit_by(replica.access.outside_rules) if tls else None,
@@ -108,6 +111,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
     writes: Writes | None = None
     tokens: Tokens | None = None
     tls: Tls | None = None
+    ceiling: Ceiling | None = None
     report: Callable[[bytes], None] | None = None
     last_state = StateReceiver()
 
@@ -118,7 +122,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
             return EtcdState.STARTS
         if users and not users.is_usable():
             return EtcdState.BAD_USERS
-        if trouble := port_trouble(tls, tokens):
+        if trouble := port_trouble(tls, tokens, ceiling):
             return trouble
         return writes.state() if writes else EtcdState.ONLY_READS
 
@@ -156,6 +160,7 @@ async def _run(setup: HttpSetup, open_writes: OpenWrites | None) -> None:
                 open_follower(setup.cluster, setup.credentials, setup.name)
             )
             tokens, tls = proofs(site, sock, setup.cluster, setup.credentials)
+            ceiling = _ceiling(listener, setup.ceiling or setup.writer)
             if open_writes is not None:
                 writes = await stack.enter_async_context(open_writes(listener, setup))
             if tls is not None:

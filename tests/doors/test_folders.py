@@ -113,6 +113,18 @@ def test_nobody_reads_if_the_rule_no_longer_fits_the_write_credentials(cluster, 
             Ceiling(folder, cluster[0], rules)()
 
 
+def test_write_credentials_count_as_refused_only_once_that_is_known(cluster, tmp_path):
+    folder, cluster_id = machine(cluster, tmp_path / "machine"), cluster[0]
+    shut_out = (SHUT_OUT_PREFIX + "a.web.example.com",)
+    assert Ceiling(folder, cluster_id, limiting(cluster_id, authority("next"))).is_refused()
+    assert Ceiling(
+        folder, cluster_id, limiting(cluster_id, COMPANY, shut_out=shut_out)
+    ).is_refused()
+    assert not Ceiling(folder, cluster_id, limiting(cluster_id, COMPANY)).is_refused()
+    for each in (folder, cluster[1], tmp_path / "none"):
+        assert not Ceiling(each, cluster_id, lambda: None).is_refused()
+
+
 def test_a_root_that_limits_names_limits_reading_too(cluster, tmp_path):
     names = x509.NameConstraints([x509.DNSName("example.com")], None)
     root = authority("root", critical=[names])

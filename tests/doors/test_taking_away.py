@@ -49,13 +49,13 @@ class Endpoint:
     def trust(self, *limit):
         self.rule("--ca", str(self._ca), "--match", "gate", "--role", "reader", *limit)
 
-    def restart(self, name, **options):
+    def restart(self, name, *more, **options):
         if old := self._cluster.children.get("here"):
             assert old.terminate(SOON_S) == 0
         own = (self._cluster.credentials() / "ca.pem").read_bytes()
         folder = COMPANY.issue("gate", **options).write(self._cluster.directory / name, own)
         words = ("--etcd", f"{HOST}:{self._port}", "--write-credentials", folder)
-        event(start(self._cluster, *words), "listener.etcd.ready")
+        event(start(self._cluster, *words, *more), "listener.etcd.ready")
 
     def status(self, key):
         return self.web.post(
@@ -101,3 +101,29 @@ def test_a_narrower_rule_of_the_write_credentials_ends_a_watch_at_etcds_port(end
         except httpx.ReadTimeout:
             pytest.fail("the watch has stayed open")
     assert endpoint.status(b"secret") == 403
+
+
+@pytest.mark.e2e
+def test_ports_whose_write_credentials_get_no_rights_are_not_ready_and_say_why(
+    endpoint,
+    cluster,  # noqa: F811
+    ports,  # noqa: F811
+):
+    def blamed():
+        text = health.get("/readyz").text
+        assert "client ports must be open" not in text
+        return text.count("or fit no rule") == 2 and "`trex cert trust`" in text
+
+    def shut_out(*words):
+        ran = Ran("cert", "shut-out", "gate", *words, "--config", str(cluster.config_path))
+        assert ran.code == 0, ran.err
+
+    http = f"--http={HOST}:{ports[1]}", "--http-write", f"--health={HOST}:{ports[2]}"
+    endpoint.restart("valid", *http)
+    event(cluster.children["here"], "listener.http.ready")
+    with client(ports[2]) as health:
+        until(blamed)
+        endpoint.trust()
+        until(lambda: health.get("/readyz").is_success)
+        shut_out()
+        until(blamed)

@@ -187,8 +187,12 @@ ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
         "Run `trex upgrade raise`.",
     ),
     EtcdState.BAD_CREDENTIALS: (
-        "cannot write, because its credentials are expired, revoked or damaged",
-        "Issue them again with `trex cert issue`, and copy them to its machine.",
+        "cannot write, because its credentials are expired, revoked or damaged, or fit no rule",
+        (
+            "Issue them again with `trex cert issue`, and copy them to its machine. If they are of "
+            "another authority, admit them with `trex cert trust`: without a rule, the port may "
+            "refuse reads too."
+        ),
     ),
     EtcdState.BAD_USERS: (
         "admits no user, because the file of --users cannot be used",

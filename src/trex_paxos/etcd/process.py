@@ -56,12 +56,16 @@ PLACE_S: Final = 60.0
 """Seconds between two look-ups of the endpoint's own address."""
 
 
-def _state(endpoint: EtcdEndpoint, writer: FolderWriter, tls: Tls | None) -> EtcdState:
+def _state(
+    endpoint: EtcdEndpoint, writer: FolderWriter, ceiling: Ceiling, tls: Tls | None
+) -> EtcdState:
     listener = endpoint.keyspace.listener
     if not listener.ready:
         return EtcdState.STARTS
     if not endpoint.knows_users():
         return EtcdState.BAD_USERS
+    if ceiling.is_refused():
+        return EtcdState.BAD_CREDENTIALS
     state = EtcdState.LOW_LEVEL if listener.state.level < ETCD_LEVEL else writer.state()
     if state in ETCD_TROUBLES:
         return state
@@ -71,6 +75,7 @@ def _state(endpoint: EtcdEndpoint, writer: FolderWriter, tls: Tls | None) -> Etc
 def _vitals(
     endpoint: EtcdEndpoint,
     writer: FolderWriter,
+    ceiling: Ceiling,
     calls: Collection[OpenCall],
     counts: CallCounts,
     tls: Tls | None,
@@ -78,7 +83,7 @@ def _vitals(
     history, hub = endpoint.keyspace.history, endpoint.watches
     return EtcdVitals(
         at_s=time.monotonic(),
-        state=_state(endpoint, writer, tls),
+        state=_state(endpoint, writer, ceiling, tls),
         calls={f"{method},{code.name}": count for (method, code), count in counts.calls.items()},
         durations={method: each.durations for method, each in counts.durations.items()},
         refused={**counts.refused, "watchers": hub.refused},
@@ -179,7 +184,7 @@ async def serve(
         calls: Collection[OpenCall] = ()
 
         async def metrics(*_: object) -> bytes:
-            own = ETCD, _vitals(endpoint, writer, calls, counts, tls)
+            own = ETCD, _vitals(endpoint, writer, ceiling, calls, counts, tls)
             return exposition(os.getpid(), own, (OF_KEYSPACE, keyspace), (OF_CALLS, counts))
 
         endpoint.handlers["/metrics"] = metrics
@@ -207,7 +212,7 @@ async def serve(
         ) as board:
             calls, report = board.open, on_start()
             while not over.is_set():
-                report(_vitals(endpoint, writer, calls, counts, tls))
+                report(_vitals(endpoint, writer, ceiling, calls, counts, tls))
                 await sleep_at_least(REPORT_S, over)
         writer.stop()
 

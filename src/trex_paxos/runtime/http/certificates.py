@@ -109,6 +109,18 @@ class Ceiling:
             self._sources = sources
         return self._grant
 
+    def is_refused(self) -> bool:
+        """True if the credentials are damaged, fit no rule, or are shut out. The voters then refuse
+        the port's writes, which would otherwise look like a fault of the network."""
+        try:
+            grant = self()
+        except RefusedError as refusal:
+            return refusal.reason != "not_ready"
+        rules = self._rules()
+        if grant is None or not grant.rule or rules is None:
+            return False
+        return bool(rules.why_shut_out(outside_certificate(self._chain[0]).names))
+
     def _grant_by(self, rules: OutsideRules | None) -> Grant:
         if not self._chain:
             raise ConfigError("their certificate cannot be used")

@@ -19,6 +19,7 @@ from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.runtime.credentials import Credentials, date, trust_also
 from trex_paxos.runtime.http.authorities import LOG, Authorities
+from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
 from trex_paxos.runtime.http.validity import Validity
@@ -201,13 +202,18 @@ class Tls:
             self.context, self.validity = context, validity
 
 
-def port_trouble(tls: Tls | None, tokens: Tokens | None = None) -> EtcdState | None:
-    """Which file makes a port shut callers out: a certificate that is not valid now, or an unusable
-    file of authorities or of bearer tokens. None if all are in order."""
+def port_trouble(
+    tls: Tls | None, tokens: Tokens | None = None, ceiling: Ceiling | None = None
+) -> EtcdState | None:
+    """Which file makes a port shut callers out: a certificate that is not valid now, an unusable
+    file of authorities or of bearer tokens, or write credentials without rights. None if all are in
+    order."""
     if tls and not tls.validity.is_valid():
         return EtcdState.BAD_CERTIFICATE
     if tls and tls.authorities and not tls.authorities.trusted():
         return EtcdState.BAD_AUTHORITIES
     if tokens and not tokens.current():
         return EtcdState.BAD_TOKENS
+    if ceiling and ceiling.is_refused():
+        return EtcdState.BAD_CREDENTIALS
     return None
