@@ -62,13 +62,18 @@ from trex_paxos.core.monitoring.certificates import BACKDATED_S
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.keys import EPOCH_MAX, FIRST_EPOCH, KEY_BYTES, Key, KeyRing
 from trex_paxos.core.wire.messages import VOTER_ID_MAX
+from trex_paxos.dashboard.admin.ignore_files import keep_from_git, keep_from_images
 from trex_paxos.runtime.credentials import etcd_hosts
-from trex_paxos.runtime.durable import make_folder, write_whole
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, make_folder, write_whole
 from trex_paxos.runtime.files import advising, how_to_own, read_regular
 from trex_paxos.runtime.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
+_HOLDER_SECRETS: Final = (PRIVATE_FILE, KEYS_FILE, f".*{DRAFT_SUFFIX}")
+"""A holder's files with keys, and the drafts of them that a crash may leave."""
+_COMBINED_FILE: Final = "tls-combined.pem"
+"""A certificate with its key, which the manual's page on Kubernetes has users make."""
 AUTHORITY_DAYS: Final = 3650
 """How long an authority's certificate is valid, in days."""
 DAYS: Final = 365
@@ -116,6 +121,23 @@ def _folder(path: Path) -> None:
     with advising(path):
         make_folder(path)
         path.chmod(0o700)
+
+
+def _protect_holder(path: Path, base: Path) -> None:
+    """Keep a holder's keys in ``path`` out of git and images. ``base`` is the folder of the cluster
+    file. ``path`` may be the user's own folder, so nothing but the keys is ignored."""
+    keep_from_git(path, _HOLDER_SECRETS)
+    if not path.resolve().is_relative_to(base.resolve() / FOLDER):
+        keep_from_images(path, _HOLDER_SECRETS)
+
+
+def protect_keys(base: Path) -> None:
+    """Keep the keys of the cluster in ``base`` out of git and images. An earlier version may have
+    written them without any ignore file."""
+    keep_from_git(base / AUTHORITY_FOLDER, (AUTHORITY_KEY_FILE, *_HOLDER_SECRETS))
+    keep_from_git(base, [*(f"{FOLDER}/*/{name}" for name in _HOLDER_SECRETS), _COMBINED_FILE])
+    combined = [_COMBINED_FILE] if (base / _COMBINED_FILE).exists() else []
+    keep_from_images(base, (AUTHORITY_FOLDER, FOLDER, *combined), may_be_context=True)
 
 
 @contextmanager
@@ -216,6 +238,7 @@ class Authority:
         with _locked(self.folder):
             self._certificate, self._key, self.keys = _read_files(self.folder)
             yield
+            protect_keys(self.folder.parent)
 
     def issue(
         self,
@@ -321,6 +344,7 @@ class Authority:
         # Record the certificate before anybody can use it.
         _write_private(issued / f"{holder.serial}.pem", certificate)
         _folder(folder)
+        _protect_holder(folder, self.folder.parent)
         _write_private(folder / AUTHORITY_FILE, self._certificate.public_bytes(Encoding.PEM))
         _write_private(folder / KEYS_FILE, keys_text(keys))
         _write_private(folder / PRIVATE_FILE, _pem(key))
@@ -455,6 +479,7 @@ class Authority:
         public = Signer(signing, self._cluster_id, voter).public
         keys = replace(self.keys, public={**self.keys.public, voter: public})
         _folder(folder)
+        _protect_holder(folder, self.folder.parent)
         _write_private(folder / KEYS_FILE, keys_text(replace(keys, signing=signing)))
         self.save_keys(keys)
 
@@ -524,6 +549,7 @@ class Authority:
             if not place.exists() or _read(place) != text.encode():
                 due[place] = text
         for place, text in due.items():
+            _protect_holder(place.parent, self.folder.parent)
             _write_private(place, text)
         return bool(due)
 
@@ -605,8 +631,7 @@ def make_authority(base: Path, cluster: ClusterConfig) -> Authority:
     public = {voter: Signer(own, cluster_id, voter).public for voter, own in signing.items()}
     keys = Keys(public, _new_ring(), _new_ring())
     _folder(folder)
-    if not (base / ".gitignore").exists():
-        (base / ".gitignore").write_text(f"# private keys\n{AUTHORITY_FOLDER}/\n{FOLDER}/\n")
+    keep_from_git(base, (AUTHORITY_FOLDER, FOLDER))
     _write_private(folder / AUTHORITY_FILE, certificate.public_bytes(Encoding.PEM))
     _write_private(folder / AUTHORITY_KEY_FILE, _pem(key))
     made = Authority(folder, cluster_id, certificate, key, keys)

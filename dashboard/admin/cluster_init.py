@@ -32,7 +32,13 @@ from trex_paxos.core.cluster import (
     parse_cluster,
 )
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER, Authority, make_authority
+from trex_paxos.dashboard.admin.authority import (
+    AUTHORITY_FOLDER,
+    Authority,
+    make_authority,
+    protect_keys,
+)
+from trex_paxos.dashboard.admin.ignore_files import INIT_PREFIX, keep_from_git
 from trex_paxos.dashboard.admin.ports import PORTS_A_VOTER, PortBlock
 from trex_paxos.runtime.durable import make_folder, move_whole, write_whole
 from trex_paxos.runtime.files import advising, reason_of
@@ -303,13 +309,15 @@ def write_cluster(
     try:
         make_folder(directory)
         # All or nothing: after a failure it is safe to run the command again.
-        with tempfile.TemporaryDirectory(prefix=".init-", dir=directory) as draft:
+        with tempfile.TemporaryDirectory(prefix=INIT_PREFIX, dir=directory) as draft:
             issue(make_authority(Path(draft), config))
             (Path(draft) / path.name).write_text(text, encoding="utf-8")
             if life is not None:
                 write_whole(Path(draft) / LIFE_FILE, life(config))
             for each in made:
                 move_whole(Path(draft) / each.name, each)
+        keep_from_git(directory, (AUTHORITY_FOLDER, FOLDER))
+        protect_keys(directory)
     except OSError as error:
         raise ConfigError(f"Cannot write {directory}: {reason_of(error, directory)}") from error
     return path, config

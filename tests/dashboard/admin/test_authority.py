@@ -325,7 +325,8 @@ def test_an_init_that_failed_can_be_given_again(tmp_path, monkeypatch):
             init_cluster(place, 3, [], None, "again")
     assert list(place.iterdir()) == []
     path, config = init_cluster(place, 3, [], None, "again")
-    assert sorted(each.name for each in place.iterdir()) == [AUTHORITY_FOLDER, path.name, FOLDER]
+    names = sorted(each.name for each in place.iterdir())
+    assert names == [".dockerignore", ".gitignore", AUTHORITY_FOLDER, path.name, FOLDER]
     assert read_authority(place, config).keys.public.keys() == {1, 2, 3}
 
 

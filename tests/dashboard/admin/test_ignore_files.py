@@ -1,0 +1,154 @@
+"""No command leaves a private key where git or the build of an image would take it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.command import ROOT, TREX, Ran
+from trex_paxos.dashboard.admin import cluster_init
+from trex_paxos.dashboard.local import LocalCluster
+
+pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is missing")
+KEY_FILES = {"ca.key", "node.key", "keys.toml", "tls-combined.pem"}
+CONFIG = "--config=ops/c/cluster.toml"
+ISSUE = "cert", "issue", "web", "--role=listener", CONFIG
+
+
+def git(*words: str) -> list[str]:
+    done = subprocess.run(["git", *words], capture_output=True, text=True, check=True)
+    return done.stdout.splitlines()
+
+
+def trex(*words: str) -> str:
+    ran = Ran(*words)
+    assert ran.code == 0, ran.err
+    return ran.err
+
+
+def for_git() -> set[str]:
+    """The files that `git add .` takes."""
+    return set(git("ls-files", "--others", "--exclude-standard"))
+
+
+def for_image(ignore_file: str = ".dockerignore") -> set[str]:
+    """The files of a build context here. Rules that begin with a slash mean the same to git."""
+    return set(git("ls-files", "--others", f"--exclude-from={ignore_file}"))
+
+
+def keys(files: set[str]) -> set[str]:
+    return {each for each in files if Path(each).name in KEY_FILES}
+
+
+@pytest.fixture(autouse=True)
+def repository(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith("GIT_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    monkeypatch.setenv("GIT_CONFIG_NOSYSTEM", "1")
+    git("init", "-q")
+    Path("Dockerfile").write_text("COPY . /app\n")
+
+
+@pytest.fixture
+def cluster():
+    assert "so that no image gets the keys" in trex("init", "ops/c", "--voters=1")
+
+
+@pytest.mark.usefixtures("cluster")
+def test_init_protects_its_keys_and_a_copy_of_a_folder_stays_out_of_git():
+    for taken in (for_git(), for_image()):
+        assert not keys(taken) and "ops/c/cluster.toml" in taken
+    shutil.copytree("ops/c/credentials/admin", "copy")
+    shutil.copytree("ops/c/authority", "offline")
+    assert not keys(for_git())
+
+
+def test_the_cluster_of_dev_and_demo_is_protected(tmp_path):
+    with LocalCluster(tmp_path / "dev", 1):
+        assert not keys(for_git() | for_image())
+
+
+def test_the_folder_of_a_cluster_is_protected_before_it_becomes_a_build_context():
+    Path("Dockerfile").unlink()
+    trex("init", ".", "--voters=1")
+    assert not keys(for_image())
+
+
+def test_keys_are_ignored_while_init_still_writes(monkeypatch):
+    seen = []
+    monkeypatch.setattr(cluster_init, "move_whole", lambda *_: seen.append(keys(for_git())))
+    cluster_init.init_cluster(Path("c"), 1, (), None, "test")
+    assert seen and not any(seen)
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize(
+    "words", [ISSUE, ("cert", "renew", "admin", CONFIG), ("keys", "rotate", CONFIG)]
+)
+def test_a_command_protects_all_keys_of_an_earlier_version(words):
+    for file in list(Path().rglob(".*ignore")):
+        file.unlink()
+    for name in ("tls-combined.pem", "credentials/README.md"):
+        Path("ops/c", name).touch()
+    assert len(keys(for_git())) == 9
+    trex(*words)
+    assert not keys(for_git() | for_image())
+    assert "ops/c/credentials/README.md" in for_git()
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("out", [".", "app", "app/[new] *"])
+def test_an_output_folder_hides_only_the_keys(out):
+    own = {"app/main.py", "app/sub/keys.toml"}
+    Path("app/sub").mkdir(parents=True)
+    for name in own:
+        Path(name).touch()
+    Path(".containerignore").touch()
+    trex(*ISSUE, f"--out={out}")
+    for taken in (for_git(), for_image(), for_image(".containerignore")):
+        assert own <= taken and keys(taken) == {"app/sub/keys.toml"}
+
+
+def test_the_rules_of_the_user_stay_and_nothing_is_added_twice():
+    own = b"caf\xe9\r\n!credentials/\n*.log"
+    files = [Path(".gitignore"), Path(".dockerignore")]
+    for file in files:
+        file.write_bytes(own)
+    trex("init", ".", "--voters=1")
+    after = [file.read_bytes() for file in files]
+    assert all(each.startswith(own + b"\n") and b"\n/credentials\n" not in each for each in after)
+    assert "Added" not in trex("cert", "renew", "--all", "--config=cluster.toml")
+    assert [file.read_bytes() for file in files] == after
+
+
+def test_the_readmes_cluster_does_not_change_the_clone():
+    shutil.copy(ROOT / ".dockerignore", ".")
+    trex("init", "tutorial", "--voters=1")
+    assert Path(".dockerignore").read_bytes() == (ROOT / ".dockerignore").read_bytes()
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_link_is_not_written_through_and_the_advice_works():
+    Path("app").mkdir()
+    Path("shared").touch()
+    (file := Path("app/.gitignore")).symlink_to("../shared")
+    advice = trex(*ISSUE, "--out=app").partition("with these lines: ")[2].splitlines()[0]
+    assert keys(for_git()) and not Path("shared").read_text()
+    file.unlink()
+    file.write_text("\n".join(advice.split()))
+    assert not keys(for_git())
+
+
+def test_the_first_block_of_the_page_on_kubernetes_leaves_no_key_to_git():
+    block = (ROOT / "docs/kubernetes.md").read_text().partition("```sh\n")[2].partition("```")[0]
+    path = f"{TREX.parent}:{os.environ['PATH']}"
+    subprocess.run(["bash", "-ec", block], env=os.environ | {"PATH": path}, check=True)
+    taken = for_git()
+    assert "k8s/cluster.toml" in taken
+    assert not [each for each in taken if b"PRIVATE KEY" in Path(each).read_bytes()]
