@@ -70,10 +70,10 @@ from trex_paxos.runtime.portable import try_lock
 
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
-_HOLDER_SECRETS: Final = (PRIVATE_FILE, KEYS_FILE, f".*{DRAFT_SUFFIX}")
-"""A holder's files with keys, and the drafts of them that a crash may leave."""
 _COMBINED_FILE: Final = "tls-combined.pem"
 """A certificate with its key, which the manual's page on Kubernetes has users make."""
+_HOLDER_SECRETS: Final = (PRIVATE_FILE, KEYS_FILE, _COMBINED_FILE, f".*{DRAFT_SUFFIX}")
+"""A holder's files with keys, and the drafts of them that a crash may leave."""
 AUTHORITY_DAYS: Final = 3650
 """How long an authority's certificate is valid, in days."""
 DAYS: Final = 365

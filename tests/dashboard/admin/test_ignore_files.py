@@ -94,9 +94,9 @@ def test_keys_are_ignored_while_init_still_writes(monkeypatch):
 def test_a_command_protects_all_keys_of_an_earlier_version(words):
     for file in list(Path().rglob(".*ignore")):
         file.unlink()
-    for name in ("tls-combined.pem", "credentials/README.md"):
+    for name in ("tls-combined.pem", "credentials/admin/tls-combined.pem", "credentials/README.md"):
         Path("ops/c", name).touch()
-    assert len(keys(for_git())) == 9
+    assert len(keys(for_git())) == 10
     trex(*words)
     assert not keys(for_git() | for_image())
     assert "ops/c/credentials/README.md" in for_git()
