@@ -243,9 +243,9 @@ def test_the_doctor_fails_for_a_damaged_list_and_its_advice_repairs_it(
         with as_before_the_check():
             assert cluster.trex("config", "put", REVOKED_KEY, "1a2b3c", *PATIENT).code == 0
         assert "`trex doctor` says how" in cluster.trex("cert", "revoke", UNKNOWN, *PATIENT).err
-        code, (found,) = doctor()
-        assert (code, found["level"]) == (1, "bad")
-        from_file, empty = map(shlex.split, re.findall("`trex (.*?)`", found["advice"]))
+        code, found = doctor()
+        assert (code, [each["level"] for each in found]) == (1, ["bad"])
+        from_file, empty = map(shlex.split, re.findall("`trex (.*?)`", found[0]["advice"]))
         assert (tmp_path / from_file[-1]).exists() == has_revoked
         assert cluster.trex(*(from_file if has_revoked else empty), *PATIENT).code == 0
         assert listed(cluster) == serials
