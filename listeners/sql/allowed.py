@@ -73,6 +73,17 @@ def distances_in(tree: object) -> frozenset[str]:
     return DISTANCES & {node.get("function_name", "").lower() for node in _nodes(tree)}
 
 
+def depth_of(tree: object) -> int:
+    """The number of levels of objects and lists in a parsed query."""
+    depth, level = 0, [tree]
+    while containers := [item for item in level if isinstance(item, dict | list)]:
+        depth += 1
+        level = []
+        for each in containers:
+            level.extend(each.values() if isinstance(each, dict) else each)
+    return depth
+
+
 def could_be_file(name: str) -> bool:
     """True if DuckDB could take ``name`` for a file, which DuckDB tries if there is no such
     table.

@@ -54,7 +54,13 @@ from trex_paxos.runtime.portable import IS_LINUX
 
 if TYPE_CHECKING:
     import duckdb
-from trex_paxos.listeners.sql.allowed import Unlisted, could_be_file, distances_in, first_unlisted
+from trex_paxos.listeners.sql.allowed import (
+    Unlisted,
+    could_be_file,
+    depth_of,
+    distances_in,
+    first_unlisted,
+)
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
 
@@ -65,6 +71,9 @@ BRACKETS_MAX: Final = 64
 """Maximum number of brackets, ``( [ {``, that are open at once in a query. DuckDB's parser needs
 cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand.
 DuckDB's binder needs a gigabyte and seconds for nested lists, and cannot be interrupted."""
+TREE_DEPTH_MAX: Final = 975
+"""Maximum number of levels of a parsed query. An operator in a chain takes three. Python 3.11
+cannot decode many more, and the limit is to be the same on every Python."""
 DISTANCE_MAX: Final = 1_000_000
 """Largest product of the lengths, in bytes, of two texts whose distance a query computes."""
 ROWS_MAX: Final = 200_000
@@ -97,6 +106,9 @@ running."""
 _FETCH_ROWS: Final = 2048
 _TAKEN: Final = "other queries use all the memory now; try again later"
 _TOO_DEEP: Final = "a value of the result is nested too deeply; select a part of it"
+_QUERY_TOO_DEEP: Final = (
+    "the query is nested too deeply; split its longest chain of operators or joins"
+)
 _INTERRUPT_AGAIN_S: Final = 0.05
 _LITERALS: Final = re.compile(r"'[^']*'|\b\d[\w.]*|\s+")
 _log: Final = logging.getLogger("trex.listener")
@@ -244,9 +256,9 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     try:
         parsed = json.loads(text)  # msgspec refuses the Infinity that 1e999 becomes
     except RecursionError:
-        raise SqlTooLargeError(
-            "the query is nested too deeply; split its longest chain of operators or joins"
-        ) from None
+        raise SqlTooLargeError(_QUERY_TOO_DEEP) from None
+    if depth_of(parsed) > TREE_DEPTH_MAX:
+        raise SqlTooLargeError(_QUERY_TOO_DEEP)
     if parsed.get("error_type") == "parser":
         connection.extract_statements(sql)  # fails in the same way, and shows the place
     statements = parsed.get("statements")

@@ -220,9 +220,15 @@ def test_a_typing_error_is_called_one(store, sql, words):
         run(store, sql)
 
 
-def test_a_query_too_deep_to_be_checked_is_not_run(store):
+@pytest.mark.parametrize("operators", [324, 900])
+def test_a_query_too_deep_to_be_checked_is_not_run(store, operators):
+    """Every Python can decode the tree of the first, and only newer ones that of the second."""
     with pytest.raises(SqlTooLargeError, match="nested too deeply"):
-        run(store, "SELECT " + "1 + " * 900 + "1")
+        run(store, "SELECT " + "1 + " * operators + "1")
+
+
+def test_the_longest_chain_that_the_manual_allows_is_run(store):
+    assert run(store, "SELECT " + "1 + " * 300 + "1").rows == ((301,),)
 
 
 ORDINARY = (
