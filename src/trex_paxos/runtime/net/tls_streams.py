@@ -47,7 +47,8 @@ async def _open_tls_at(address: str, host: str, port: int, context: ssl.SSLConte
         )
     except BaseException:
         if made:
-            made.pop().transport.abort()
+            writer = made.pop()  # since Python 3.13, a writer that is dropped closes gracefully
+            writer.transport.abort()
         raise
     return reader, made.pop()
 
