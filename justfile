@@ -13,20 +13,26 @@ install:
 demo *args:
     .venv/bin/trex demo {{args}}
 
-# the quick tests; or those of a part, such as `voters`; or the paths named
+# the quick tests; or the short tests of a part, such as `voters`; or the paths named
 test *args:
     #!/usr/bin/env bash
     set -- {{args}}
+    unset PYTHONDONTWRITEBYTECODE # else each process of a test compiles the project again
+    if [[ $# == 0 || ($1 == -* && " $*" != *" tests"*) ]]; then
+        # Python's own folder may have no bytecode, and is not ours to write into.
+        export PYTHONPYCACHEPREFIX=$PWD/build/bytecode
+        exec .venv/bin/python -m pytest -n auto --maxprocesses 4 --dist worksteal --quick "$@"
+    fi
     parts=()
     while [[ $1 =~ ^[a-z0-9]+$ && -d tests/$1 ]]; do
         parts+=("tests/$1" -m "not slow")
         shift
     done
-    exec .venv/bin/python -m pytest -n 4 --dist worksteal --quick "${parts[@]}" "$@"
+    exec .venv/bin/python -m pytest -n 4 --dist worksteal "${parts[@]}" "$@"
 
 # the tests that the gate, .ci/run, adds to the quick ones
 test-slow *args:
-    .venv/bin/python -m pytest -n 4 --dist worksteal -m "slow and not full" {{args}}
+    .venv/bin/python -m pytest -n 4 --dist worksteal -m "not quick and not full" {{args}}
 
 # the tests that every full run adds to the gate: long stories, stored data and older releases
 test-stories *args:
@@ -64,9 +70,17 @@ times *args:
 test-lowest *args:
     .venv/bin/python -m tests.lowest {{args}}
 
+# start the four programs on the image's Python, with the image's libraries
+test-image-python:
+    .venv/bin/python -m tests.pythons programs
+
+# the README's two commands in a fresh clone, on each newer Python
+test-readme:
+    .venv/bin/python -m tests.pythons readme
+
 # the tests of a service's class on the image's Python and on the newest one; or the tests named
 test-other-pythons *args="tests/service/test_*.py tests/service/comparing tests/service/objects tests/service/replays tests/service/watching":
-    .venv/bin/python -m tests.pythons -n 2 --dist worksteal {{args}}
+    .venv/bin/python -m tests.pythons tests -n 2 --dist worksteal {{args}}
 
 # what must hold before anything lands (the tests apart)
 check:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, mark_tiers
+from tests.tiers import FixtureClock, TimeRecorder, extend_time_limits, has_quick_tests, mark_tiers
 
 pytest_plugins = ["trex_paxos.testing.plugin"]  # also where its entry point is not installed
 
@@ -37,9 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--runs", type=int, default=0, help="how many seeds (0: as the test says)")
     group = parser.getgroup("loop")
     group.addoption("--loop", choices=["asyncio", "uvloop"], default="asyncio", help="event loop")
-    parser.addoption(
-        "--quick", action="store_true", help="leave out the tests marked as slow, unless named"
-    )
+    parser.addoption("--quick", action="store_true", help="only the tests marked as quick")
     parser.addoption("--long", action="store_true", help="also run the tests marked as long")
     parser.addoption(
         "--record-times", action="store_true", help="write the times that decide the tiers"
@@ -66,6 +64,13 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)  # a child inherits no handler
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With ``--quick``, import only the files that have quick tests."""
+    if config.getoption("--quick") and collection_path.match("test_*.py"):
+        return not has_quick_tests(collection_path.relative_to(ROOT).as_posix())
+    return None
+
+
 def is_in_e2e_folder(item: pytest.Item) -> bool:
     """All tests in such a folder start real processes."""
     return "/e2e/" in item.nodeid.partition("::")[0]
@@ -79,10 +84,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in filter(is_in_e2e_folder, items):
         item.add_marker("e2e")
     mark_tiers(items)
-    unwanted = set() if config.getoption("--long") else {"long"}
-    if config.getoption("--quick") and config.args_source is not pytest.Config.ArgsSource.ARGS:
-        unwanted.add("slow")
-    left_out = {item for item in items if any(map(item.get_closest_marker, unwanted))}
+    left_out = set()
+    if not config.getoption("--long"):
+        left_out |= {item for item in items if item.get_closest_marker("long")}
+    if config.getoption("--quick"):
+        left_out |= {item for item in items if not item.get_closest_marker("quick")}
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
     for item in items:

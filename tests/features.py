@@ -1,8 +1,8 @@
 # ruff: noqa: E501 - the names of tests are long
-"""For each feature, a test with real processes that the gate runs however long it takes.
-Each add-on has just one."""
+"""Which tests stand for each feature, in the gate and in the README's test command."""
 
 # fmt: off
+# A test with real processes, which the gate runs however long it takes. Each add-on has just one.
 FEATURES = {
     "the README's cluster": "e2e/docs/test_readme.py::test_a_cluster_of_your_own_and_a_program_that_follows_it",
     "the API's programs": "e2e/docs/test_readme.py::test_each_program_of_the_api_runs_as_often_as_you_like",
@@ -53,5 +53,58 @@ FEATURES = {
     "the engine": "engine/test_guide.py::test_the_reader_kills_the_leader_and_replaces_its_disk",
     "the engine's durability": "engine/test_faults.py::test_sqlite_has_synced_a_command_before_the_vote_for_it_leaves",
     "trex demo": "e2e/test_demo.py::test_nothing_is_left_running_when_the_demo_is_killed",
+}
+
+# What `just test` has of the same features: the short tests of a file, or one named test.
+QUICK_OF_FEATURES = {
+    "the README's cluster": "dashboard/admin/test_authority.py",
+    "the API's programs": "voters/client/test_client.py",
+    "durability": "voters/storage/test_journal.py",
+    "failover, exactly once": "voters/driver/test_pipeline.py",
+    "connection states": "voters/driver/test_connection_state.py",
+    "a state machine of your own": "core/test_machine.py",
+    "members and leases": "voters/server/test_lease_clock.py",
+    "locks and fencing": "voters/client/test_leases.py",
+    "trex lock": "dashboard/cli/test_locks.py::test_a_command_runs_while_its_lock_is_held",
+    "transactions": "voters/client/test_txn.py",
+    "trex watch": "dashboard/cli/test_watch.py",
+    "trex config apply": "dashboard/keyfiles/test_formats.py",
+    "trex import": "dashboard/importers/test_machine_events.py",
+    "plans of the ring": "core/metadata/test_plans.py",
+    "nodes of a store": "node/simulation/test_leases_and_plans.py",
+    "shared work": "partitions/simulation/test_scenes.py",
+    "changing the voters": "voters/client/test_change_voters.py",
+    "backup and restore": "dashboard/cli/test_recovery.py",
+    "salvage": "voters/recovery/test_salvage.py::test_a_seed_holds_what_is_fixed_and_what_was_accepted_and_the_files_stay",
+    "services, and feature levels": "service/test_machine.py",
+    "SQL": "listeners/sql/test_allowed.py",
+    "repair and catch-up": "runtime/test_catchup.py",
+    "a start from a snapshot": "listeners/test_listener.py",
+    "linearizable reads": "listeners/test_read_barrier.py",
+    "unicast": "runtime/test_fanout.py",
+    "listeners that help listeners": "listeners/source/test_relay.py",
+    "the age of a ring": "listeners/test_pick.py",
+    "a listener of 0.5.0": "core/metadata/test_released.py",
+    "IPv6": "runtime/test_sockets.py",
+    "HTTP": "listeners/http/test_http.py",
+    "health and metrics": "listeners/http/test_service.py",
+    "systemd": "dashboard/render/test_target.py",
+    "roles": "core/test_access.py",
+    "revocation": "dashboard/admin/test_revocation_list.py",
+    "renewal and rotation": "voters/server/test_certificate_watch.py",
+    "renewals by another authority": "runtime/test_authorities.py",
+    "another authority at a listener's port": "doors/test_table.py",
+    "the stream key from the voters": "doors/test_stream_key.py::test_a_revoked_certificate_or_one_without_the_stream_gets_no_key",
+    "status, doctor, cert show": "dashboard/health/test_doctor.py",
+    "trex render": "dashboard/render/test_template.py",
+    "trex agent": "dashboard/agent/test_file.py",
+    "a reload that tries first": "dashboard/agent/test_reload.py::test_a_reload_names_what_it_has_taken_out",
+    "the problems of agents": "dashboard/health/test_agent_problems.py",
+    "trex-dash": "dashboard/tui/test_overview.py",
+    "trex dev, and etcd's API": "etcd/wire/test_gateway.py",
+    "an embedded voter": "test_embedding.py",
+    "the engine": "engine/test_open_engine.py",
+    "the engine's durability": "engine/test_file.py",
+    "trex demo": "e2e/test_demo.py::test_a_demo_that_cannot_be_is_refused_in_words",
 }
 # fmt: on

@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-GATE = ["trex demo", "just test", "just check", "just test-slow"]
+GATE = ["trex demo", "just test", "just check", "just test-image-python", "just test-slow"]
 FULL = [
     *GATE,
     "just coverage",
     "just test-stories",
     "just test-add-ons",
     "just test-lowest",
+    "just test-readme",
     "just test-other-pythons",
 ]
 NOTES_ITS_CALL = """#!/bin/sh

@@ -118,22 +118,21 @@ def test_the_image_installs_an_allowed_version_of_each_dependency():
     assert "--constraint /wheel/constraints.txt" in (DEPLOY / "Containerfile").read_text()
 
 
-def test_ci_tests_services_on_the_python_of_the_image_or_says_that_it_cannot(
-    tmp_path, monkeypatch, capsys
-):
+def test_ci_tests_on_the_python_of_the_image_or_says_that_it_cannot(tmp_path, monkeypatch, capsys):
     assert "just test-other-pythons" in (DEPLOY.parent / ".ci" / "run").read_text()
     micromamba = tmp_path / "micromamba"  # it has no Python, and notes what it is asked for
     micromamba.write_text('#!/bin/sh\necho "$@" >> "$0.asked"; exit 1')
     micromamba.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # so that it is put back afterwards
-    assert pythons.main([]) == 0
+    assert pythons.main(["tests"]) == 0
+    assert pythons.main(["programs"]) == 0
     asked = (tmp_path / "micromamba.asked").read_text().split()
     stages = re.findall(
         r"^FROM (\w+):([\d.]+)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE
     )
     assert stages and all(f"{name}={version}" in asked for name, version in stages)
-    assert capsys.readouterr().out.count("SKIPPED") == 2
+    assert capsys.readouterr().out.count("SKIPPED") == 3
 
 
 def test_images_have_the_version_of_the_source():

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests import tiers
-from tests.features import FEATURES
+from tests.features import FEATURES, QUICK_OF_FEATURES
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.tree import is_of
 from tests.releases import LAST
@@ -23,8 +23,8 @@ import sys, pytest
 class Lister:
     def pytest_collection_finish(self, session):
         for item in session.items:
-            marks = filter(item.get_closest_marker, ("long", "add_on", "full", "slow"))
-            print("tier", next(marks, "quick"), item.nodeid)
+            marks = filter(item.get_closest_marker, ("long", "add_on", "full", "quick", "slow"))
+            print("tier", next(marks, "short"), item.nodeid)
 
 sys.exit(pytest.main(["--collect-only", "-qq", "--long"], plugins=[Lister()]))
 """
@@ -42,12 +42,20 @@ def tier_of():
 
 
 def in_gate(tier_of):
-    return {name for name, tier in tier_of.items() if tier in ("quick", "slow")}
+    return {name for name, tier in tier_of.items() if tier in ("quick", "short", "slow")}
 
 
 def test_the_gate_has_a_test_of_each_feature(tier_of):
     gate = set(map(tiers.function_of, in_gate(tier_of)))
     assert {feature for feature, test in FEATURES.items() if f"tests/{test}" not in gate} == set()
+
+
+def test_the_readmes_command_has_a_test_of_each_feature(tier_of):
+    assert QUICK_OF_FEATURES.keys() == FEATURES.keys()
+    quick = [name for name, tier in tier_of.items() if tier == "quick"]
+    empty = [each for each in tiers.QUICK if not any(name.startswith(each) for name in quick)]
+    assert empty == []
+    assert all(tiers.has_quick_tests(name.partition("::")[0]) for name in quick)
 
 
 def test_the_gate_has_the_test_of_each_mutant_of_the_backbone(tier_of):
@@ -109,26 +117,26 @@ def test_every_full_run_has_the_add_ons_tests_of_upgrades(tier_of):
 @pytest.mark.parametrize(
     ("test", "expected"),
     [
-        ("test_some.py::test_one", ["quick", "quick", "slow", "full"]),
-        ("voters/server/test_voter.py::test_one", ["quick", "quick", "slow", "slow"]),
-        ("node/test_some.py::test_one", ["quick", "quick", "full", "full"]),
-        (FEATURES["nodes of a store"], ["quick", "quick", "quick", "slow"]),
+        ("test_some.py::test_one", ["short", "short", "slow", "full"]),
+        ("voters/server/test_voter.py::test_one", ["short", "short", "slow", "slow"]),
+        ("node/test_some.py::test_one", ["short", "short", "full", "full"]),
+        (FEATURES["nodes of a store"], ["short", "short", "slow", "slow"]),
     ],
 )
 def test_risk_and_time_decide_the_tier(test, expected):
-    times = (0.0, tiers.QUICK_S_MAX, tiers.SLOW_S_MAX, tiers.FEATURE_S_MAX + 1)
+    times = (0.0, tiers.SHORT_S_MAX, tiers.SLOW_S_MAX, tiers.SLOW_S_MAX + 1)
     assert [tiers.tier_of(f"tests/{test}", seconds) for seconds in times] == expected
 
 
 def test_a_record_adds_up_cases_shares_fixtures_and_keeps_the_tests_that_did_not_run(tmp_path):
     path = tmp_path / "times.txt"
-    tiers.write_times({"a.py::kept": 7.0, "a.py::now_quick": 7.0}, path)
+    tiers.write_times({"a.py::kept": 7.0, "a.py::now_short": 7.0}, path)
     recorder = tiers.TimeRecorder(path)
     for name, duration, fixtures_s in (
         ("first[1]", 21.0, {"cluster": 20.0}),
         ("first[2]", 2.0, {"cluster": 0.0}),
         ("second", 0.0, {"cluster": 0.0}),
-        ("now_quick", 0.01, {}),
+        ("now_short", 0.01, {}),
     ):
         report = SimpleNamespace(
             nodeid=f"a.py::{name}",

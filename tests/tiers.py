@@ -3,13 +3,16 @@
 =======  ==================================  =================================================
 tier     markers                             runs in
 =======  ==================================  =================================================
-quick    none                                ``just test``, the gate and the full run
+short    none                                ``just test PART``, the gate and the full run
 slow     ``slow``                            the gate (``.ci/run``) and the full run
 full     ``slow`` and ``full``               the full run (``just full``)
 add_on   ``slow``, ``full`` and ``add_on``   the full run, if a change concerns the add-on
 =======  ==================================  =================================================
 
-A test without a recorded time is quick, so a new or renamed test is never left out unnoticed.
+The README's command, ``just test``, runs the part of the gate that ``QUICK`` lists. Those tests
+also have the marker ``quick``.
+
+A test without a recorded time is short, so a new or renamed test is never left out unnoticed.
 ``--record-times`` measures the tests that it runs. All cases of a test function count together.
 """
 
@@ -23,18 +26,30 @@ from time import monotonic
 
 import pytest
 
-from tests.features import FEATURES
+from tests.features import FEATURES, QUICK_OF_FEATURES
 
 TIMES_FILE = Path(__file__).parent / "times.txt"
-HEADING = "# Seconds of each test that is not quick. `just times` writes this file: see tiers.py."
-QUICK_S_MAX = 0.5
-"""The longest quick test, in seconds. This keeps ``just test`` near 4 minutes on two cores."""
-FEATURE_S_MAX = 15.0
-"""The same for a test in ``features.py``. A longer one is slow."""
+HEADING = "# Seconds of each test that is not short. `just times` writes this file: see tiers.py."
+SHORT_S_MAX = 0.5
+"""The longest short test, in seconds."""
 SLOW_S_MAX = 2.0
 """The longest slow test, in seconds. The gate should stay near 25 minutes on two cores."""
 TIME_LIMIT_FACTOR = 5
 """A test may take this many times its recorded time, even if the usual limit is lower."""
+QUICK = (
+    "tests/core/",
+    *(f"tests/{name}" for name in QUICK_OF_FEATURES.values()),
+    # With real processes.
+    "tests/e2e/test_programs.py::test_the_four_programs_work_together",
+    f"tests/{FEATURES['failover, exactly once']}",
+    f"tests/{FEATURES['an embedded voter']}",
+    # These have failed on some Pythons only.
+    "tests/runtime/test_tls_streams.py",
+    "tests/listeners/sql/test_allowed.py::test_a_query_too_deep_to_be_checked_is_not_run",
+)
+"""What ``just test`` runs: the short tests of these folders and files, and each named test. It
+imports no other file of tests, because that takes a slow machine a minute. Keep the command near
+two minutes on two cores, and list only tests that pass on a slow and busy machine."""
 ALWAYS_IN_GATE = (
     # A fault here loses data, gives a wrong answer, or breaks what was released.
     "tests/simulation/",
@@ -61,7 +76,7 @@ ALWAYS_IN_GATE = (
 runs the test of each feature, and each test of the backbone that a mutant names."""
 ADD_ONS = ("tests/node/", "tests/partitions/", "tests/service/", "tests/etcd/")
 """The tests of the add-ons. Their code is frozen, so a change seldom breaks it: the gate has only
-their quick tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
+their short tests, and those that ``ALWAYS_IN_GATE`` and ``features.py`` name."""
 ALWAYS_IN_FULL_RUN = (
     "tests/node/e2e/test_faults.py::test_each_fault_once",
     "tests/partitions/test_streams.py::test_each_entry_is_counted_once_through_all_faults",
@@ -84,7 +99,7 @@ def read_times(path: Path = TIMES_FILE) -> dict[str, float]:
 
 def write_times(times: dict[str, float], path: Path = TIMES_FILE) -> None:
     rounded = {name: round(seconds, 1) for name, seconds in sorted(times.items())}
-    rows = [f"{seconds:6.1f} {name}" for name, seconds in rounded.items() if seconds > QUICK_S_MAX]
+    rows = [f"{seconds:6.1f} {name}" for name, seconds in rounded.items() if seconds > SHORT_S_MAX]
     path.write_text("\n".join([HEADING, *rows, ""]))
 
 
@@ -96,15 +111,25 @@ def functions_of_mutants() -> frozenset[str]:
 
 
 def tier_of(function: str, seconds: float) -> str:
+    if seconds <= SHORT_S_MAX:
+        return "short"
     if function.removeprefix("tests/") in FEATURES.values():
-        return "quick" if seconds <= FEATURE_S_MAX else "slow"
-    if seconds <= QUICK_S_MAX:
-        return "quick"
-    if function.startswith(ALWAYS_IN_GATE):
+        return "slow"
+    if function in QUICK or function.startswith(ALWAYS_IN_GATE):
         return "slow"
     if function.startswith(ADD_ONS):
         return "full"
     return "slow" if seconds <= SLOW_S_MAX or function in functions_of_mutants() else "full"
+
+
+def has_quick_tests(file: str) -> bool:
+    """``file`` is the path of a file of tests, from the project's folder."""
+    return file.startswith(tuple(name.partition("::")[0] for name in QUICK))
+
+
+def is_quick(function: str, tier: str) -> bool:
+    whole = tuple(name for name in QUICK if "::" not in name)
+    return function in QUICK or (tier == "short" and function.startswith(whole))
 
 
 def is_in_every_full_run(item: pytest.Item) -> bool:
@@ -123,6 +148,8 @@ def mark_tiers(items: Iterable[pytest.Item]) -> None:
         is_story = item.get_closest_marker("full")
         if tier == "slow" or is_story:
             item.add_marker("slow")
+        if is_quick(function, tier) and not is_story:
+            item.add_marker("quick")
         if is_story and function.startswith(ADD_ONS) and not is_in_every_full_run(item):
             item.add_marker("add_on")
 
