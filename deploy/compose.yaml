@@ -1,5 +1,5 @@
 # Three voters and a listener on one machine. docs/production.md describes how to start them.
-# The data is in the folder `cluster` beside this file. No container sees the keys of another, or
+# The data is in the folder `cluster` beside this file. No node sees the keys of another, or
 # cluster/authority. None formats a journal: a voter that has lost its own does not start.
 name: trex
 
@@ -21,10 +21,13 @@ x-node: &node
   healthcheck:
     test:
       - CMD
-      - python
-      - -c
-      # Without a proxy: Docker may put http_proxy into every container.
-      - import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:9080/readyz')
+      # The image has no curl, and starting Python this often is expensive.
+      - bash
+      - -ec
+      - |
+        exec 3<>/dev/tcp/127.0.0.1/9080
+        printf 'GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n' >&3
+        grep '^HTTP/1.. 200 ' <&3
     interval: 5s
     start_period: 60s
 
@@ -61,10 +64,20 @@ services:
       - ./cluster/credentials/listener:/etc/trex/credentials/listener:ro
       - ./cluster/credentials/https:/etc/trex/credentials/https:ro
       - ./cluster/listener:/etc/trex/listener
-  # `up` does not start this one: docker compose run --rm admin trex status
+  # `up` does not start these two: docker compose run --rm admin trex status
   admin:
     <<: *container
     profiles: [tools]
     volumes:
       - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
       - ./cluster/credentials/admin:/etc/trex/credentials/admin:ro
+      # For the socket that `trex sql` asks.
+      - ./cluster/listener:/etc/trex/listener:ro
+  # For `trex cert` and `trex keys`. It has all private keys.
+  authority:
+    <<: *container
+    profiles: [tools]
+    volumes:
+      - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
+      - ./cluster/authority:/etc/trex/authority
+      - ./cluster/credentials:/etc/trex/credentials

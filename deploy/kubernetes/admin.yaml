@@ -43,8 +43,9 @@ spec:
         # Backups and recordings are lost with the pod: copy them out.
         - name: home
           emptyDir: {}
+        # In memory, because trex-with-authority puts the keys of datagrams here while it runs.
         - name: tmp
-          emptyDir: {}
+          emptyDir: {medium: Memory}
         - name: cluster
           configMap: {name: trex-cluster}
         - name: admin

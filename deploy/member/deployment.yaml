@@ -68,6 +68,8 @@ spec:
             - --check-timeout=5s
             # Short, because a deleted pod never returns under its name.
             - --grace=30s
+            # After a power cut, the voters may start long after this pod. The default is 5 s.
+            - --deadline=3600
           env:
             - *address
             - name: POD

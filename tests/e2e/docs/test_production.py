@@ -31,6 +31,7 @@ from tests.network import own_network
 from tests.readme import README, blocks, run_block
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
+from trex_paxos.dashboard.admin.authority import revoked_here
 from trex_paxos.dashboard.local import Child, LocalCluster
 from trex_paxos.version import VERSION
 
@@ -181,18 +182,24 @@ def test_the_volume_holds_a_week_of_the_largest_state():
     assert gibibytes << 30 > (int(container["command"][-1]) + 1) * STATE_BYTES_MAX
 
 
-def test_the_health_check_ignores_a_proxy():
+@pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
+def test_the_health_check_follows_readiness_and_ignores_a_proxy(status, code):
     class Ready(BaseHTTPRequestHandler):
         def do_GET(self):
-            self.send_response(200 if self.path == "/readyz" else 502)  # a proxy gets a whole URL
+            self.send_response(
+                status if self.path == "/readyz" else 502
+            )  # a proxy gets a whole URL
             self.end_headers()
 
     with HTTPServer(("127.0.0.1", 0), Ready) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
-        address = f"127.0.0.1:{server.server_port}"
-        code = SERVICES["voter-1"]["healthcheck"]["test"][-1].replace("127.0.0.1:9080", address)
-        done = finished([sys.executable, "-c", code], env={"http_proxy": f"http://{address}"})
-    assert (done.returncode, done.stderr) == (0, "")
+        port = str(server.server_port)
+        _, *check = (
+            each.replace("9080", port) for each in SERVICES["voter-1"]["healthcheck"]["test"]
+        )
+        done = finished(check, env={"PATH": PATH, "http_proxy": f"http://127.0.0.1:{port}"})
+    assert (done.returncode, done.stderr) == (code, "")
+    assert finished(check).returncode == 1, "nothing listens"
 
 
 class Project:
@@ -227,7 +234,8 @@ class Project:
     def service(self, name: str, command: list[str]) -> list[str]:
         volumes = [f"{each}:rw".split(":")[:3] for each in SERVICES[name]["volumes"]]
         mounts = [(self.place / source, target, mode) for source, target, mode in volumes]
-        return self.container(command, USER, SERVICES[name]["environment"], mounts)
+        variables = {"TREX_DEADLINE": "60", **SERVICES[name]["environment"]}
+        return self.container(command, USER, variables, mounts)
 
     def on(self, host: str, command: list[str]) -> subprocess.CompletedProcess[str]:
         with self.hosts.inside(host):
@@ -249,6 +257,18 @@ class Project:
     def admin(self, command: str) -> subprocess.CompletedProcess[str]:
         return self.on("admin", self.service("admin", command.split()))
 
+    def follow(self, script: str) -> subprocess.CompletedProcess[str]:
+        """Run a part of the page in the folder of the compose file."""
+        functions = []
+        for name in SERVICES.keys() - NODES:
+            *start, container = self.service(name, [])
+            words = shlex.join([*start, f'{container} "$@"', "sh"])
+            functions += [f'run_{name}() {{ {words} "$@"; }}']
+        script = re.sub("docker compose run --rm (-T )?", "run_", script)
+        return self.on(
+            "admin", ["sh", "-euc", "\n".join([f"PATH={shlex.quote(PATH)}", *functions, script])]
+        )
+
     def unit(self, backups: Path):
         """The command, user, variables and mounts of trex-backup.service."""
         text, programs = (BACKUP / "trex-backup.service").read_text(), self.place / "bin"
@@ -268,7 +288,6 @@ class Project:
 
     def job(self, backups: Path):
         """The same of the CronJob."""
-        (self.place / "k8s").symlink_to("cluster")
         (self.place / "deploy").symlink_to(ROOT / "deploy")
         earlier = "kubectl -n trex create configmap trex-cluster --from-file=k8s/cluster.toml"
         secret, script, _ = block("text", "kubectl").splitlines()
@@ -305,7 +324,9 @@ def compose(tmp_path):
     if reason := why_not():
         pytest.skip(reason)
     issue = re.findall(r"`(trex cert issue [^`]*)`", PAGE.read_text())[0]
-    script = f"{block('sh', 'trex init')}\ncd cluster\n{issue}\nchown -R {USER}:{USER} ."
+    app = "trex cert issue --config cluster/cluster.toml --role writer app"
+    owner = f"chown -R {USER}:{USER} cluster"
+    script = "\n".join([block("sh", "trex init"), "ln -s cluster k8s", issue, app, owner])
     run_block(script, tmp_path, PATH=PATH)
     with Hosts(SERVICES) as hosts:
         made = Project(tmp_path, hosts)
@@ -351,6 +372,46 @@ def test_the_containers_serve_and_are_backed_up_while_a_majority_is_reached(comp
         *older, new = sorted(folder.iterdir())
         assert [path.name for path in older] == OLD[1:]
         assert b"green" in new.read_bytes()
+
+
+@pytest.mark.e2e
+@pytest.mark.timeout(600)
+def test_the_containers_are_operated_as_the_page_says(compose):
+    def follow(script: str) -> str:
+        done = compose.follow(script)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def all_have_the_keys() -> bool:
+        return "All known voters and listeners have these keys" in follow(show)
+
+    folders = compose.place / "cluster" / "credentials"
+    follow("docker compose run --rm admin trex config put colour green")
+    until(lambda: compose.follow(block("text", "trex sql") + " | grep colour"))
+    follow(block("text", "snapshot save"))
+    (backup,) = compose.place.glob("*.backup")
+    assert b"green" in backup.read_bytes() and backup.stat().st_mode & 0o077 == 0
+
+    follow("cp -a cluster/credentials/app stolen")
+    renew = block("text", "cert renew")
+    follow(renew)
+    stolen = "docker compose run --rm authority trex config get colour --credentials"
+    stolen += " /etc/trex/credentials/.old/stolen"
+    follow("mkdir -m 755 cluster/credentials/.old; mv stolen cluster/credentials/.old")
+    assert "green" in follow(stolen)
+    follow(block("text", "cert revoke"))
+    until(lambda: compose.follow(f"{stolen} 2>&1 | grep revoked"))
+    assert len(revoked_here(compose.place / "cluster" / "authority")) == 2
+    revoked = (folders / "app" / "node.pem").read_bytes()
+    follow(renew)
+    assert (folders / "app" / "node.pem").read_bytes() == revoked
+
+    rotate, show = block("text", "keys rotate").splitlines()
+    for step in "123":
+        assert f"step {step} of 3" in follow(rotate)
+        waiting.until(all_have_the_keys, DEADLINE_S)
+    follow("docker compose run --rm admin trex config put size 1")
+    until(lambda: compose.follow(block("text", "trex sql") + " | grep size"))
 
 
 @pytest.mark.e2e

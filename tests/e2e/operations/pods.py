@@ -217,9 +217,39 @@ class Cluster:
         self.allow_format()
         self.execute("trex config put colour green --deadline 30")
 
+    def allow_exec(self) -> None:
+        """Give the operator's machine a ``kubectl`` that also runs commands in the admin pod and
+        in the listener's. It keeps each input in the file ``sent``."""
+        lines = ["#!/bin/sh", KUBECTL, '[ "$3" = exec ] || { kubectl "$@"; exit; }']
+        lines += ["shift 3; input=/dev/null"]
+        lines += [f'if [ "$1" = -i ]; then shift; input={self.place}/sent; cat > $input; fi']
+        lines += ["target=$1; shift 2", "case $target in"]
+        for target, pod in ((f"deploy/{ADMIN}", ADMIN), (f"daemonset/{LISTENER}", LISTENER)):
+            *start, container = self.inside(pod, ["env", f"TREX_DEADLINE={DEADLINE_S}"])
+            words = shlex.join([*start, f'{container} "$@"', "sh"])
+            lines += [f'{target}) exec {words} "$@" < $input ;;']
+        program = self.place / "bin" / "kubectl"
+        program.parent.mkdir()
+        program.write_text("\n".join([*lines, "*) exit 1 ;;", "esac"]))
+        program.chmod(0o755)
+
+    def update_secrets(self) -> None:
+        """Give running pods the newest Secrets, as the kubelet does: by switching one link."""
+        for pod, volumes in self._volumes.items():
+            spec = spec_of(pod)
+            for volume in (each for each in spec["volumes"] if "secret" in each):
+                where, secret = volumes[volume["name"]], volume["secret"]
+                data = where / f"..{time.monotonic_ns()}"
+                data.mkdir()
+                for file in (self.place / "objects" / secret["secretName"]).glob("*"):
+                    Path(shutil.copy(file, data)).chmod(secret["defaultMode"])
+                give_to_group(data, spec["securityContext"]["fsGroup"], 0o440)
+                (where / "..new").symlink_to(data.name)
+                (where / "..new").replace(where / "..data")
+
     def follow(self, script: str) -> str:
         """Run a part of the guide on the operator's machine."""
-        environment = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"}
+        environment = {**os.environ, "PATH": f"{self.place}/bin:{BIN}:{os.environ['PATH']}"}
         done = finished(["sh", "-euc", script], cwd=self.place, env=environment)
         assert done.returncode == 0, done.stderr
         return done.stdout

@@ -15,6 +15,7 @@ import pytest
 
 from tests.e2e.operations import pods
 from tests.e2e.operations.pods import (
+    ADMIN,
     DEADLINE_S,
     GUIDE,
     IN_ADMIN_POD,
@@ -32,6 +33,7 @@ from tests.e2e.operations.pods import (
 from tests.network import ip, own_network
 from tests.readme import blocks
 from tests.waiting import until
+from trex_paxos.dashboard.admin.authority import revoked_here
 from trex_paxos.voters.client.marked import LINGER_S
 
 MEMBER = ROOT / "deploy" / "member" / "deployment.yaml"
@@ -134,6 +136,67 @@ def test_the_admin_pod_and_the_listener_work_as_the_guide_says(cluster):
             assert "traceback" not in json.loads(line), line
 
 
+def recipe(word):
+    (block,) = (each for each in blocks("text", GUIDE) if word in each)
+    return block
+
+
+@pytest.mark.e2e
+@pytest.mark.timeout(600)
+def test_the_pods_are_operated_as_the_guide_says(cluster):
+    cluster.install()
+    cluster.start(LISTENER)
+    cluster.until_ready(LISTENER)
+    cluster.allow_exec()
+    (cluster.place / "deploy").symlink_to(ROOT / "deploy")
+    until(lambda: "colour" in cluster.follow(recipe("trex sql")), DEADLINE_S)
+    cluster.follow(recipe("snapshot save"))
+    (backup,) = cluster.place.glob("*.backup")
+    assert b"green" in backup.read_bytes() and backup.stat().st_mode & 0o077 == 0
+
+    authority, revoke = cluster.place / "k8s" / "authority", recipe("cert revoke")
+    renew = re.search("`(trex cert renew [^`]*)`", GUIDE.read_text())[1]
+    for name in ("app", "other"):
+        cluster.follow(f"trex cert issue --config k8s/cluster.toml --role writer {name}")
+    cluster.follow(f"cp -a k8s/credentials/app stolen; {renew}")
+    get = "trex config get colour --config k8s/cluster.toml --credentials stolen --deadline 60"
+    thief = f"unshare --mount sh -c 'mount --bind hosts /etc/hosts; {get}' 2>&1 || true"
+    assert "green" in cluster.follow(thief)
+    assert "No revocation was recorded" in cluster.follow(f"! {revoke}-typo 2>&1")
+    cluster.follow(revoke)
+    until(lambda: "revoked" in cluster.follow(thief), DEADLINE_S)
+    assert len(revoked_here(authority)) == 2
+    cluster.follow(revoke.removesuffix("app") + "other")
+    assert len(revoked_here(authority)) == 4
+    assert (authority / "ca.key").read_bytes() not in (cluster.place / "sent").read_bytes()
+    assert cluster.execute("find /tmp -maxdepth 3 -name keys.toml") == ""
+    renewed = cluster.follow(f"{renew} --json")
+    assert {each["name"] for each in json.loads(renewed)} & {"admin", "app", "other"} == {"admin"}
+
+    *rotate, show = recipe("keys rotate").splitlines()
+    for step in "123":
+        assert f"step {step} of 3" in cluster.follow("\n".join(["exec 2>&1", *rotate]))
+        if step == "1":
+            assert "lacks" in cluster.follow(f"{show} 2>&1")
+        cluster.update_secrets()
+        until(lambda: "All known voters" in cluster.follow(f"{show} 2>&1"), DEADLINE_S)
+    cluster.execute(f"trex config put size 1 --deadline {DEADLINE_S}")
+    until(lambda: "size" in cluster.follow(recipe("trex sql")), DEADLINE_S)
+
+
+def test_the_script_runs_no_command_that_would_sign_with_its_own_key(tmp_path):
+    done = finished([ROOT / "deploy/kubernetes/trex-with-authority", tmp_path, "cert", "renew"])
+    assert done.returncode == 2 and "run them on this machine" in done.stderr
+
+
+def test_git_ignores_each_private_key_that_the_guide_makes(tmp_path):
+    if not shutil.which("git"):
+        pytest.skip("git is not installed")
+    script = f"git init --quiet\n{blocks('sh', GUIDE)[0]}\ngit add ."
+    added = Cluster(tmp_path).follow(f"{{\n{script}\n}} >&2; git diff --cached")
+    assert "k8s/cluster.toml" in added and "PRIVATE KEY" not in added
+
+
 def filled_in(container, address):
     """``container`` of the pod web-a, with the values that the kubelet fills in."""
     fields, values = {"metadata.name": "web-a", "status.podIP": address}, {}
@@ -171,7 +234,14 @@ def test_a_pod_is_ready_when_its_member_is_up_and_is_unlisted_while_it_serves(cl
     cluster.follow(KUBECTL + block)
     cluster.execute(re.search(f"{IN_ADMIN_POD}(.*)", block)[1] + f" --deadline {DEADLINE_S}")
     cluster.create("server")
+    for voter in PODS:  # the power fails, and the holder is back first
+        cluster.pods[voter].kill()
     cluster.start("holder")
+    # This command starts later than the holder, and fails at twice the default deadline.
+    get = ["trex", "config", "get", "colour", "--deadline", "10"]
+    assert finished(cluster.inside(ADMIN, get)).returncode == 4
+    for voter in PODS:
+        cluster.restart(voter)
     cluster.pods["holder"].wait_for_line("the check fails", DEADLINE_S)
     until(lambda: "is not up" in probe().stderr)
     cluster.restart("server")
