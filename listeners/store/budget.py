@@ -10,9 +10,13 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.metadata.state import MetadataState, tokens_of
+from trex_paxos.listeners.sql.memory import CGROUP_BYTES_MIN, cgroup_limit
 
 MEMORY_BYTES: Final = 256 << 20
 """DuckDB's memory limit for a small store and the users' queries together, in bytes."""
+OTHER_BYTES: Final = 384 << 20
+"""The part of a cgroup's limit that MEMORY_BYTES must leave: for Python, for transactions, and for
+what DuckDB does not count."""
 STEP_BYTES: Final = 128 << 20
 """The limit moves in steps of this size, so most stores never change their limit."""
 STATE_FACTOR: Final = 3
@@ -34,7 +38,10 @@ def state_bytes(metadata: MetadataState) -> int:
 def memory_for(state_bytes: int, unsaved_bytes: int) -> int:
     """DuckDB's memory limit, in bytes, if the user has set none. ``unsaved_bytes`` is how much was
     written since the last checkpoint."""
-    return MEMORY_BYTES + _in_steps(STATE_FACTOR * state_bytes + UNSAVED_FACTOR * unsaved_bytes)
+    base_bytes = MEMORY_BYTES
+    if (limit_bytes := cgroup_limit()) is not None:
+        base_bytes = min(base_bytes, max(limit_bytes, CGROUP_BYTES_MIN) - OTHER_BYTES)
+    return base_bytes + _in_steps(STATE_FACTOR * state_bytes + UNSAVED_FACTOR * unsaved_bytes)
 
 
 def address_space_for(state_bytes: int, memory_bytes: int) -> int:
