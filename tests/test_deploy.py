@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
@@ -15,8 +16,10 @@ import yaml
 
 from tests import pythons
 from tests.versions import REQUIRED
+from trex_paxos.core.credentials import KEYS_FILE, PRIVATE_FILE
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
+from trex_paxos.dashboard.admin.authority import AUTHORITY_KEY_FILE
 from trex_paxos.version import VERSION
 
 DEPLOY = Path(__file__).parent.parent / "deploy"
@@ -178,3 +181,19 @@ def test_the_first_process_of_the_image_leaves_no_zombie():
     entry = re.search(r"^ENTRYPOINT (.*)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE)
     container = ["unshare", "--pid", "--kill-child", "--mount-proc", *json.loads(entry[1])]
     subprocess.run([*container, sys.executable, "-c", LEAVES_AN_ORPHAN], check=True, timeout=60)
+
+
+def test_the_build_gets_the_package_s_sources_and_no_private_key():
+    lines = (DEPLOY.parent / ".dockerignore").read_text().splitlines()
+    first, *rules = (line for line in lines if line and not line.startswith("#"))
+    allowed = {rule[1:] for rule in rules if rule.startswith("!")}
+    parts = {
+        path.resolve().name
+        for path in (DEPLOY.parent / "src/trex_paxos").iterdir()
+        if path.is_symlink()
+    }
+    assert first == "*" and parts | {"src", "deploy", "pyproject.toml", "setup.py"} <= allowed
+    # The last rule that fits a file decides.
+    last_allowed = max(place for place, rule in enumerate(rules) if rule.startswith("!"))
+    for name in (AUTHORITY_KEY_FILE, PRIVATE_FILE, KEYS_FILE, "tls-combined.pem"):
+        assert any(fnmatch(f"deploy/any/{name}", rule) for rule in rules[last_allowed:]), name
