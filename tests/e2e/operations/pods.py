@@ -35,6 +35,7 @@ KUBECTL = """kubectl() {
   done
   case $from in --from-file=*) from=${from#*=} ;; *) return 0 ;; esac
   mkdir -p "objects/$name"
+  case $from in *=/dev/stdin) cat > "objects/$name/${from%=*}"; return ;; esac
   if [ -d "$from" ]; then cp "$from"/* "objects/$name"; else cp "$from" "objects/$name"; fi
 }
 """

@@ -192,7 +192,8 @@ def test_the_script_runs_no_command_that_would_sign_with_its_own_key(tmp_path):
 def test_git_ignores_each_private_key_that_the_guide_makes(tmp_path):
     if not shutil.which("git"):
         pytest.skip("git is not installed")
-    script = f"git init --quiet\n{blocks('sh', GUIDE)[0]}\ngit add ."
+    install = f"{blocks('sh', GUIDE)[0]}\n{KUBECTL}{blocks('text', GUIDE)[0]}"
+    script = f"git init --quiet\n{install}\nrm -r objects; git add ."
     added = Cluster(tmp_path).follow(f"{{\n{script}\n}} >&2; git diff --cached")
     assert "k8s/cluster.toml" in added and "PRIVATE KEY" not in added
 
