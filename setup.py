@@ -5,6 +5,7 @@ file has no links, and neither has a clone on Windows. There, the parts are take
 themselves: else the build would succeed without them.
 """
 
+import shutil
 import sys
 from pathlib import Path
 
@@ -17,6 +18,8 @@ PARTS = {
     "listeners": "listeners",
     "dashboard": "dashboard",
 }
+PRIVATE = ("cluster", "authority", "credentials", "keys.toml", "*.backup", "*.key", "*.pem")
+"""What a user may have made in ``deploy/``, and no package may carry. MANIFEST.in has the same."""
 
 packages = find_packages("src")
 package_dir = {"": "src"}
@@ -40,7 +43,9 @@ class BuildWithDeployFiles(build_py):
         """Build the package. An editable install reads the files in the checkout."""
         super().run()
         if not self.editable_mode:
-            self.copy_tree("deploy", str(Path(self.build_lib, "trex_paxos", "deploy")))
+            target = Path(self.build_lib, "trex_paxos", "deploy")
+            shutil.rmtree(target, ignore_errors=True)  # of an earlier build
+            shutil.copytree("deploy", target, ignore=shutil.ignore_patterns(*PRIVATE))
 
 
 setup(packages=packages, package_dir=package_dir, cmdclass={"build_py": BuildWithDeployFiles})

@@ -79,6 +79,20 @@ def test_a_source_archive_is_whole_without_links(without_links, tmp_path):
     assert missing_in(built("wheel", unpacked)) == set()
 
 
+def test_no_package_carries_keys_that_were_made_in_the_clone(with_links):
+    names = "cluster/seed", "a/b/authority/x", "credentials/x", "a/keys.toml", "a.key", "a/b.pem"
+    for name in names:
+        (with_links / "deploy" / name).parent.mkdir(parents=True, exist_ok=True)
+        (with_links / "deploy" / name).write_text("private")
+    with tarfile.open(built("sdist", with_links)) as archive:
+        packed = archive.getnames()
+    shutil.rmtree(with_links / "made")
+    with zipfile.ZipFile(built("wheel", with_links)) as archive:
+        packed += archive.namelist()
+    assert [name for name in packed if name.endswith(names)] == []
+    assert sum(name.endswith("deploy/compose.yaml") for name in packed) == 2
+
+
 def test_an_editable_install_works_without_links(without_links, tmp_path):
     with zipfile.ZipFile(built("editable", without_links)) as archive:
         archive.extractall(tmp_path / "site")

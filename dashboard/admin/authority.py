@@ -71,7 +71,7 @@ from trex_paxos.runtime.portable import try_lock
 AUTHORITY_FOLDER: Final = "authority"
 AUTHORITY_KEY_FILE: Final = "ca.key"
 _COMBINED_FILE: Final = "tls-combined.pem"
-"""A certificate with its key, which the manual's page on Kubernetes has users make."""
+"""A certificate with its key, which users of Kubernetes may have made."""
 _HOLDER_SECRETS: Final = (PRIVATE_FILE, KEYS_FILE, _COMBINED_FILE, f".*{DRAFT_SUFFIX}")
 """A holder's files with keys, and the drafts of them that a crash may leave."""
 AUTHORITY_DAYS: Final = 3650
