@@ -20,9 +20,9 @@ INIT_PREFIX: Final = ".init-"
 """Begins the name of the temporary folder in which a new cluster is written."""
 _FOR_GIT: Final = ".gitignore"
 _FOR_IMAGES: Final = ".dockerignore"
-_PREFERRED: Final = (".containerignore", "Dockerfile.dockerignore", "Containerfile.dockerignore")
-"""A builder that finds one of these files does not read ``.dockerignore``."""
-_SIGNS_OF_A_CONTEXT: Final = ("Dockerfile", "Containerfile", _FOR_IMAGES, *_PREFERRED)
+_IGNORE_ENDINGS: Final = (_FOR_IMAGES, ".containerignore")
+"""A builder prefers a file such as ``Dockerfile.prod.dockerignore`` to ``.dockerignore``."""
+_SIGN_OF_A_CONTEXT: Final = re.compile(r"(Docker|Container)file.*|.*\.(docker|container)ignore")
 
 
 def keep_from_git(folder: Path, names: Sequence[str]) -> None:
@@ -37,15 +37,26 @@ def keep_from_images(folder: Path, names: Sequence[str], *, may_be_context: bool
     if any(part.startswith(INIT_PREFIX) for part in folder.parts):
         return  # the keys are not in their final place yet
     for root in (folder, *folder.parents):
-        found = [name for name in _SIGNS_OF_A_CONTEXT if os.path.lexists(root / name)]
+        found = _signs_of_a_context(root)
         is_context = found and root.stat().st_uid in (os.geteuid(), folder.stat().st_uid)
         if not is_context and not (may_be_context and root == folder):
             continue
         below = Path(re.sub(r"[][*\\\n]", "?", str(folder.relative_to(root))))
         rules = [f"/{below / name}" for name in names]
-        for name in (_FOR_IMAGES, *(each for each in found if each in _PREFERRED)):
+        for name in sorted({_FOR_IMAGES, *filter(_is_ignore_file, found)}):
             if _add_rules(root / name, rules) and found:
                 sys.stderr.write(f"Added rules to {root / name}, so that no image gets the keys.\n")
+
+
+def _signs_of_a_context(folder: Path) -> list[str]:
+    try:
+        return [each.name for each in folder.iterdir() if _SIGN_OF_A_CONTEXT.fullmatch(each.name)]
+    except OSError:  # this user cannot build an image from a folder that cannot be listed
+        return []
+
+
+def _is_ignore_file(name: str) -> bool:
+    return name.endswith(_IGNORE_ENDINGS)
 
 
 def _add_rules(file: Path, rules: Sequence[str]) -> bool:

@@ -192,8 +192,8 @@ class DashApp(App[None]):
         yield Static(id="small")
 
     def on_load(self) -> None:
-        # Since Python 3.12, Textual makes tasks start eagerly. uvloop cannot create those on 3.13,
-        # and the feed's code expects that a new task starts at the next turn of the loop.
+        """Undo Textual's choice of eager tasks. uvloop cannot create those on Python 3.13, and the
+        feed's code expects that a new task starts at the next turn of the loop."""
         asyncio.get_running_loop().set_task_factory(None)
 
     def on_mount(self) -> None:

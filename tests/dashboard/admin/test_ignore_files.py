@@ -109,9 +109,11 @@ def test_an_output_folder_hides_only_the_keys(out):
     Path("app/sub").mkdir(parents=True)
     for name in own:
         Path(name).touch()
-    Path(".containerignore").touch()
+    preferred = ".containerignore", "Dockerfile.prod.dockerignore"
+    for name in preferred:
+        Path(name).touch()
     trex(*ISSUE, f"--out={out}")
-    for taken in (for_git(), for_image(), for_image(".containerignore")):
+    for taken in (for_git(), for_image(), *map(for_image, preferred)):
         assert own <= taken and keys(taken) == {"app/sub/keys.toml"}
 
 
