@@ -1,12 +1,13 @@
-"""Overload and recovery on links with a limited bandwidth, as JSON lines. It needs root.
+"""Overload, sick links and sick disks, as JSON lines. It needs root.
 
-    just bench-links                                       # everything: about two hours
+    just bench-links                                       # everything: about four hours
     just bench-links burst --systems voters --mbit 25      # one figure: half a minute
     just bench-links loss --systems voters old-voters --loss 10 --callers 1 --bytes 256
+    just bench-links commits --systems voters old-voters --old 0.7.0 --servers 5 --rounds 3
 
 Each server has a network namespace, and each line a new cluster. The `old-` systems are the last
-release. A scene runs with each combination of its settings, and a flag replaces a setting. After
-the lines of a combination come this checkout's figures divided by those of the others.
+release, or that of `--old`. A scene runs with each combination of its settings, and a flag replaces
+a setting. After the lines of a combination come this checkout's figures divided by the others'.
 
 Figures (null means never):
   small_before_ms, small_during_ms   the median of another client's small writes
@@ -16,10 +17,15 @@ Figures (null means never):
   sent_by_needed                     the bytes that all servers sent, by the needed copies
   useful_share                       of the leader's uplink during the overload, for answered writes
   failed, small_failed               writes without success by their deadline
-  leases_lost                        of three, with 3, 5 and 10 s
+  reads_failed                       the same for linearizable reads
+  leases_lost                        of `holders`, with 10 s. Without: of three, with 3, 5 and 10 s
+  pause_s                            the longest time in which no write was answered
+  grown_mib, others_grown_mib        the most memory that the sick server gained, and a follower
+  answered_share                     of the writes that the link can carry, in the last 10 s
   load                               of this machine: above its cores, times mean little
 
-It needs iproute2 and etcd-server. Some scenes need nftables, strace, vde-switch and vde-wirefilter.
+It needs iproute2 and etcd-server. Some scenes need nftables, strace, vde-switch, vde-wirefilter,
+e2fsprogs, FUSE and loop devices.
 """
 
 from __future__ import annotations
@@ -38,15 +44,17 @@ from tempfile import TemporaryDirectory, mkdtemp
 
 import uvloop
 
-from benchmarks.links import ordinary, overloads
+from benchmarks.links import ordinary, overloads, sick
+from benchmarks.links.disks import make_disks
 from benchmarks.links.network import make_hosts
 from benchmarks.links.stage import Figures, Stage
 from benchmarks.links.systems import Engines, Etcd, Voters
-from tests.releases import LAST, ROOT, check_out, environment_of
+from tests.releases import EIGHTH, LAST, NINTH, ROOT, check_out, environment_of
 
 UNSHARE = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
 """When the first process of these namespaces ends, the kernel ends all others."""
 OLD = "old-"
+RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH}
 KINDS = {"voters": Voters, "engines": Engines, "etcd": Etcd}
 SYSTEMS = ("voters", "old-voters", "engines", "old-engines", "etcd")
 SETTINGS = {
@@ -58,8 +66,17 @@ SETTINGS = {
     "deadline": "of a write, in seconds",
     "callers": "that share a client",
     "loss": "percent of the packets between servers",
+    "holders": "clients with a lease each",
+    "clients": "that share the load",
+    "down": "servers that are killed first",
+    "disk": "the rate of each disk, in MB/s",
+    "slots": "between two snapshots",
 }
 LARGE = {"bytes": [50_000]}
+SICK = {"servers": [5], "holders": [1], "seconds": [36]}
+CROWDS = {"holders": [1, 50, 200]}
+DISKS = SICK | {"disk": [1000]}
+BOTH_SIZES = {"bytes": [100, 50_000]}
 Scene = Callable[[Stage], Awaitable[None]]
 SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "burst": (overloads.burst, LARGE | {"mbit": [25, 100], "mb": [4]}),
@@ -81,7 +98,24 @@ SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "partition": (ordinary.partition, {"seconds": [60]}),
     "pause": (ordinary.pause, {"seconds": [60]}),
     "needed-again": (ordinary.needed_again, {"seconds": [60]}),
+    "unreachable": (sick.unreachable, SICK | CROWDS),
+    "closed-port": (sick.closed_port, SICK | CROWDS),
+    "site-link": (sick.site_link, SICK | CROWDS),
+    "relay-killed": (sick.relay_killed, SICK | {"holders": [50, 200]}),
+    "no-tcp": (sick.no_tcp, SICK | LARGE | {"down": [0, 2]}),
+    "all-disks": (sick.all_disks, DISKS | {"seconds": [40]}),
+    "leader-disk": (sick.leader_disk, DISKS | LARGE | {"seconds": [300]}),
+    "follower-disk": (sick.follower_disk, DISKS | LARGE | {"seconds": [300]}),
+    "snapshot": (sick.snapshot, SICK | LARGE | {"disk": [10], "mb": [30], "slots": [1000]}),
+    "lasting": (sick.lasting, SICK | LARGE | {"seconds": [40], "mbit": [25], "clients": [1, 10]}),
+    "leader-killed": (sick.leader_killed, SICK | CROWDS | {"seconds": [15]}),
+    "leader-unplugged": (sick.leader_unplugged, SICK | CROWDS | {"seconds": [15]}),
+    "lossy-leader": (sick.lossy_leader, SICK | BOTH_SIZES | {"loss": [20]}),
+    "far-leader": (sick.far_leader, SICK | BOTH_SIZES),
+    "starved-leader": (sick.starved_leader, SICK),
 }
+WITHOUT_ENGINES = ("unreachable", "closed-port", "site-link", "relay-killed", "snapshot")
+"""An engine's callers use no link, and its snapshots are not due by slots."""
 Case = dict[str, object]
 """A scene and one combination of its settings."""
 
@@ -89,11 +123,15 @@ Case = dict[str, object]
 async def measure(asked: argparse.Namespace) -> Figures:
     """Play one scene on a new cluster, in the namespaces and the folder of this process."""
     async with AsyncExitStack() as opened:
-        system = KINDS[asked.system.removeprefix(OLD)](make_hosts(asked.servers), opened)
+        hosts = make_hosts(asked.servers)
+        disks = make_disks(hosts, asked.disk) if "disk" in asked else {}
+        system = KINDS[asked.system.removeprefix(OLD)](hosts, opened)
+        if "slots" in asked:
+            system.snapshot_every(asked.slots)
         for voter in system.hosts:
             system.start(voter)
         await system.leader()
-        stage = Stage(system, asked)
+        stage = Stage(system, asked, disks)
         await SCENES[asked.scene][0](stage)
     return stage.figures
 
@@ -123,7 +161,8 @@ def cases(asked: argparse.Namespace) -> Iterator[Case]:
         chosen = [getattr(asked, name) or values for name, values in usual.items()]
         for values in itertools.product(*chosen):
             settings = dict(zip(usual, values, strict=True))
-            yield {"scene": scene, **settings, "at_follower": asked.at_follower}
+            old = {"old": asked.old} if asked.old else {}
+            yield {"scene": scene, **settings, **old, "at_follower": asked.at_follower}
 
 
 def medians(rounds: list[Figures]) -> Figures:
@@ -150,11 +189,13 @@ def show(case: Case, system: str, figures: Figures) -> None:
 def compare(asked: argparse.Namespace, scratch: Path) -> int:
     """Print the lines of all cases. Returns 1 if a run has failed."""
     has_old = any(system.startswith(OLD) for system in asked.systems)
-    old_code = check_out(LAST, scratch / "code") if has_old else ROOT
+    old_code = check_out(RELEASES.get(asked.old, LAST), scratch / "code") if has_old else ROOT
     exit_code = 0
     for case in cases(asked):
         rounds: dict[str, list[Figures]] = {}
         for system in asked.systems * asked.rounds:
+            if system.endswith("engines") and case["scene"] in WITHOUT_ENGINES:
+                continue
             code = old_code if system.startswith(OLD) else ROOT
             figures = measure_apart(case, system, code, asked.logs or scratch)
             if figures is None:
@@ -178,7 +219,7 @@ def number(text: str) -> float:
 
 def main() -> int:
     """Read the command line, and run the scenes."""
-    scenes = [f"  {name:14}{play.__doc__} {usual}" for name, (play, usual) in SCENES.items()]
+    scenes = [f"  {name:18}{play.__doc__} {usual}" for name, (play, usual) in SCENES.items()]
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog="\n".join(["scenes:", *scenes]),
@@ -186,6 +227,7 @@ def main() -> int:
     )
     parser.add_argument("scenes", nargs="*", default=list(SCENES), help="default: all")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("--old", choices=RELEASES, help="the release of the old- systems")
     parser.add_argument("--rounds", type=int, default=1, help="in turns; ratios are of medians")
     for name, meaning in SETTINGS.items():
         parser.add_argument(f"--{name}", nargs="+", type=number, metavar="N", help=meaning)

@@ -34,8 +34,8 @@ class Values(dict[bytes, bytes]):
         return b""
 
     def query(self, query: bytes) -> bytes:
-        """The value of a key."""
-        return self[query]
+        """The value of a key, or nothing."""
+        return self.get(query, b"")
 
     def snapshot(self) -> list[bytes]:
         """All keys and values."""
@@ -56,6 +56,15 @@ async def write(voter: EngineVoter, key: str, size: int, deadline_s: float) -> b
     return True
 
 
+async def read(voter: EngineVoter, key: str, _size: int, deadline_s: float) -> bool:
+    """Whether a linearizable query was answered in time."""
+    try:
+        await voter.query(key.encode(), deadline_s=deadline_s)
+    except TrexError:
+        return False
+    return True
+
+
 async def status(voter: EngineVoter) -> dict[str, int | None]:
     """What the scenes need of the engine's status."""
     found = voter.status()
@@ -68,7 +77,7 @@ async def answer_calls(
     """Run the calls of one connection, all at the same time."""
 
     async def answer(number: int, method: str, arguments: list[object]) -> None:
-        result = await {"write": write, "status": status}[method](voter, *arguments)
+        result = await {"write": write, "read": read, "status": status}[method](voter, *arguments)
         if not writer.is_closing():
             writer.write(json.dumps([number, result]).encode() + b"\n")
 

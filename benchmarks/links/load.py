@@ -88,6 +88,12 @@ def median_ms(samples: Iterable[Sample], from_s: float, to_s: float) -> float:
     return 1000 * median(times) if times else math.inf
 
 
+def longest_pause_s(samples: Iterable[Sample], from_s: float, to_s: float) -> float:
+    """The longest time within this period in which no write was answered."""
+    answers = sorted(each.ended_s for each in samples if each.is_done and each.ended_s <= to_s)
+    return max(later - earlier for earlier, later in itertools.pairwise([from_s, *answers, to_s]))
+
+
 def normal_after_s(samples: list[Sample], from_s: float, normal_ms: float) -> int | None:
     """The seconds from ``from_s`` until writes are normal for three seconds in a row: none fails,
     and the median of each second is within twice ``normal_ms`` plus 20 ms. None: never."""

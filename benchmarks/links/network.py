@@ -64,6 +64,22 @@ def losing(hosts: Iterable[Host], percent: float) -> Iterator[None]:
         run(f"ip netns exec {host.name} nft delete table ip faults")
 
 
+def drop(host: Host, hook: str, packets: str) -> None:
+    """From now on, drop the host's ``packets``, in nftables' words, at "input" or "output"."""
+    rules = f"chain {hook} {{ type filter hook {hook} priority 0; {packets} drop; }}"
+    run(f"ip netns exec {host.name} nft -f -", f"table ip sick {{\n{rules}\n}}\n")
+
+
+def drop_between(host: Host, addresses: Iterable[str], packets: str = "") -> None:
+    """From now on, drop ``packets`` between a host and these addresses, in both directions."""
+    others = ", ".join(addresses)
+    drop(host, "input", f"ip saddr {{ {others} }} {packets}")
+    # At its own output, the sender would learn of the loss.
+    rule = f"ip saddr {host.ip} ip daddr {{ {others} }} {packets} drop"
+    rules = f"chain sent {{ type filter hook prerouting priority 0; {rule}; }}"
+    run("nft -f -", f"table bridge sick {{\n{rules}\n}}\n")
+
+
 def delay(host: Host, ms: float) -> None:
     """Delay each packet from and to a host. VDE does that, since not every kernel has netem."""
     near, far, bridge = (f"{host.name}-{part}" for part in ("near", "far", "site"))
@@ -72,7 +88,6 @@ def delay(host: Host, ms: float) -> None:
     for tap, master in ((near, bridge), (far, "switch")):
         run(f"ip tuntap add {tap} mode tap")
         run(f"ip link set {tap} up master {master}")
-    run(f"ip link set {host.name} master {bridge}")
     # VDE's two programs talk by datagrams. With the default of 10 they would stall under a burst.
     run("sysctl net.unix.max_dgram_qlen=1000")
     # Each ends with its input. The shell holds that open until the namespaces end.
@@ -83,3 +98,7 @@ def delay(host: Host, ms: float) -> None:
         # A real link does not wait for a processor.
         subprocess.Popen(f"sleep infinity | chrt --fifo 1 {program} >>vde.log 2>&1", shell=True)
         wait_until("the hub of VDE has started", (hub / "ctl").exists)
+    # The host moves last, so that it is not cut off meanwhile.
+    for tap in (near, far):
+        wait_until("VDE has its link", lambda tap=tap: "state UP" in run(f"ip link show {tap}"))
+    run(f"ip link set {host.name} master {bridge}")

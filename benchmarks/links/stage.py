@@ -7,6 +7,7 @@ from argparse import Namespace
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from subprocess import Popen
 from time import monotonic
 
 from benchmarks.links.load import SMALL_BYTES, failed, median_ms, normal_after_s, steadily
@@ -27,6 +28,8 @@ class Stage:
 
     system: System
     asked: Namespace
+    disks: dict[int, Popen[bytes]]
+    """The server of each host's disk, in a scene that has the setting ``disk``."""
     figures: Figures = field(default_factory=dict)
 
     @property
@@ -53,7 +56,7 @@ class Stage:
     async def watched(self) -> AsyncIterator[None]:
         """Make small writes and hold leases before, during and after the trouble in the block."""
         write = await self.connect()
-        leases = await self.system.hold_leases(LEASES_S)
+        leases = await self.system.hold_leases(LEASES_S, await self.system.leader())
         elections = await self.system.elections()
         async with steadily(write, SMALL_BYTES, SMALL_WRITES_PER_S) as small:
             await asyncio.sleep(BEFORE_S)

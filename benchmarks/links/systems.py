@@ -6,11 +6,13 @@ import asyncio
 import itertools
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import tomllib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -24,10 +26,15 @@ from trex_paxos.voters import Client, TrexError
 
 DEADLINE_S = 10.0
 """Of a write."""
-LISTENING = "0A"
-"""The state of a socket in ``/proc/net/tcp``."""
+LISTENING, ESTABLISHED = "0A", "01"
+"""States of a socket in ``/proc/net/tcp``."""
+CLUSTER_FILE = Path("cluster/cluster.toml")
+ETCD_PORT = 2379
+ETCD_RETRY_S = 0.5
 Write = Callable[[str, int], Awaitable[bool]]
 """Writes so many random bytes at a key. False if that has failed."""
+Read = Write
+"""Reads a key linearizably, and ignores the size. So each load of writes can be one of reads."""
 
 
 class Flag(Protocol):
@@ -76,8 +83,27 @@ class System(ABC):
 
     def listens(self, voter: int) -> bool:
         """True once a server has opened a port. Unlike a call, this does not need its link."""
+        return LISTENING in self._sockets(voter)
+
+    def connections(self, voter: int) -> int:
+        """How many TCP connections a server has."""
+        return self._sockets(voter).count(ESTABLISHED)
+
+    def _sockets(self, voter: int) -> list[str]:
         rows = Path(f"/proc/{self.processes[voter].pid}/net/tcp").read_text().splitlines()
-        return any(row.split()[3] == LISTENING for row in rows)
+        return [row.split()[3] for row in rows]
+
+    def client_port(self, voter: int) -> int:
+        """Where a server takes the calls of clients."""
+        raise NotImplementedError
+
+    def snapshot_every(self, slots: int) -> None:
+        """Set how often the servers write a snapshot, before they start."""
+        raise NotImplementedError
+
+    def snapshots(self) -> int:
+        """How many snapshots all servers have written so far."""
+        raise NotImplementedError
 
     async def followers(self) -> list[int]:
         """The running servers that do not lead."""
@@ -101,11 +127,15 @@ class System(ABC):
         """How many elections were won so far."""
 
     @abstractmethod
-    async def connect(self, voter: int) -> Write:
-        """A new client at this server."""
+    async def connect(self, *servers: int) -> Write:
+        """A new client. If it does not find the leader itself, it calls these servers."""
 
     @abstractmethod
-    async def hold_leases(self, ttls_s: tuple[int, ...]) -> list[Flag]:
+    async def reader(self, *servers: int) -> Read:
+        """A new client that reads."""
+
+    @abstractmethod
+    async def hold_leases(self, ttls_s: tuple[int, ...], *servers: int) -> list[Flag]:
         """Keep leases alive by a new client. Each flag is set if its lease is lost."""
 
 
@@ -116,8 +146,26 @@ class Voters(System):
         super().__init__(hosts, opened)
         places = " ".join(f"--host {host.ip}" for host in hosts.values())
         run(f"trex init cluster --voters {len(hosts)} {places} --stream unicast --format")
-        os.environ["TREX_CONFIG"] = str(Path("cluster/cluster.toml").resolve())
+        os.environ["TREX_CONFIG"] = str(CLUSTER_FILE.resolve())
+        for voter, host in hosts.items():  # the host's folder may be a disk of its own
+            shutil.move(f"cluster/voter-{voter}", host.folder / "data")
+            self._edit(f'directory = "voter-{voter}"', f'directory = "../{host.folder}/data"')
         self._observer: Client | None = None
+
+    def _edit(self, old: str, new: str) -> None:
+        CLUSTER_FILE.write_text(CLUSTER_FILE.read_text().replace(old, new))
+
+    def client_port(self, voter: int) -> int:
+        """Where a voter takes the calls of clients."""
+        return tomllib.loads(CLUSTER_FILE.read_text())["voters"][voter - 1]["client_port"]
+
+    def snapshot_every(self, slots: int) -> None:
+        """Set how often the voters write a snapshot."""
+        self._edit("\n[journal]\n", f"\n[journal]\nsnapshot_slots = {slots}\n")
+
+    def snapshots(self) -> int:
+        """How many snapshots all voters have written so far."""
+        return self._count_in_logs("snapshot.written")
 
     def _command(self, voter: int) -> list[str]:
         return ["trex-voter", "run", "--id", str(voter)]
@@ -142,7 +190,7 @@ class Voters(System):
         """How many elections were won so far."""
         return self._count_in_logs('"role": "leader", "was"')
 
-    async def connect(self, voter: int) -> Write:  # noqa: ARG002 - the client finds the leader
+    async def connect(self, *_servers: int) -> Write:
         """A new client."""
         client = await self._client()
 
@@ -155,7 +203,20 @@ class Voters(System):
         await write("connected", 2)
         return write
 
-    async def hold_leases(self, ttls_s: tuple[int, ...]) -> list[Flag]:
+    async def reader(self, *_servers: int) -> Read:
+        """A new client that reads."""
+        client = await self._client()
+
+        async def read(key: str, _size: int) -> bool:
+            with suppress(TrexError):
+                await client.get(key)
+                return True
+            return False
+
+        await read("connected", 0)
+        return read
+
+    async def hold_leases(self, ttls_s: tuple[int, ...], *_servers: int) -> list[Flag]:
         """Keep leases alive by a new client."""
         client, enter = await self._client(), self._opened.enter_async_context
         return [(await enter(client.lease(ttl_s * 1000))).lost for ttl_s in ttls_s]
@@ -192,8 +253,15 @@ class Engines(System):
         """The most elections that one engine has seen."""
         return max([await self._status(voter, "elections") or 0 for voter in self.processes])
 
-    async def connect(self, voter: int) -> Write:
-        """A new connection to this engine's process."""
+    async def connect(self, *servers: int) -> Write:
+        """A new connection to the process of the first of these engines."""
+        return await self._caller(servers[0], "write")
+
+    async def reader(self, *servers: int) -> Read:
+        """The same, for queries."""
+        return await self._caller(servers[0], "read")
+
+    async def _caller(self, voter: int, method: str) -> Write:
         reader, writer = await self._open(voter)
         numbers, waiting = itertools.count(), dict[int, asyncio.Queue[bool]]()
 
@@ -202,19 +270,19 @@ class Engines(System):
                 number, result = json.loads(line)
                 waiting.pop(number).put_nowait(result)
 
-        async def write(key: str, size: int) -> bool:
+        async def call(key: str, size: int) -> bool:
             number = next(numbers)
             answer = waiting[number] = asyncio.Queue()
             writer.write(
-                json.dumps([number, "write", [key, size, self.deadline_s]]).encode() + b"\n"
+                json.dumps([number, method, [key, size, self.deadline_s]]).encode() + b"\n"
             )
             return await asyncio.wait_for(answer.get(), WAIT_S)
 
         self._opened.callback(asyncio.create_task(read_answers()).cancel)
-        await write("connected", 2)
-        return write
+        await call("connected", 2)
+        return call
 
-    async def hold_leases(self, ttls_s: tuple[int, ...]) -> list[Flag]:  # noqa: ARG002
+    async def hold_leases(self, ttls_s: tuple[int, ...], *_servers: int) -> list[Flag]:  # noqa: ARG002
         """An engine has no leases."""
         return []
 
@@ -222,11 +290,27 @@ class Engines(System):
 class Etcd(System):
     """Debian's etcd, with its default timing."""
 
+    _snapshot_count = 100_000
+    """etcd's default."""
+
+    def client_port(self, voter: int) -> int:  # noqa: ARG002
+        """Where a server takes the calls of clients."""
+        return ETCD_PORT
+
+    def snapshot_every(self, slots: int) -> None:
+        """Set how often the servers write a snapshot. That of etcd does not hold the keys."""
+        self._snapshot_count = slots
+
+    def snapshots(self) -> int:
+        """How many snapshots all servers have written so far."""
+        return self._count_in_logs("saved snapshot at index")
+
     def _command(self, voter: int) -> list[str]:
         peers = {number: f"http://{host.ip}:2380" for number, host in self.hosts.items()}
-        clients = f"http://{self.hosts[voter].ip}:2379"
+        clients = f"http://{self.hosts[voter].ip}:{ETCD_PORT}"
         options = {
             "name": voter,
+            "snapshot-count": self._snapshot_count,
             "listen-peer-urls": peers[voter],
             "initial-advertise-peer-urls": peers[voter],
             "listen-client-urls": clients,
@@ -260,29 +344,60 @@ class Etcd(System):
         """How many elections were won so far."""
         return self._count_in_logs("became leader at term")
 
-    async def connect(self, voter: int) -> Write:
-        """A new client at this server."""
-        client = await self._opened.enter_async_context(self._client(voter))
+    async def _clients(self, servers: tuple[int, ...]) -> Iterator[aetcd.Client]:
+        """Connections to the running ones of these servers, in turns, as in etcd's own client."""
+        enter = self._opened.enter_async_context
+        clients = {voter: await enter(self._client(voter)) for voter in servers}
+        return (clients[voter] for voter in itertools.cycle(servers) if voter in self.processes)
+
+    async def connect(self, *servers: int) -> Write:
+        """A new client at these servers."""
+        clients = await self._clients(servers)
 
         async def write(key: str, size: int) -> bool:
             with suppress(aetcd.ClientError):
-                await client.put(key.encode(), random_text(size).encode())
+                await next(clients).put(key.encode(), random_text(size).encode())
                 return True
             return False
 
         await write("connected", 2)
         return write
 
-    async def hold_leases(self, ttls_s: tuple[int, ...]) -> list[Flag]:
-        """Renew leases at a third of their time, as etcd's own client does."""
-        client = await self._opened.enter_async_context(self._client(await self.leader()))
+    async def reader(self, *servers: int) -> Read:
+        """A new client that reads at these servers."""
+        clients = await self._clients(servers)
+
+        async def read(key: str, _size: int) -> bool:
+            with suppress(aetcd.ClientError):
+                await next(clients).get(key.encode())
+                return True
+            return False
+
+        await read("connected", 0)
+        return read
+
+    async def hold_leases(self, ttls_s: tuple[int, ...], *servers: int) -> list[Flag]:
+        """Renew leases at a third of their time, and give one up after its whole time without a
+        renewal, as etcd's own client does. After an error, ask the next server."""
+        clients = await self._clients(servers)
+        client = next(clients)
+
+        async def renew(lease: int) -> bool:
+            nonlocal client
+            while True:
+                with suppress(aetcd.ClientError):
+                    return (await client.refresh_lease(lease)).TTL > 0
+                client = next(clients)
+                await asyncio.sleep(ETCD_RETRY_S)
 
         async def keep(lease: int, ttl_s: int, lost: asyncio.Event) -> None:
-            while not lost.is_set():
-                await asyncio.sleep(ttl_s / 3)
-                with suppress(aetcd.ClientError):
-                    if (await client.refresh_lease(lease)).TTL <= 0:
-                        lost.set()
+            is_held = True
+            with suppress(TimeoutError):
+                while is_held:
+                    async with asyncio.timeout(ttl_s):
+                        await asyncio.sleep(ttl_s / 3)
+                        is_held = await renew(lease)
+            lost.set()
 
         flags = [asyncio.Event() for _ in ttls_s]
         for ttl_s, lost in zip(ttls_s, flags, strict=True):
