@@ -33,6 +33,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
+import logging
 import os
 import subprocess
 import sys
@@ -41,6 +42,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory, mkdtemp
+from typing import NoReturn
 
 import uvloop
 
@@ -120,8 +122,10 @@ Case = dict[str, object]
 """A scene and one combination of its settings."""
 
 
-async def measure(asked: argparse.Namespace) -> Figures:
-    """Play one scene on a new cluster, in the namespaces and the folder of this process."""
+async def measure(asked: argparse.Namespace) -> NoReturn:
+    """Play one scene on a new cluster, in the namespaces and the folder of this process. Then
+    print its figures, and end the process."""
+    logging.basicConfig(filename="clients.log", format="%(asctime)s %(message)s")
     async with AsyncExitStack() as opened:
         hosts = make_hosts(asked.servers)
         disks = make_disks(hosts, asked.disk) if "disk" in asked else {}
@@ -133,7 +137,8 @@ async def measure(asked: argparse.Namespace) -> Figures:
         await system.leader()
         stage = Stage(system, asked, disks)
         await SCENES[asked.scene][0](stage)
-    return stage.figures
+        print(json.dumps(stage.figures), flush=True)
+        os._exit(0)  # closing would take a whole deadline for each client that is cut off
 
 
 def measure_apart(case: Case, system: str, code: Path, folder: Path) -> Figures | None:
@@ -240,8 +245,7 @@ def main() -> int:
     if unknown := [scene for scene in asked.scenes if scene not in SCENES]:
         parser.error(f"there is no scene {unknown[0]!r}. Choose from: {', '.join(SCENES)}")
     if asked.inside:
-        print(json.dumps(uvloop.run(measure(argparse.Namespace(**asked.inside)))))
-        return 0
+        uvloop.run(measure(argparse.Namespace(**asked.inside)))
     with TemporaryDirectory() as scratch:
         return compare(asked, Path(scratch))
 
