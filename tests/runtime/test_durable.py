@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import errno
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from trex_paxos.dashboard.admin.authority import _write_private
 from trex_paxos.runtime import durable
-from trex_paxos.runtime.durable import make_folder, move_whole, write_whole
+from trex_paxos.runtime.durable import SyncedSteps, make_folder, move_whole, write_whole
 
 
 @pytest.fixture
@@ -77,3 +78,41 @@ def test_a_key_that_root_replaces_stays_readable_for_its_node_only(tmp_path, bef
     _write_private(key, "new")
     found = key.stat()
     assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == after
+
+
+def syncs_of_30_mb(monkeypatch, latency_s, bytes_per_s):
+    """The duration of each sync of a file of 30 MB on a simulated disk."""
+    unsynced, took_s = [], []
+
+    def sync():
+        took_s.append(latency_s + sum(unsynced) / bytes_per_s(len(took_s)))
+        unsynced.clear()
+
+    monkeypatch.setattr(durable, "time", SimpleNamespace(monotonic=lambda: sum(took_s)))
+    SyncedSteps(lambda part: unsynced.append(len(part)), sync).add(bytes(30_000_000))
+    sync()
+    return took_s
+
+
+def test_no_sync_of_a_large_file_holds_a_slow_disk_for_long(monkeypatch):
+    assert max(syncs_of_30_mb(monkeypatch, 0.001, lambda _: 10e6)) < 0.06
+
+
+def test_the_steps_shrink_at_once_when_a_disk_is_throttled(monkeypatch):
+    took_s = syncs_of_30_mb(monkeypatch, 0.001, lambda count: 1e9 if count < 6 else 10e6)
+    assert took_s[6] < 0.5 and max(took_s[7:]) < 0.06
+
+
+@pytest.mark.parametrize("latency_s", [0, 0.001, 0.02, 0.2])
+def test_a_fast_disk_gets_few_syncs_however_far_away_it_is(monkeypatch, latency_s):
+    assert len(syncs_of_30_mb(monkeypatch, latency_s, lambda _: 500e6)) <= 12
+
+
+@pytest.mark.parametrize("synced", [True, False])
+def test_a_large_file_is_synced_as_it_is_written(tmp_path, monkeypatch, synced):
+    sizes, data = [], os.urandom(3 * durable.STEP_BYTES_MIN + 1)
+    monkeypatch.setattr(durable, "STEP_BYTES_MAX", durable.STEP_BYTES_MIN)
+    monkeypatch.setattr(durable, "sync_data", lambda fd: sizes.append(os.fstat(fd).st_size))
+    assert write_whole(tmp_path / "file", [data[:5], b"", data[5:]], synced=synced) == len(data)
+    assert (tmp_path / "file").read_bytes() == data
+    assert sizes == [count * durable.STEP_BYTES_MIN for count in (1, 2, 3) if synced]

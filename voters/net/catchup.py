@@ -214,7 +214,8 @@ class VoterCatchup:
         download = self._download
         if download is None or download.offer != offer:
             if download is not None:
-                download.abort()
+                self._download = None
+                await call_in_pool(download.abort)
             log(
                 logging.INFO,
                 "voter.snapshot.offered",
@@ -222,7 +223,7 @@ class VoterCatchup:
                 slot=offer.slot,
                 size_bytes=offer.size_bytes,
             )
-            download = self._download = self._snapshots.download(offer)
+            download = self._download = await call_in_pool(self._snapshots.download, offer)
         while download.offset < offer.size_bytes:
             chunk = await _ask(link, SnapshotRequest(offer.slot, download.offset))
             if not isinstance(chunk, SnapshotChunk):
@@ -231,7 +232,7 @@ class VoterCatchup:
                 raise SnapshotError("its archive sent a wrong part of the snapshot")
             try:
                 await call_in_pool(download.add, chunk.data)
-            except SnapshotError:
+            except (SnapshotError, OSError):
                 self._download = None
                 raise
         self._download = None

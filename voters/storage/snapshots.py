@@ -21,7 +21,7 @@ from typing import Final, Self
 
 from trex_paxos.core.snapshot import DIGEST_BYTES, Snapshot, SnapshotError, decode_snapshot
 from trex_paxos.core.wire.messages import Genesis, SnapshotOffer
-from trex_paxos.runtime.durable import DRAFT_SUFFIX
+from trex_paxos.runtime.durable import DRAFT_SUFFIX, SyncedSteps
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 
 SUFFIX: Final = ".snapshot"
@@ -163,12 +163,16 @@ class Download:
 
     def add(self, data: bytes) -> None:
         """Append the chunk at ``offset``. If the data would exceed the offered size, delete the
-        download and raise :class:`SnapshotError`.
+        download and raise :class:`SnapshotError`. An ``OSError`` deletes the download too.
         """
         if self.offset + len(data) > self.offer.size_bytes:
             self.abort()
             raise SnapshotError("more bytes than were offered")
-        self._writing.add(data)
+        try:
+            self._writing.add(data)
+        except OSError:
+            self.abort()  # after a failed sync, a later one proves nothing
+            raise
         self._digest.update(data)
 
     def finish(self, genesis: Genesis | None = None) -> Snapshot:
@@ -202,6 +206,7 @@ class _Writing:
         self._path = path
         self._disk = disk
         self._fd = disk.create(path)
+        self._steps = SyncedSteps(self._append, lambda: disk.fdatasync(self._fd))
 
     def __enter__(self) -> Self:
         return self
@@ -210,6 +215,9 @@ class _Writing:
         self.close()
 
     def add(self, data: bytes) -> None:
+        self._steps.add(data)
+
+    def _append(self, data: bytes) -> None:
         write_all(self._disk, self._fd, data, self.size_bytes)
         self.size_bytes += len(data)
 

@@ -9,13 +9,15 @@ the disk, and raises ``OSError``.
 from __future__ import annotations
 
 import errno
+import math
 import os
+import time
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from trex_paxos.runtime.portable import sync_file
+from trex_paxos.runtime.portable import sync_data, sync_file
 
 SECTOR_BYTES: Final = 512
 """A disk writes this much wholly or not at all."""
@@ -23,6 +25,47 @@ DRAFT_SUFFIX: Final = ".writing"
 _NAME_CHARACTERS: Final = 50
 """How much of a file's name is used in the temporary file's name, which must fit into 255 bytes
 too."""
+STEP_BYTES_MIN: Final = 256 << 10
+STEP_BYTES_MAX: Final = 4 << 20
+"""Bounds of the bytes that are written between two syncs of a large file."""
+STEP_S: Final = 0.04
+"""Seconds that one of these syncs should take."""
+
+
+class SyncedSteps:
+    """Passes the content of a file to ``write``, and calls ``sync`` between steps of it.
+
+    A disk works in order, so a vote's sync waits for all that another sync has begun. Each step is
+    therefore as large as this disk writes in STEP_S. The last step is left for the caller to sync.
+    """
+
+    def __init__(self, write: Callable[[bytes], object], sync: Callable[[], object]) -> None:
+        self._write = write
+        self._sync = sync
+        self._step_bytes = self._left_bytes = STEP_BYTES_MIN
+        self._quickest_s = math.inf
+
+    def add(self, data: bytes) -> None:
+        """Write ``data``. After an error give the file up: a later sync would prove nothing."""
+        offset = 0
+        while offset < len(data):
+            if not self._left_bytes:
+                self._end_step()
+            part = data[offset : offset + self._left_bytes]
+            self._write(part)
+            offset += len(part)
+            self._left_bytes -= len(part)
+
+    def _end_step(self) -> None:
+        began_s = time.monotonic()
+        self._sync()
+        took_s = time.monotonic() - began_s
+        # Where even a small sync takes long, small steps would help no vote, and only cost time.
+        self._quickest_s = min(self._quickest_s, took_s)
+        aim_s = max(STEP_S, 2 * self._quickest_s)
+        factor = 2.0 if 2 * took_s <= aim_s else aim_s / took_s
+        self._step_bytes = min(max(STEP_BYTES_MIN, int(factor * self._step_bytes)), STEP_BYTES_MAX)
+        self._left_bytes = self._step_bytes
 
 
 def has_zero_sector(data: bytes, start: int, end: int) -> bool:
@@ -68,7 +111,11 @@ def write_whole(
                 if like is not None:
                     os.fchown(file.fileno(), like.st_uid, like.st_gid)
                     os.fchmod(file.fileno(), like.st_mode & 0o777)
-                size_bytes = sum(map(file.write, pieces))
+                steps = SyncedSteps(file.write, lambda: sync_data(file.fileno()))
+                write = steps.add if synced else file.write
+                for piece in pieces:
+                    write(piece)
+                size_bytes = file.tell()
                 file.flush()
                 if synced:
                     sync_file(file.fileno())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import os
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from tests.voters.storage.journals import GENESIS, pieces
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import SnapshotError, encode_snapshot
 from trex_paxos.core.wire.messages import SnapshotOffer
+from trex_paxos.runtime import durable
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_name, snapshot_slots
 
@@ -177,3 +179,32 @@ def test_a_download_of_another_snapshot_than_was_offered_is_refused(tmp_path: Pa
 
 def test_slots_of_names() -> None:
     assert snapshot_slots([snapshot_name(5), snapshot_name(3), "x.snapshot", "1.writing"]) == [3, 5]
+
+
+@pytest.mark.parametrize("is_downloaded", [False, True])
+def test_a_snapshot_is_synced_as_it_is_written(tmp_path, monkeypatch, is_downloaded) -> None:
+    sizes = []
+    monkeypatch.setattr(durable, "STEP_BYTES_MIN", 60_000)
+    monkeypatch.setattr(durable, "STEP_BYTES_MAX", 60_000)
+    monkeypatch.setattr(Disk, "fdatasync", lambda _, fd: sizes.append(os.fstat(fd).st_size))
+    snapshots, (offer, data) = Snapshots(tmp_path), offer_of(10)
+    if is_downloaded:
+        download = snapshots.download(offer)
+        download.add(data)
+        download.finish()
+    else:
+        snapshots.save(10, pieces(10))
+    assert sizes == [60_000, 120_000, 180_000]
+    assert (tmp_path / snapshot_name(10)).read_bytes() == data
+
+
+def test_a_download_is_given_up_after_a_failed_sync(tmp_path, monkeypatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "lost")
+
+    monkeypatch.setattr(durable, "STEP_BYTES_MIN", 60_000)
+    monkeypatch.setattr(Disk, "fdatasync", fail)
+    offer, data = offer_of(10)
+    with pytest.raises(OSError, match="lost"):
+        Snapshots(tmp_path).download(offer).add(data)
+    assert names(tmp_path) == []

@@ -301,6 +301,14 @@ MUTANTS = (
         "voters/storage/test_snapshots.py::test_the_name_comes_after_the_bytes_and_both_are_synced",
     ),
     one(
+        "download-outlasts-a-failed-sync",
+        "a download whose sync has failed is never continued",
+        SNAPSHOTS,
+        "            self.abort()  # after a failed sync, a later one proves nothing\n",
+        "",
+        "voters/storage/test_snapshots.py::test_a_download_is_given_up_after_a_failed_sync",
+    ),
+    one(
         "download-is-not-verified",
         "a downloaded snapshot is what was offered",
         SNAPSHOTS,
