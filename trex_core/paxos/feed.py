@@ -204,10 +204,13 @@ class Feed:
             entry.flying = 0
             if entry.size > SMALL_BYTES:
                 entry.since_tick = tick + self._disk_ticks
-        self.on_fixed(ack.fixed, tick, out)
+        self.on_fixed(ack.fixed, fixed, tick, out)
 
-    def on_fixed(self, last: int, tick: int, out: list[Send]) -> None:
-        """The follower has committed all slots up to ``last``, so it needs none of them."""
+    def on_fixed(self, reported: int, fixed: int, tick: int, out: list[Send]) -> None:
+        """S2: the follower has committed all slots up to ``reported``, so it needs none of them.
+        But a restart may undo that, and the leader still needs votes for the slots above ``fixed``.
+        """
+        last = min(reported, fixed)
         while self._sent and self._sent[0].last <= last:
             self._window.arrive(tick, self._sent.pop(0).flying)
         self._drop_queued(last)

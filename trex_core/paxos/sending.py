@@ -122,7 +122,7 @@ class Sender:
         elif type(message) is HeartbeatAck and message.ballot == self._ballot:
             feed.on_ack(message, state.fixed, state.tick, out)
         elif type(message) is Refused:
-            feed.on_fixed(message.fixed, state.tick, out)
+            feed.on_fixed(message.fixed, state.fixed, state.tick, out)
 
     # --- a follower -------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from trex_paxos.core.wire.messages import (
     HeartbeatAck,
     Kind,
     Pairs,
+    Refused,
     Value,
     encode_value,
 )
@@ -407,3 +408,19 @@ def test_values_that_a_follower_holds_are_not_repeated_once_others_commit_them()
     assert cluster.state().fixed == slot
     cluster.tick(80, 3)
     assert cluster.slots(2) == [slot]
+
+
+@pytest.mark.parametrize("is_refusal", [False, True])
+def test_an_accept_is_repeated_although_the_follower_has_reported_its_slot_as_committed(is_refusal):
+    """The follower knew of the commit as the last leader, and restarted before that was stored."""
+    cluster = Cluster()
+    slot = cluster.propose(SMALL)
+    cluster.links.clear()
+    ballot = cluster.state().role.ballot
+    cluster.step(1, Beat())
+    cluster.deliver(2, only=Heartbeat)
+    (ack,) = cluster.links.pop((2, 1))
+    report = Refused(ballot, ballot, slot) if is_refusal else replace(ack, fixed=slot)
+    cluster.step(1, Receive(2, 2, 1, report))
+    cluster.tick(12, 2)
+    assert cluster.state().fixed == slot

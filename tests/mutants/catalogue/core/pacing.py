@@ -293,4 +293,12 @@ MUTANTS = (
         "pass",
         _ENGINE + "a_partition_does_not_count_as_the_time_of_a_reply",
     ),
+    one(
+        "pacing-reported-commit-ends-repeats",
+        "S2: only the leader's own commit ends the repeats of an Accept",
+        FEED,
+        "min(reported, fixed)",
+        "reported",
+        _VOTER + "an_accept_is_repeated_although_the_follower_has_reported_its_slot_as_committed",
+    ),
 )
