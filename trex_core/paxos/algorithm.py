@@ -32,6 +32,9 @@ R10 A message is ignored if its boot number is below the highest seen from that 
 R11 When the leader's process has ended, followers do not wait for an election timeout. They start
     pre-votes (R9) one after another, in id order from the leader. If the leader is in fact alive,
     its next heartbeat stops this.
+R12 A voter without a leader neither starts nor gives up an election while its vote waits for its
+    disk, nor for a few times as long afterwards. The disks of the others may be as slow, and a new
+    election would make all of them begin again.
 
 The set of voters changes through the log (E1 and E2 are in ``eras``):
 
@@ -187,7 +190,7 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
         case Propose():
             turn.on_propose(event.values)
         case Tick():
-            turn.on_tick(event.is_busy)
+            turn.on_tick(event)
         case Beat():
             turn.on_beat()
         case Learn():
@@ -456,7 +459,7 @@ class _Turn:
 
     # --- time -------------------------------------------------------------------------------
 
-    def on_tick(self, is_busy: bool) -> None:
+    def on_tick(self, event: Tick) -> None:
         self.set(tick=self.state.tick + 1)
         if self.state.genesis is None and self.state.tick % self.config.election_ticks_max == 0:
             self.ask_for_new_slots()  # E7
@@ -466,6 +469,8 @@ class _Turn:
                 if state.deadline == 0:  # just started: spread the first polls
                     spread = self.config.election_ticks_max - self.config.election_ticks_min
                     self.set(deadline=state.tick + draw(self.config, 0) % (spread + 1))
+                elif event.awaits_promises:
+                    pass  # R12
                 elif state.tick >= state.deadline + self.full_disk_wait():
                     self.poll()
             case Polling():
@@ -473,21 +478,22 @@ class _Turn:
                     self.ask_for_new_slots()
                     self.poll()
             case Candidate():
-                self.tick_candidate(state.role)
+                self.tick_candidate(state.role, event.awaits_promises)
             case Leader():  # pragma: no branch - there is no other role
-                self.tick_leader(state.role, is_busy)
+                self.tick_leader(state.role, event.is_busy)
         self.tick_chase()
 
-    def tick_candidate(self, role: Candidate) -> None:
+    def tick_candidate(self, role: Candidate, awaits_promises: bool) -> None:
         """Repeat unanswered requests. After an election timeout, give up and increase the back-off.
 
         An election takes two syncs and a round trip. The timeout grows with the attempts, like the
-        back-off. Otherwise no election could succeed on disks slower than half an election timeout.
+        back-off, and does not end while slow disks may still store promises (R12).
         The repeats need no back-off: they are small, and so are their answers, but for S6.
         """
         tick = self.state.tick
         doublings = min(self.state.attempt, BACKOFF_DOUBLINGS_MAX)
-        if tick - role.since_tick >= self.config.election_ticks_min << doublings:
+        is_late = tick - role.since_tick >= self.config.election_ticks_min << doublings
+        if is_late and not awaits_promises:
             self.follow(self.state.attempt + 1)
         elif (tick - role.since_tick) % self.config.retry_ticks == 0:
             if role.plan is not None and tick - role.fetch_tick >= 2 * self.config.retry_ticks:

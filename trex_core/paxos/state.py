@@ -283,6 +283,8 @@ class Tick(msgspec.Struct, frozen=True, gc=False):
     next tick. This hint only saves heartbeats; correctness does not depend on it."""
 
     is_busy: bool = False
+    awaits_promises: bool = False
+    """True if an election may still be waiting for slow disks (R12). The ``VoteGate`` sets this."""
 
 
 class Receive(msgspec.Struct, frozen=True, gc=False):

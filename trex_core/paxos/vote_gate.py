@@ -25,8 +25,9 @@ from trex_paxos.core.paxos.state import (
     Record,
     Send,
     State,
+    Tick,
 )
-from trex_paxos.core.wire.messages import VOTES, Accepted
+from trex_paxos.core.wire.messages import NO_BALLOT, VOTES, Accepted
 
 _NEVER_TICK: Final = 1 << 63
 FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
@@ -36,6 +37,11 @@ has the values on disk as accepted, and a voter that crashes meanwhile learns ag
 committed. The limit exists because archives read these records from the journal, and must find them
 when a voter that missed the slots asks. Other records wait one tick.
 """
+PROMISE_SYNCS: Final = 3
+"""R12: how many times its own sync a voter waits for the promises of others. One of their syncs may
+be running when the Prepare arrives, then comes that of the promise, and the third is a margin."""
+PROMISE_TIMEOUTS_MAX: Final = 60
+"""The limit of that wait, in election timeouts. A stalled disk says little about others."""
 
 
 class HaltedError(BaseTrexError):
@@ -65,6 +71,10 @@ class VoteGate:
         """The votes whose write has begun, by the number of that write."""
         self._due_tick = _NEVER_TICK
         """When to write the records if no vote needs them earlier."""
+        self._sync_ticks = 0
+        """For how long the newest votes have waited for the disk while no leader was known."""
+        self._patient_tick = 0
+        """The last tick of R12's wait."""
 
     def step(self, event: Event) -> Effects:
         """Run ``event`` through the algorithm, and return the effects that may be carried out at
@@ -76,6 +86,8 @@ class VoteGate:
         before = self.state
         if type(event) is Receive and _is_late_vote(before, event):
             return Effects(sends=tuple(self.sender.pace(before, event, [])))
+        if type(event) is Tick and self._awaits_promises():
+            event = Tick(event.is_busy, awaits_promises=True)
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
         if after.halted:
@@ -93,6 +105,17 @@ class VoteGate:
                 at_once.append(send)
         sends = self.sender.pace(after, event, at_once)
         return Effects((), tuple(sends), effects.fixed, effects.catchups)
+
+    def _awaits_promises(self) -> bool:
+        """R12: count this tick, and return True if an election may still wait for disks."""
+        tick = self.state.tick + 1
+        if self.state.leader != NO_BALLOT:
+            self._sync_ticks = self._patient_tick = 0
+        elif self._held:
+            self._sync_ticks += 1
+            longest = PROMISE_TIMEOUTS_MAX * self.config.election_ticks_min
+            self._patient_tick = tick + min(PROMISE_SYNCS * self._sync_ticks, longest)
+        return tick <= self._patient_tick
 
     def _hold(self, send: Send) -> None:
         """Hold a vote. Votes for adjacent ranges of slots are merged."""
@@ -128,6 +151,8 @@ class VoteGate:
         number = store(records)
         self._due_tick = _NEVER_TICK
         if self.votes:
+            if records and not self._held:
+                self._sync_ticks = self._patient_tick = 0  # the disk may be quick again
             self._held.append((number, self.votes))
             self.votes = []
 

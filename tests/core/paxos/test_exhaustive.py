@@ -1288,6 +1288,9 @@ def test_tick():
         for before in worlds(FOLLOWERS):
             product.play(msgspec.structs.replace(before, deadline=TICK), st.Tick())
     product.use(MAJORITY)
+    for before in worlds((*ROLES, *waiting)):
+        due = msgspec.structs.replace(before, deadline=TICK)
+        product.play(due, st.Tick(awaits_promises=True))
     for before, deadline, tick in itertools.product(
         with_chases(ROLES), (0, 100, 101, 102, 51, 52), (TICK, 199, 399, 400)
     ):

@@ -10,6 +10,7 @@ COMMANDS = "trex_core/engine/commands.py"
 LEADING = "trex_core/engine/leading.py"
 _PURE = "core/test_pacing.py::test_"
 _VOTER = "core/paxos/test_sending.py::test_"
+_SLOW = "core/paxos/test_slow_elections.py::test_"
 _ENGINE = "core/engine/test_pacing.py::test_"
 
 MUTANTS = (
@@ -300,5 +301,29 @@ MUTANTS = (
         "min(reported, fixed)",
         "reported",
         _VOTER + "an_accept_is_repeated_although_the_follower_has_reported_its_slot_as_committed",
+    ),
+    one(
+        "election-follower-interrupts-slow-disks",
+        "R12: a voter that has promised starts no election while disks may still sync",
+        "trex_core/paxos/algorithm.py",
+        "elif event.awaits_promises:",
+        "elif False:",
+        _SLOW + "a_leader_is_elected_at_the_first_attempt",
+    ),
+    one(
+        "election-candidate-gives-up-on-slow-disks",
+        "R12: a candidate waits for slow disks",
+        "trex_core/paxos/algorithm.py",
+        "if is_late and not awaits_promises:",
+        "if is_late:",
+        _SLOW + "a_leader_is_elected_at_the_first_attempt",
+    ),
+    one(
+        "election-remembers-a-stall",
+        "R12: a quick sync ends the wait",
+        "trex_core/paxos/vote_gate.py",
+        "if records and not self._held:",
+        "if False:",
+        _SLOW + "a_stall_does_not_delay_the_election_after_the_next",
     ),
 )
