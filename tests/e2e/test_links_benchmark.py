@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from benchmarks.links.__main__ import UNSHARE, medians, ratios
-from benchmarks.links.load import Sample, normal_after_s
+from benchmarks.links.load import Sample, longest_pause_s, normal_after_s
 from tests.command import run
 
 
@@ -30,6 +30,12 @@ def test_a_short_calm_is_no_recovery():
 def test_a_quick_failure_is_not_normal():
     samples = one_each_second(0.01, 0.01, None, 0.01, 0.01, 0.01)
     assert normal_after_s(samples, from_s=1, normal_ms=10) == 2
+
+
+def test_a_pause_ends_only_with_an_answer_or_with_the_period():
+    samples = one_each_second(0.5, None, None, 0.5, 20)
+    assert longest_pause_s(samples, from_s=0, to_s=5) == 3
+    assert longest_pause_s(samples, from_s=0, to_s=10) == 6
 
 
 def test_a_median_does_not_hide_a_round_that_never_recovered():
