@@ -9,7 +9,7 @@ import asyncio
 import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from time import monotonic
+from time import monotonic, process_time
 
 from benchmarks.fleet.machines import ROUTER_HOST, run
 from benchmarks.latency import latency_ms
@@ -200,9 +200,10 @@ async def leader_killed(stage: Stage) -> None:
 
     async with witnessed(stage, followers):
         system.kill(leader)
-        before = used_s()
+        before, callers_before_s = used_s(), process_time()
         await asyncio.sleep(stage.asked.seconds)
         after = used_s()
+        stage.figures["callers_cpu_s"] = process_time() - callers_before_s
     successor = await system.leader()
     stage.figures["new_leader_cpu_s"] = after[successor] - before[successor]
 
