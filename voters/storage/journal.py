@@ -250,6 +250,8 @@ class Journal:
         self._waiting: tuple[tuple[Record, ...], State] | None = None
         """The records of the next batch, and the state after them."""
         self._handed = 0
+        self._handed_s = 0.0
+        """When the newest batch was handed to the disk."""
         self._done = 0
         self._failure: JournalFailedError | None = None
         self._jobs: SimpleQueue[_SyncJob | None] = SimpleQueue()
@@ -419,6 +421,7 @@ class Journal:
         (records, after), tail = self._waiting, self._tail
         self._waiting = None
         self._handed += 1
+        self._handed_s = time.monotonic()
         write, self._tail = place(self._identity, tail, records, self._before, self._segment_bytes)
         self._before = after
         return _SyncJob(self._handed, write, tail.last_slot)
@@ -439,6 +442,11 @@ class Journal:
     def synced(self) -> int:
         """The newest batch that is durable."""
         return self._done
+
+    @property
+    def sync_wait_s(self) -> float:
+        """For how many seconds the oldest unfinished write and sync has waited; 0 if none has."""
+        return time.monotonic() - self._handed_s if self._done < self._handed else 0.0
 
     @property
     def identity(self) -> Identity:
