@@ -113,7 +113,7 @@ class Node:
             election_ticks_min=ELECTION_TICKS_MIN,
             election_ticks_max=ELECTION_TICKS_MAX,
         )
-        self._gate = VoteGate(config, state)
+        self._gate = VoteGate(config, state, unsynced_bytes_max=None)  # see `pauses_voter`
         self.store: Final = Store(me, stored.founding, self._gate, log)
         self.requests: Final = Requests()
         self._outbox = Outbox(me)

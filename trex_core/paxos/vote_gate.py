@@ -3,10 +3,18 @@
 A vote promises that the voter will remember the vote. If the vote left first and the voter then
 crashed, the voter could contradict the vote after the restart, and two values could be committed
 for one slot. The voter, the engine and the simulator all run the algorithm through this class.
+
+What waits for the disk is bounded. Above the bound, the voter has a *backlog*, and takes no new
+values until the disk has caught up. It drops no record, and still answers heartbeats:
+
+D1  An Accept is dropped before the step. This is safe: any network may lose a message.
+D2  A catch-up begins only when the backlog has ended.
+D3  The shell of a leader proposes no commands.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -17,17 +25,20 @@ from trex_paxos.core.paxos.feed import IsSending
 from trex_paxos.core.paxos.invariants import check_step
 from trex_paxos.core.paxos.sending import Sender
 from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    Catchup,
     Config,
     Effects,
     Event,
     FixedRecord,
+    LearnedRecord,
     Receive,
     Record,
     Send,
     State,
     Tick,
 )
-from trex_paxos.core.wire.messages import NO_BALLOT, VOTES, Accepted
+from trex_paxos.core.wire.messages import NO_BALLOT, VOTES, Accept, Accepted
 
 _NEVER_TICK: Final = 1 << 63
 FIXED_HELD_TICKS: Final = CHASE_PATIENCE_TICKS
@@ -42,6 +53,12 @@ PROMISE_SYNCS: Final = 3
 be running when the Prepare arrives, then comes that of the promise, and the third is a margin."""
 PROMISE_TIMEOUTS_MAX: Final = 60
 """The limit of that wait, in election timeouts. A stalled disk says little about others."""
+UNSYNCED_BYTES_MAX: Final = 32 << 20
+"""A voter has a backlog while more than this waits for its disk."""
+ITEM_BYTES: Final = 256
+"""The memory of a record or a vote, without the values."""
+VALUE_BYTES: Final = 48
+"""The memory of a value, without its content."""
 
 
 class HaltedError(BaseTrexError):
@@ -57,9 +74,16 @@ def _is_late_vote(state: State, event: Receive) -> bool:
 
 class VoteGate:
     """The state of one voter's algorithm, with the records and votes that wait for the disk.
-    ``is_sending`` is for the :class:`Sender`, which all other messages pass."""
+    ``is_sending`` is for the :class:`Sender`, which all other messages pass. A shell that
+    has a bound of its own passes None as ``unsynced_bytes_max``."""
 
-    def __init__(self, config: Config, state: State, is_sending: IsSending | None = None) -> None:
+    def __init__(
+        self,
+        config: Config,
+        state: State,
+        is_sending: IsSending | None = None,
+        unsynced_bytes_max: int | None = UNSYNCED_BYTES_MAX,
+    ) -> None:
         self.config = config
         self.state = state
         self.sender: Final = Sender(config, is_sending)
@@ -67,8 +91,15 @@ class VoteGate:
         """The records whose write has not begun."""
         self.votes: list[Send] = []
         """The votes whose write has not begun."""
-        self._held: deque[tuple[int, list[Send]]] = deque()
-        """The votes whose write has begun, by the number of that write."""
+        self.has_backlog = False
+        """True while too much waits for the disk (D1 to D3)."""
+        self._unsynced_bytes_max = math.inf if unsynced_bytes_max is None else unsynced_bytes_max
+        self._made_bytes = self._synced_bytes = 0
+        """The size of all records and votes so far, and of those whose write is durable."""
+        self._held: deque[tuple[int, list[Send], int]] = deque()
+        """The writes that have begun: the number, the votes, and ``_made_bytes`` at that time."""
+        self._catchups: tuple[Catchup, ...] = ()
+        """The newest catch-up that waits for the end of a backlog."""
         self._due_tick = _NEVER_TICK
         """When to write the records if no vote needs them earlier."""
         self._sync_ticks = 0
@@ -88,6 +119,8 @@ class VoteGate:
             return Effects(sends=tuple(self.sender.pace(before, event, [])))
         if type(event) is Tick and self._awaits_promises():
             event = Tick(event.is_busy, awaits_promises=True)
+        if self.has_backlog and type(event) is Receive and type(event.message) is Accept:
+            return Effects()  # D1
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
         if after.halted:
@@ -97,25 +130,36 @@ class VoteGate:
             self.records.append(record)
             held_ticks = FIXED_HELD_TICKS if type(record) is FixedRecord else 1
             self._due_tick = min(self._due_tick, after.tick + held_ticks)
+            self._made_bytes += ITEM_BYTES
+            if type(record) is AcceptRecord or type(record) is LearnedRecord:
+                self._made_bytes += sum(map(len, record.values)) + VALUE_BYTES * len(record.values)
         at_once = []
         for send in effects.sends:
             if type(send.message) in VOTES:
                 self._hold(send)
+                self._made_bytes += ITEM_BYTES
             else:
                 at_once.append(send)
         sends = self.sender.pace(after, event, at_once)
-        return Effects((), tuple(sends), effects.fixed, effects.catchups)
+        self.has_backlog = self._made_bytes - self._synced_bytes > self._unsynced_bytes_max
+        catchups, self._catchups = effects.catchups or self._catchups, ()
+        if self.has_backlog:  # D2
+            catchups, self._catchups = (), catchups
+        return Effects((), tuple(sends), effects.fixed, catchups)
 
     def _awaits_promises(self) -> bool:
         """R12: count this tick, and return True if an election may still wait for disks."""
         tick = self.state.tick + 1
         if self.state.leader != NO_BALLOT:
             self._sync_ticks = self._patient_tick = 0
-        elif self._held:
+        elif self._holds_votes():
             self._sync_ticks += 1
             longest = PROMISE_TIMEOUTS_MAX * self.config.election_ticks_min
             self._patient_tick = tick + min(PROMISE_SYNCS * self._sync_ticks, longest)
         return tick <= self._patient_tick
+
+    def _holds_votes(self) -> bool:
+        return any(votes for _, votes, _ in self._held)
 
     def _hold(self, send: Send) -> None:
         """Hold a vote. Votes for adjacent ranges of slots are merged."""
@@ -138,29 +182,33 @@ class VoteGate:
         """Make the next :meth:`write` store the records, even if no vote waits."""
         self._due_tick = 0
 
-    def write(self, store: Callable[[list[Record]], int]) -> None:
-        """Pass the records to ``store``, if a vote waits or the records are due.
+    def write(self, store: Callable[[list[Record]], int]) -> bool:
+        """Pass the records to ``store``, if a vote waits or the records are due. Returns True if
+        ``store`` was called.
 
         ``store`` begins to write them, and returns the number of the write that makes all records
         so far durable. For an empty list, that is an earlier write, which may be finished already.
         So call :meth:`release` afterwards.
         """
         if not self.votes and self.state.tick < self._due_tick:
-            return
+            return False
         records, self.records = self.records, []
         number = store(records)
         self._due_tick = _NEVER_TICK
-        if self.votes:
-            if records and not self._held:
-                self._sync_ticks = self._patient_tick = 0  # the disk may be quick again
-            self._held.append((number, self.votes))
+        if self._patient_tick and self.votes and records and not self._holds_votes():
+            self._sync_ticks = self._patient_tick = 0  # the disk may be quick again
+        if self.votes or records:
+            self._held.append((number, self.votes, self._made_bytes))
             self.votes = []
+        return True
 
     def release(self, stored: int) -> list[Send]:
         """The votes that may be sent, now that all writes up to number ``stored`` are durable."""
         votes: list[Send] = []
         while self._held and self._held[0][0] <= stored:
-            votes += self._held.popleft()[1]
+            _, held, self._synced_bytes = self._held.popleft()
+            votes += held
+        self.has_backlog = self._made_bytes - self._synced_bytes > self._unsynced_bytes_max
         for vote in votes:
             if type(vote.message) is Accepted and vote.to != self.config.voter:
                 self.sender.voted(vote.message, self.state.tick)
@@ -168,5 +216,5 @@ class VoteGate:
 
     @property
     def oldest_write(self) -> int:
-        """The number of the oldest write for which votes wait; 0 if none do."""
+        """The number of the oldest write that is not known to be durable; 0 if there is none."""
         return self._held[0][0] if self._held else 0

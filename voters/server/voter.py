@@ -8,7 +8,7 @@ the votes. Then, in this order:
 
 1. Messages that do not depend on the disk are sent at once (but see ``accept_batching``).
 2. Records are passed to the journal, whose thread syncs them while the loop continues. A follower
-   with a fast disk syncs them within the turn. Votes wait for the sync. A voter's vote for itself
+   with a fast disk waits a moment for that. Votes wait for the sync. A voter's vote for itself
    becomes an event in the turn that sees the sync completed.
 3. Committed runs are applied, waiting clients get their replies, and the runs are published to the
    stream. A follower that received only Accepts defers this to a tick (see APPLY_S) or to the next
@@ -721,15 +721,13 @@ class Voter(OwnClients):
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)
 
     def _write(self) -> None:
-        has_votes = bool(self._gate.votes)
-        self._gate.write(self._store)
-        if has_votes:  # their records may be synced already
+        if self._gate.write(self._store):  # the records may be synced already
             self._send_votes(self._journal.synced)
 
     def _store(self, records: list[Record]) -> int:
         self._journal.append(records)
-        # A follower may block on the disk, because a follower cannot vote without a sync. A leader
-        # must not block: a leader can commit with the disks of the other voters.
+        # A follower may wait a moment for the disk, because it cannot vote without a sync. A leader
+        # does not wait: it can commit with the disks of the other voters.
         return self._journal.submit(self.state, may_wait=self._leadership is None)
 
     def _send_votes(self, synced: int) -> None:
@@ -840,6 +838,8 @@ class Voter(OwnClients):
         if not leadership.quorum_has_room(self.state, role):
             self._refuse_submits(RefusalReason.DISK_FULL, "the disks of too many voters are full")
             slots = 0
+        if self._gate.has_backlog:
+            slots = 0  # D3: the commands wait in the inbox
         leadership.keep_leases(expired[slots:])
         if slots == 0:
             return

@@ -21,8 +21,16 @@ from trex_paxos.core.paxos.state import (
     Tick,
     first_state,
 )
-from trex_paxos.core.paxos.vote_gate import FIXED_HELD_TICKS, HaltedError, VoteGate
-from trex_paxos.core.wire.messages import Accept, Accepted, Ballot, Prepare
+from trex_paxos.core.paxos.vote_gate import FIXED_HELD_TICKS, ITEM_BYTES, HaltedError, VoteGate
+from trex_paxos.core.wire.messages import (
+    Accept,
+    Accepted,
+    Ballot,
+    Heartbeat,
+    HeartbeatAck,
+    Prepare,
+    Tip,
+)
 
 CONFIG = Config(1, (1, 2, 3), 101, 1)
 START = first_state(CLUSTER_ID)
@@ -173,3 +181,68 @@ def test_what_is_fixed_is_held_back_for_the_next_vote_and_not_for_ever():
     gate.hurry()
     assert write(5 * held, FIXED) == [[FIXED]]
     assert write(5 * held, LATER) == []
+
+
+class Stalled:
+    """Voter 2, whose disk has stalled, and whose bound is ``most`` bytes."""
+
+    def __init__(self, most):
+        table, self.disk = begin(), Disk()
+        self.leader, seat = table.seats[1], table.seats[2]
+        self.gate = VoteGate(seat.config, seat.state, unsynced_bytes_max=most)
+        self.ballot, self.first = self.leader.state.role.ballot, seat.state.fixed + 1
+        self.tip = Tip(seat.state.fixed, seat.state.chain, 1)
+
+    def hear(self, message):
+        config = self.leader.config
+        effects = self.gate.step(Receive(1, config.incarnation, config.boot, message))
+        self.gate.write(self.disk.store)
+        return effects
+
+    def accepts(self, offset, value=bytes(10_000)):
+        """Whether the voter takes an Accept for that slot."""
+        effects = self.hear(Accept(self.ballot, self.first + offset, (value,), self.tip))
+        assert effects.sends == ()
+        return self.gate.state.last_accepted >= self.first + offset
+
+
+def test_a_voter_with_a_backlog_takes_no_values_and_answers_heartbeats():
+    voter = Stalled(25_000)
+    assert [voter.accepts(offset) for offset in range(5)] == [True, True, True, False, False]
+    (send,) = voter.hear(Heartbeat(voter.ballot, 1, voter.tip, 0)).sends
+    assert type(send.message) is HeartbeatAck and send.message.has_room
+    assert voter.gate.release(0) == [] and voter.gate.has_backlog
+    assert len(voter.gate.release(1)) == 1
+    assert not voter.gate.has_backlog
+    assert [voter.accepts(offset) for offset in (3, 4)] == [True, False]
+    votes = [send.message.last - voter.first for send in voter.gate.release(99)]
+    assert votes == [1, 2, 3], "each value that was taken gets its vote, and no other"
+
+
+def test_a_shell_may_have_no_bound(monkeypatch):
+    monkeypatch.setattr(vote_gate, "ITEM_BYTES", 1 << 40)
+    voter = Stalled(None)
+    assert voter.accepts(0) and voter.accepts(1)
+
+
+def test_the_votes_for_repeated_accepts_are_bounded_too():
+    voter = Stalled(10 * ITEM_BYTES)
+    for _ in range(100):
+        voter.accepts(0, b"small")
+    assert len(voter.gate.release(1)) < 10
+
+
+@pytest.mark.usefixtures("scripted")
+def test_a_catch_up_waits_for_the_end_of_a_backlog():
+    gate, disk = VoteGate(CONFIG, START, unsynced_bytes_max=1000), Disk()
+    large = LearnedRecord(1, (bytes(1000),), b"")
+    old, new = Catchup(2, 2), Catchup(3, 2)
+    assert gate.step((START, Effects((large,), catchups=(old,)))).catchups == ()
+    assert gate.step((START, Effects(catchups=(new,)))).catchups == ()
+    gate.hurry()
+    assert gate.write(disk.store) and not gate.write(disk.store)
+    assert gate.step((START, Effects())).catchups == ()
+    assert gate.oldest_write == 1, "a write without a vote can stall too"
+    gate.release(1)
+    assert gate.step((START, Effects())).catchups == (new,)
+    assert gate.step((START, Effects())).catchups == ()

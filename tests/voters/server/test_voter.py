@@ -427,7 +427,7 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
     monkeypatch.setattr(voter._gate, "_held", deque())
     monkeypatch.setattr(voter._transport, "send", lambda _, message: sent.append(message))
     voter._gate._held.extend(
-        (batch, [Send(other, vote)]) for batch, vote in zip((3, 4, 9), votes, strict=True)
+        (batch, [Send(other, vote)], 0) for batch, vote in zip((3, 4, 9), votes, strict=True)
     )
     for synced, gone in ((2, 0), (3, 1), (8, 2), (9, 3)):
         voter._send_votes(synced)

@@ -654,6 +654,22 @@ MUTANTS = (
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
+        "backlog-takes-accepts",
+        "what waits for a stalled disk is bounded",
+        VOTE_GATE,
+        "            return Effects()  # D1\n",
+        "            pass\n",
+        "core/paxos/test_vote_gate.py::test_a_voter_with_a_backlog_takes_no_values_and_answers_heartbeats",
+    ),
+    one(
+        "backlog-answers-a-dropped-accept",
+        "an Accept that is not stored gets no vote",
+        VOTE_GATE,
+        "            return Effects()  # D1\n",
+        "            return Effects(sends=step(self.config, before, event)[1].sends)\n",
+        "core/paxos/test_vote_gate.py::test_a_voter_with_a_backlog_takes_no_values_and_answers_heartbeats",
+    ),
+    one(
         "invariants-are-not-checked",
         "each step is checked before its effects leave",
         VOTE_GATE,
