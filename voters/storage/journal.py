@@ -17,10 +17,12 @@ way.
 Threads
 =======
 One event loop calls ``append`` and ``submit``. The sync thread writes the batches, and wakes the
-loop through a Wakeup. While that thread is idle and the disk is fast, a follower's loop writes them
-itself. The keeper thread prepares the next segment and deletes old segments. A failed or short
-write or sync is never retried, because the content of the disk is unknown after such a failure. The
-journal has then failed permanently, and the voter must stop.
+loop through a Wakeup. While the disk is fast, a follower's loop waits a moment for the sync
+instead. The keeper thread prepares the next segment, deletes old segments and measures the free
+space. Between ``start`` and ``close``, only these two threads touch the disk, so a disk that hangs
+never stops the loop. A failed or short write or sync is never retried, because the content of the
+disk is unknown after such a failure. The journal has then failed permanently, and the voter must
+stop.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import lru_cache
 from pathlib import Path
+from queue import Empty
 from typing import Final
 
 import msgspec
@@ -43,6 +46,8 @@ from trex_paxos.core.chain import FixedRun, chain_start
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.monitoring.vitals import Histogram
 from trex_paxos.core.paxos.state import (
+    AcceptRecord,
+    LearnedRecord,
     Record,
     ReplayError,
     State,
@@ -80,6 +85,9 @@ RETAIN_BYTES: Final = 1 << 30
 FILL_BYTES: Final = 1 << 18
 """The next segment is filled and synced in pieces of this size, so that a batch never waits for
 more than one piece."""
+BATCH_BYTES: Final = 2 << 20
+"""A waiting batch stops growing at about this size. Encoding all that a stall has left behind at
+once would stop the loop, and need several times the memory."""
 SYNC_SAMPLES: Final = 1024
 """The 99th percentile is taken over this many of the newest syncs."""
 SYNC_MEDIAN_SAMPLES: Final = 20
@@ -91,10 +99,11 @@ SYNC_SAMPLES_MIN: Final = 100
 maximum.
 """
 QUICK_US: Final = 10_000
-"""A disk counts as fast while each sync takes less than this, in microseconds."""
+"""A disk counts as fast while each sync takes less than this, in microseconds. The loop never
+waits longer for a sync."""
 QUICK_SYNCS: Final = 20
 """At the start, and after a slow sync, this many consecutive syncs must be fast before the loop may
-sync by itself."""
+wait for one."""
 SYNC_AGE_S: Final = 600.0
 """Syncs older than this many seconds are left out of the percentiles."""
 _FORMAT_NAME: Final = "format.tmp"
@@ -208,6 +217,22 @@ class _Kept(msgspec.Struct, frozen=True):
     last_slot_before: int
 
 
+class _Waiting(msgspec.Struct):
+    """A batch that the sync thread does not have yet, and the state after its records.
+    ``added_bytes`` is the size of the values that joined it while it waited."""
+
+    records: list[Record]
+    after: State
+    added_bytes: int = 0
+
+    def add(self, records: list[Record], after: State) -> None:
+        self.records += records
+        self.after = after
+        for record in records:
+            if type(record) is AcceptRecord or type(record) is LearnedRecord:
+                self.added_bytes += sum(map(len, record.values))
+
+
 class _SyncJob(msgspec.Struct, frozen=True):
     """An encoded batch. ``last_slot_before`` is the highest slot in any earlier record."""
 
@@ -247,14 +272,16 @@ class Journal:
         self._stop_in_order = True
         # shared by the loop and the sync thread
         self._collected: list[Record] = []
-        self._waiting: tuple[tuple[Record, ...], State] | None = None
-        """The records of the next batch, and the state after them."""
+        self._waiting: deque[_Waiting] = deque()
         self._handed = 0
         self._handed_s = 0.0
         """When the newest batch was handed to the disk."""
         self._done = 0
         self._failure: JournalFailedError | None = None
         self._jobs: SimpleQueue[_SyncJob | None] = SimpleQueue()
+        self._is_awaited = False
+        """True while the loop waits for ``_ended``, and so needs no wakeup."""
+        self._ended: SimpleQueue[None] = SimpleQueue()
         self._sync_us: deque[tuple[float, int]] = deque(maxlen=SYNC_SAMPLES)
         """When each of the newest syncs ended, and how long that sync took."""
         self._quick_syncs_needed = QUICK_SYNCS
@@ -267,6 +294,7 @@ class Journal:
         self._kept: tuple[_Kept, ...] = ()
         self._next_fd = -1
         self._next_error: OSError | None = None
+        self._free_bytes = 0
         self._chores: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
 
@@ -333,6 +361,7 @@ class Journal:
         assert self._tail is None, "start once"
         with naming(self.directory):
             tail = self._open_next(state)
+            self._free_bytes = self._disk.free_bytes(self.directory)
         found = self.survey
         self._before, self._tail = state, tail
         sizes = [(s.number, s.size_bytes, s.header.last_slot) for s in found.segments[:-1]]
@@ -386,44 +415,55 @@ class Journal:
         done. ``after`` is the state after those records. Returns a batch number: once ``synced``
         reaches that number, all records appended so far are durable.
 
-        If ``may_wait`` is set and the disk is fast, the batch is written and synced in this call,
-        because waking two threads takes longer than such a sync. Raises :class:`JournalFailedError`
-        once a write or sync has failed.
+        If ``may_wait`` is set and the disk is fast, this call waits up to QUICK_US for the sync,
+        which saves a pass of the event loop. Read ``synced`` afterwards: no wakeup may follow.
+        Raises :class:`JournalFailedError` once a write or sync has failed.
         """
         if self._failure is not None:
             raise self._failure
         if self._collected:
-            records = tuple(self._collected)
-            self._collected.clear()
-            if self._waiting is not None:
-                records = self._waiting[0] + records
-            self._waiting = records, after
-        self._start_batch(here=may_wait and not self._quick_syncs_needed and self._next_fd >= 0)
-        return self._handed + (self._waiting is not None)
+            records, self._collected = self._collected, []
+            if self._waiting and self._waiting[-1].added_bytes < BATCH_BYTES:
+                self._waiting[-1].add(records, after)
+            else:
+                self._waiting.append(_Waiting(records, after))
+        self._start_batch(waits=may_wait and not self._quick_syncs_needed)
+        return self._handed + len(self._waiting)
 
-    def _start_batch(self, *, here: bool = False) -> None:
-        if self._waiting is not None and self._done == self._handed:
-            try:
-                if here:
-                    self._write_batch(self._next_job())
-                else:
-                    self._jobs.put(self._next_job())
-            except Exception as error:
-                self._fail(error)
-                assert self._failure is not None
-                raise self._failure from error
+    def _start_batch(self, *, waits: bool = False) -> None:
+        if not self._waiting or self._done < self._handed:
+            return
+        try:
+            job = self._next_job()
+        except Exception as error:
+            self._fail(error)
+            assert self._failure is not None
+            raise self._failure from error
+        waits = waits and not self._waiting  # only a wakeup starts the next batch
+        self._is_awaited = waits
+        self._jobs.put(job)
+        if not waits:
+            return
+        try:
+            # An item that came too late for an earlier wait only ends this one early.
+            self._ended.get(timeout=QUICK_US / 1e6)
+        except Empty:
+            self._quick_syncs_needed = QUICK_SYNCS
+        # The thread sets `_done` before it reads this. So it wakes the loop, or `synced` is new.
+        self._is_awaited = False
+        if self._failure is not None:
+            raise self._failure
 
     def _next_job(self) -> _SyncJob:
-        """Encode the waiting batch. The loop does this, because a newly woken thread is slower."""
-        assert self._waiting is not None
+        """Encode the next batch. The loop does this, because a newly woken thread is slower."""
         assert self._tail is not None
         assert self._before is not None
-        (records, after), tail = self._waiting, self._tail
-        self._waiting = None
+        batch, tail = self._waiting.popleft(), self._tail
+        records = tuple(batch.records)
         self._handed += 1
         self._handed_s = time.monotonic()
         write, self._tail = place(self._identity, tail, records, self._before, self._segment_bytes)
-        self._before = after
+        self._before = batch.after
         return _SyncJob(self._handed, write, tail.last_slot)
 
     def completed(self) -> int:
@@ -489,8 +529,13 @@ class Journal:
         """Free bytes on the journal's disk, not counting the prepared next segment, which is
         reserved for promises. Returns 0 if that segment could not be prepared, and retries the
         preparation once there is space.
+
+        The figure is the keeper's newest. Each call asks for another, since even this call to the
+        disk can hang.
         """
-        free = self._disk.free_bytes(self.directory)
+        free = self._free_bytes
+        if self._chores.empty():
+            self._chores.put(lambda: None)  # the keeper measures after each chore
         with self._changed:
             if self._next_error is None:
                 return free
@@ -506,20 +551,20 @@ class Journal:
 
     def close(self) -> None:
         """Close cleanly: wait for the submitted batches, write the stop record, and unlock. Records
-        that were appended but not submitted are dropped, as no vote was sent for them. Blocks for
-        at most three syncs. Raises :class:`JournalFailedError` on failure."""
+        that were appended but not submitted are dropped, as no vote was sent for them. Blocks until
+        the disk has answered. Raises :class:`JournalFailedError` on failure."""
         if self._closed:
             return
         self._closed = True
         if self._tail is not None:
-            if self._waiting is not None:
-                try:
+            try:
+                while self._waiting:
                     self._jobs.put(self._next_job())
-                except ValueError as error:
-                    self._fail(error)
-            self._jobs.put(None)
-            self._chores.put(None)
-            for thread in self._threads:
+            except ValueError as error:
+                self._fail(error)
+            # The keeper ends last, because these batches may need further segments.
+            for queue, thread in zip((self._jobs, self._chores), self._threads, strict=True):
+                queue.put(None)
                 thread.join()
         for fd in (self._fd, self._next_fd):
             if fd >= 0:
@@ -532,7 +577,7 @@ class Journal:
     def abandon(self) -> None:
         """Close like a crash, for tests. Only batches that the sync thread already has are
         written, and there is no stop record."""
-        self._waiting = None
+        self._waiting.clear()
         self._stop_in_order = False
         try:
             self.close()
@@ -545,7 +590,10 @@ class Journal:
         try:
             while (job := self._jobs.get()) is not None:
                 self._write_batch(job)
-                self._wakeup.set()
+                if self._is_awaited:
+                    self._ended.put(None)
+                else:
+                    self._wakeup.set()
             if not self._stop_in_order or self._done < self._handed:
                 return
             tail = self._tail
@@ -557,7 +605,7 @@ class Journal:
             self._fail(error)
 
     def _write_batch(self, job: _SyncJob) -> None:
-        """Write and sync a batch. Only one thread at a time may call this."""
+        """Write and sync a batch."""
         started_s, write = time.monotonic(), job.write
         opened, end = write.offset == 0, write.offset + len(write.data)
         if opened:
@@ -605,6 +653,7 @@ class Journal:
             if self._next_error is None:
                 self._next_error = OSError(errno.EIO, "the journal failed")
             self._changed.notify_all()
+        self._ended.put(None)
         self._wakeup.set()
 
     # --- the keeper thread
@@ -613,6 +662,7 @@ class Journal:
         try:
             while (chore := self._chores.get()) is not None:
                 chore()
+                self._free_bytes = self._disk.free_bytes(self.directory)
         except BaseException as error:  # noqa: BLE001 - as above
             self._fail(error)
 

@@ -9,6 +9,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -118,7 +119,7 @@ def test_each_boot_raises_the_boot_number_and_opens_a_segment(directory: Path) -
 
 def is_idle(journal: Journal) -> bool:
     """Whether everything that was submitted is durable."""
-    return journal._waiting is None and journal.synced == journal._handed
+    return not journal._waiting and journal.synced == journal._handed
 
 
 def test_submit_while_a_sync_is_under_way_joins_the_next_batch(directory: Path) -> None:
@@ -981,32 +982,94 @@ def test_a_quick_disk_is_synced_by_who_may_wait_and_one_that_gets_slow_is_not(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trex_paxos.voters.storage.journal, "QUICK_US", 5_000_000)
-    disk = CountingDisk()
-    writer = Writer(opened(directory, disk))
+    waits = []
+    writer = Writer(opened(directory))
     journal = writer.journal
+    ended = journal._ended
+    journal._ended = SimpleNamespace(
+        put=ended.put, get=lambda timeout: waits.append(timeout) or ended.get(timeout=timeout)
+    )
 
-    def synced_here() -> bool:
-        disk.calls.clear()
+    def is_waited_for() -> bool:
+        waits.clear()
         records = writer.records(1)
         writer.state = fold(writer.state, records)
         journal.append(records)
         batch = journal.submit(writer.state, may_wait=True)
-        done = journal.synced == batch
+        has_waited = bool(waits)
         await_batch(journal, batch)
-        threads = {thread for name, thread in disk.calls if name == "fdatasync"}
-        assert threads - {"journal-keeper"} == {"MainThread" if done else "journal-sync"}
-        return done
+        return has_waited
 
-    assert not synced_here(), "nothing is known of this disk yet"
+    assert not is_waited_for(), "nothing is known of this disk yet"
     for _ in range(QUICK_SYNCS):
         writer.fix()
-    wait_for_spare(journal)
-    assert synced_here()
+    assert is_waited_for()
     monkeypatch.setattr(trex_paxos.voters.storage.journal, "QUICK_US", 0)
-    assert synced_here(), "that it was slow is known after it"
-    assert not synced_here()
+    writer.fix()
+    assert not is_waited_for(), "the last sync was slow"
     journal.close()
     assert journal.synced == journal.syncs
+
+
+class FrozenDisk(Disk):
+    """While it is frozen, every call that a running journal makes hangs."""
+
+    def __init__(self) -> None:
+        self.thawed = threading.Event()
+        self.thawed.set()
+        self.written: list[int] = []
+
+    def __getattribute__(self, name: str):
+        if name in vars(Disk) and not self.thawed.is_set():
+            assert threading.current_thread().name.startswith("journal-"), f"the loop calls {name}"
+            assert self.thawed.wait(60)
+        return super().__getattribute__(name)
+
+    def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+        self.written.append(len(data))
+        return super().pwrite(fd, data, offset)
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_frozen_disk_stops_no_call_and_loses_no_record(directory, monkeypatch, closes):
+    monkeypatch.setattr(trex_paxos.voters.storage.journal, "BATCH_BYTES", SEGMENT_BYTES // 2)
+    disk = FrozenDisk()
+    writer = Writer(opened(directory, disk))
+    journal = writer.journal
+    assert journal.sync_wait_s == 0
+    journal._quick_syncs_needed = 0
+    disk.thawed.clear()
+    try:
+        for _ in range(40):  # several segments
+            records = writer.records(1, SEGMENT_BYTES // 10)
+            writer.state = fold(writer.state, records)
+            journal.append(records)
+            batch = journal.submit(writer.state, may_wait=True)
+            journal.delete_below(0)
+            assert journal.free_bytes() > 0
+        assert journal.completed() == 0
+        assert journal.sync_wait_s > 0
+        assert journal._quick_syncs_needed, "a wait that ran out is not repeated"
+        assert journal._chores.qsize() <= 42, "only the deletions pile up"
+    finally:
+        disk.thawed.set()
+    if not closes:
+        await_batch(journal, batch)
+        assert journal.sync_wait_s == 0
+    journal.close()
+    assert max(disk.written) <= SEGMENT_BYTES, "the backlog is written in parts"
+    again = Writer(opened(directory))
+    assert again.recovered == writer.state
+    again.journal.close()
+
+
+def test_the_free_space_is_measured_again_when_it_is_asked_for(directory, monkeypatch):
+    disk, measured = Disk(), threading.Semaphore(0)
+    writer = Writer(opened(directory, disk))
+    monkeypatch.setattr(disk, "free_bytes", lambda _: measured.release() or 7)
+    while writer.journal.free_bytes() != 7:
+        assert measured.acquire(timeout=20)
+    writer.journal.close()
 
 
 def test_who_syncs_it_hears_of_a_disk_that_fails(directory, monkeypatch):
@@ -1024,7 +1087,6 @@ def test_who_syncs_it_hears_of_a_disk_that_fails(directory, monkeypatch):
     writer = Writer(opened(directory, disk))
     for _ in range(QUICK_SYNCS + 1):
         writer.fix()
-    wait_for_spare(writer.journal)  # until then the sync thread writes
     disk.is_broken = True
     writer.journal.append(writer.records(1))
     synced = writer.journal.synced

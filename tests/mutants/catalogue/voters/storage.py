@@ -52,10 +52,10 @@ MUTANTS = (
     ),
     one(
         "vote-leaves-though-the-disk-failed",
-        "what could not be synced by the loop itself counts as lost, too",
+        "a sync for which the loop has waited can fail, too",
         JOURNAL,
-        "                self._fail(error)\n                assert self._failure is not None\n                raise self._failure from error\n",
-        "                self._done = self._handed\n",
+        "        self._is_awaited = False\n        if self._failure is not None:\n            raise self._failure\n",
+        "        self._is_awaited = False\n        self._done = self._handed\n",
         "voters/storage/test_journal.py::test_who_syncs_it_hears_of_a_disk_that_fails",
     ),
     one(
