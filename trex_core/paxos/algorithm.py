@@ -35,6 +35,10 @@ R11 When the leader's process has ended, followers do not wait for an election t
 R12 A voter without a leader neither starts nor gives up an election while its vote waits for its
     disk, nor for a few times as long afterwards. The disks of the others may be as slow, and a new
     election would make all of them begin again.
+R13 A leader that hands over proposes nothing. Once its proposals are committed, it asks a successor
+    that is up to date, and has no stalled disk, to start an election. A leader whose values do not
+    arrive (``resigning``) does not wait for its proposals: the election recovers them, as after a
+    crash (R3). For a while, that voter then lets the others stand for election first.
 
 The set of voters changes through the log (E1 and E2 are in ``eras``):
 
@@ -165,6 +169,8 @@ COMMIT_TIMEOUTS_MAX: Final = 8
 heartbeats never pass can serve no read, and must give way."""
 FETCHED_BYTES_MAX: Final = 32 << 10
 """A candidate gets values in pieces of this size, so that it sees progress on a slow link."""
+RESIGNED_TIMEOUTS: Final = 4
+"""For this many maximum election timeouts, a leader that has left at once holds back (R13)."""
 BACKOFF_DOUBLINGS_MAX: Final = 3
 CHAIN_MARKS_MAX: Final = 4
 
@@ -199,8 +205,8 @@ def step(config: Config, state: State, event: Event) -> tuple[State, Effects]:
             turn.on_catch_up_failed(voter)
         case Install():
             turn.on_install(event)
-        case StartHandOver(to=to):
-            turn.on_start_hand_over(to)
+        case StartHandOver(to=to, at_once=at_once):
+            turn.on_start_hand_over(to, at_once=at_once)
         case DiskRoom(has_room=has_room):
             turn.on_disk_room(has_room)
         case Ended(voter=voter):  # pragma: no branch - there is no other event
@@ -471,7 +477,7 @@ class _Turn:
                     self.set(deadline=state.tick + draw(self.config, 0) % (spread + 1))
                 elif event.awaits_promises:
                     pass  # R12
-                elif state.tick >= state.deadline + self.full_disk_wait():
+                elif state.tick >= state.deadline + self.unfit_wait():
                     self.poll()
             case Polling():
                 if state.tick >= state.deadline:
@@ -525,13 +531,21 @@ class _Turn:
             self.on_beat()
         self.try_hand_over()
 
-    def full_disk_wait(self) -> int:
-        """Extra ticks before a pre-vote, so that a voter with a full disk lets the others go first.
+    def has_resigned(self) -> bool:
+        """R13: true for a while after this voter has begun a hand-over that does not wait."""
+        return self.state.tick < self.state.resigned_until
+
+    def is_fit(self) -> bool:
+        """True unless this voter knows that another one would lead better."""
+        return self.state.has_room and not self.has_resigned()
+
+    def unfit_wait(self) -> int:
+        """Extra ticks before a pre-vote, so that an unfit voter lets the others go first.
 
         If all disks are full, some voter must still lead, because reads need a leader. The shell
         then refuses proposals.
         """
-        return 0 if self.state.has_room else self.config.election_ticks_max
+        return 0 if self.is_fit() else self.config.election_ticks_max
 
     def on_disk_room(self, has_room: bool) -> None:
         self.set(has_room=has_room)
@@ -1164,6 +1178,7 @@ class _Turn:
             message.has_room,
             self.state.tick,
             message.knows_eras,
+            bool(message.is_stalled),
         )
         others = (a for a in role.acks if a.voter != sender)
         acks = tuple(sorted((*others, ack), key=lambda a: a.voter))
@@ -1205,14 +1220,14 @@ class _Turn:
             settled = tick - role.since_tick >= config.election_ticks_min
             self.set(leader=NO_BALLOT)
             self.follow(self.state.attempt)
-            if heard and settled and role.handover is None and self.state.has_room:
+            if heard and settled and role.handover is None and self.is_fit():
                 self.start_election(message.promised)
         else:
             self.follow(self.state.attempt + 1)
 
-    # --- handover ---------------------------------------------------------------------------
+    # --- handover (R13) ---------------------------------------------------------------------
 
-    def on_start_hand_over(self, to: int) -> None:
+    def on_start_hand_over(self, to: int, *, at_once: bool = False) -> None:
         role = self.state.role
         if not isinstance(role, Leader) or role.handover is not None:
             return
@@ -1220,7 +1235,7 @@ class _Turn:
             fresh = [
                 ack
                 for ack in role.acks
-                if self.state.tick - ack.tick <= 2 * self.config.heartbeat_ticks and ack.has_room
+                if self.state.tick - ack.tick <= 2 * self.config.heartbeat_ticks and ack.may_lead
             ]
             if not fresh:
                 return
@@ -1229,17 +1244,24 @@ class _Turn:
             return
         until = self.state.tick + self.config.election_ticks_max
         self.set(role=_replace(role, handover=(to, until)))
+        if at_once:
+            ticks = RESIGNED_TIMEOUTS * self.config.election_ticks_max
+            self.set(resigned_until=self.state.tick + ticks)
         self.try_hand_over()
 
     def try_hand_over(self) -> None:
-        """Once nothing is in flight and the successor is up to date, ask the successor to start an
-        election without a pre-vote.
+        """R13: once nothing is in flight and the successor is up to date, ask the successor to
+        start an election without a pre-vote. One with a stalled disk would end this leadership,
+        and could not begin its own.
         """
         role = self.state.role
-        if not isinstance(role, Leader) or role.handover is None or role.flights:
+        if not isinstance(role, Leader) or role.handover is None:
+            return
+        if role.flights and not self.has_resigned():
             return
         to = role.handover[0]
-        if any(ack.voter == to and ack.fixed >= self.state.fixed for ack in role.acks):
+        acks = (ack for ack in role.acks if not ack.is_stalled)
+        if any(ack.voter == to and ack.fixed >= self.state.fixed for ack in acks):
             self.send(to, HandOver(role.ballot))
         elif role.announced < self.state.fixed:
             self.on_beat()

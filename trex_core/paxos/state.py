@@ -143,7 +143,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
 class Ack(msgspec.Struct, frozen=True, gc=False):
     """The newest heartbeat reply of ``voter``: the heartbeat round, the voter's last committed and
-    last accepted slots, and whether the voter has disk space.
+    last accepted slots, and whether the voter has disk space, or has reported a stalled sync.
     """
 
     voter: int
@@ -153,6 +153,12 @@ class Ack(msgspec.Struct, frozen=True, gc=False):
     has_room: bool
     tick: int
     knows_eras: bool = False
+    is_stalled: bool = False
+
+    @property
+    def may_lead(self) -> bool:
+        """True if the voter's disk can store a promise and values."""
+        return self.has_room and not self.is_stalled
 
 
 class Leader(msgspec.Struct, frozen=True):
@@ -255,6 +261,9 @@ class State(msgspec.Struct, frozen=True):
     """(slot, own chain) at the newest multiples of CHAIN_CHECK_SLOTS"""
     chain_reports: tuple[tuple[int, int, bytes], ...] = ()
     """The newest chain report of each other voter, as (voter, slot, the voter's chain there)."""
+    resigned_until: int = 0
+    """Until this tick, this voter waits for no proposal before a hand-over, and lets the others
+    stand for election first (R13)."""
 
     @property
     def last_accepted(self) -> int:
@@ -339,9 +348,11 @@ class Install(msgspec.Struct, frozen=True, gc=False):
 
 
 class StartHandOver(msgspec.Struct, frozen=True, gc=False):
-    """Hand leadership to ``to`` (0: the most up to date peer)."""
+    """Hand leadership to ``to`` (0: the most up to date peer). With ``at_once``, open proposals
+    are not waited for (R13)."""
 
     to: int
+    at_once: bool = False
 
 
 class DiskRoom(msgspec.Struct, frozen=True, gc=False):

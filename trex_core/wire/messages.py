@@ -476,6 +476,9 @@ class HeartbeatAck(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False
     has_room: bool = True
     knows_eras: bool = False
     """True if the sender's version supports changing the voters."""
+    is_stalled: bool | None = None
+    """True if a sync of the sender's journal has stalled (``paxos.resigning``). Paxos knows no
+    syncs, so the voter adds this when it sends the reply. None: not reported."""
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
@@ -1585,6 +1588,8 @@ class PeerView(msgspec.Struct, frozen=True, array_like=True):
     fixed: int
     last_accepted: int
     boot: int
+    is_link_still: bool = False
+    """True if the peer is heard by UDP, while nothing has reached it by TCP for some seconds."""
 
 
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):

@@ -164,6 +164,8 @@ class PeerLink(asyncio.Protocol):
         self._has_written = False
         """True if frames were written since the connection was last seen idle."""
         self._acknowledged_bytes = self._nudges = 0
+        self._arrived_bytes = 0
+        """The bytes that were acknowledged at the last call of :meth:`stands_still`."""
 
     def send(self, data: bytes) -> None:
         """Queue a frame. If the queue is full, the oldest frames are dropped."""
@@ -181,6 +183,16 @@ class PeerLink(asyncio.Protocol):
             return False
         self._has_written = bool(self._queue) or _send_queue(transport)[0] > 0
         return self._has_written and not _unanswered(transport)
+
+    def stands_still(self) -> bool:
+        """True without a connection, or if bytes wait and none has arrived since the last call."""
+        if self._transport is None:
+            return True
+        if not self._has_written:
+            return False
+        before = self._arrived_bytes
+        waiting, self._arrived_bytes = _send_queue(self._transport)
+        return IS_LINUX and waiting > 0 and self._arrived_bytes == before
 
     def nudge(self, data: bytes) -> None:
         """Send the small frame ``data`` if no bytes were acknowledged since the last call, although

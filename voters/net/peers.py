@@ -324,6 +324,10 @@ class Transport:
         link = self._links.get(to)
         return link is not None and link.is_sending()
 
+    def still_links(self) -> list[int]:
+        """The voters whose link has stood still since the last call."""
+        return sorted(voter for voter, link in self._links.items() if link.stands_still())
+
     def tick(self) -> None:
         """Nudge the links that stand still. Call this at each tick."""
         for link in self._links.values():

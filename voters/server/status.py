@@ -153,6 +153,8 @@ class StatusReporter:
         """The time of the last message from each other voter, by the event loop's clock."""
         self.stalls: Final = StallWatch(cluster.timing.tick_ms)
         self.age: Final = VoterAge(config, cluster.timing.tick_ms)
+        self.still_links: tuple[int, ...] = ()
+        """The voters that are heard, but not reached by TCP (``loop.sickness``)."""
         self.free_bytes = 0
         self.snapshot_slot = snapshot_slot
         """The slot of the newest durable snapshot; 0: none."""
@@ -301,6 +303,7 @@ class StatusReporter:
                     ack.fixed if ack else 0,
                     ack.last_accepted if ack else 0,
                     boots.get(voter, 0),
+                    voter in self.still_links,
                 )
             )
         return Status(

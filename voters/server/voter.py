@@ -75,6 +75,7 @@ from trex_paxos.core.wire.messages import (
     Accepted,
     ChainReport,
     Heartbeat,
+    HeartbeatAck,
     PeerMessage,
     Refusal,
     RefusalReason,
@@ -108,6 +109,7 @@ from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.periodic import PeriodicWork
 from trex_paxos.voters.server.loop.role_log import RoleLog
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler
+from trex_paxos.voters.server.loop.sickness import Sickness
 from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
@@ -230,6 +232,8 @@ class Voter(OwnClients):
         )
         self._transport = self._make_transport()
         self._gate = VoteGate(config, state, self._transport.is_sending)
+        tick_ms = cluster.timing.tick_ms
+        self._sickness = Sickness(self._gate, tick_ms, journal, self._transport, self._report)
         self._batcher = AcceptBatcher(self._send)
         self._publisher, self._stream = self._make_stream(signer)
         self._clients = self._make_clients()
@@ -572,6 +576,8 @@ class Voter(OwnClients):
             turns.is_tick_due = False
             self._report.age.before_tick(self.state, self._publisher.tip_slot, clock_ms())
             self._events.append(Tick(self._batcher.is_busy(now_s)))
+            if resignation := self._sickness.tick(now_s):
+                self._events.append(resignation)
             self._transport.tick()
             self._batcher.flush()
             self._publisher.expire(now_s)
@@ -696,6 +702,8 @@ class Voter(OwnClients):
             else:
                 if type(message) is Heartbeat:
                     message = self._report.age.stamped(message, clock_ms())
+                elif type(message) is HeartbeatAck:
+                    message = self._sickness.stamped(message)
                 self._batcher.send(send.to, message, self._turns.now_s)
         for catchup in effects.catchups:
             self._ask_catchup(catchup.voter, catchup.first)

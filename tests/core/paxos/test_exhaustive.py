@@ -1030,6 +1030,34 @@ def test_hand_over():
     )
 
 
+def test_resignation():
+    """R13: a hand-over at once, a successor with a stalled disk, and holding back afterwards."""
+    product = Product()
+    for is_stalled, until, handover, is_open in itertools.product(
+        (False, True), (0, TICK, TICK + 1, TICK + 2), (None, (1, 120)), (False, True)
+    ):
+        acks = (Ack(1, 7, 10, 12, True, 99, True, is_stalled), Ack(3, 7, 10, 10, True, 99))
+        flights, journal = ((flight(11, 11, 2),), IN_FLIGHT[:1]) if is_open else ((), ())
+        role = leader(*flights, acks=acks, handover=handover, quorum_tick=99)
+        before = state(("leader", role, {"leader": OWN, "resigned_until": until}, journal))
+        for to, at_once in itertools.product((0, 1, 2, 3), (False, True)):
+            _, effects = product.play(before, st.StartHandOver(to, at_once))
+            asked = [each.to for each in effects.sends if isinstance(each.message, m.HandOver)]
+            assert not (is_stalled and 1 in asked)
+            if to == 3 and handover is None:
+                assert bool(asked) == (at_once or until > TICK or not is_open)
+        product.play(before, st.Tick())
+        for reported in (None, False, True):
+            product.receive(before, 1, m.HeartbeatAck(OWN, 7, 10, 10, True, True, reported))
+        after, _ = product.receive(before, 3, m.Refused(OWN, Ballot(OWN.era, 99, 3), 10))
+        assert isinstance(after.role, Candidate) == (handover is None and until <= TICK)
+    for until, late in itertools.product((TICK + 1, TICK + 2), (0, 49, 50)):
+        fields = {"resigned_until": until, "deadline": TICK + 1 - late}
+        after, _ = product.play(state(("resigned", Follower(), fields, ())), st.Tick())
+        assert isinstance(after.role, Polling) == (until == TICK + 1 or late == 50)
+    product.report("Resignation", 400, "HandOver", "Leader->Candidate", "Follower->Polling")
+
+
 def test_start_hand_over():
     product = Product()
     acks = [

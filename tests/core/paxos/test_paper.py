@@ -683,7 +683,7 @@ def test_told_of_an_accept_above_its_last_a_leader_fills_up():
 
 
 def test_handover_drains_and_the_heir_skips_the_poll():
-    """Handover: drain, stop proposing, the most up-to-date peer skips the poll."""
+    """R13: drain, stop proposing, the most up-to-date peer skips the poll."""
     acks = [[1, 1, 10, 10], [3, 1, 10, 12]]
     got = one_step(leading(acks=acks), {"StartHandOver": [0]}, "role.handover")
     assert got.then["role.handover"][0] == 3, "it holds the most"
@@ -806,5 +806,5 @@ def test_every_section_and_rule_that_the_code_cites_has_its_test():
     phases = set(re.findall(r"PMS §2\.2 (?:phase )?(\d\([ab]\))", code))
     assert {f"phase {phase}" for phase in phases} <= set(re.findall(r"phase \d\([ab]\)", flat))
     rules = set(re.findall(r"^(R\d+) ", code, re.MULTILINE))
-    assert rules == {f"R{n}" for n in range(1, 12)}
+    assert rules == {f"R{n}" for n in range(1, 14)}
     assert rules <= set(re.findall(r"R\d+", flat))

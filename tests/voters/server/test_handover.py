@@ -47,6 +47,12 @@ def test_the_reply_waits_until_it_can_name_the_new_leader():
     assert (replies, handovers.waiting) == ([(True, "3")], [])
 
 
+def test_a_failed_hand_over_names_a_stalled_disk():
+    handovers, replies = started(3)
+    handovers.answer(leading(acks=(Ack(3, 1, 9, 9, True, 0, is_stalled=True),)))
+    assert replies == [(False, "no other voter took over: voter 3 has a stalled disk")]
+
+
 def test_the_reply_waits_two_election_timeouts_at_most():
     handovers, replies = started(3)
     handovers.answer(following(NO_BALLOT, 2 * CONFIG.election_ticks_max - 1))

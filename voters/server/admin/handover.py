@@ -2,7 +2,7 @@
 
 A leader resigns when new clients cannot connect, or when the leader's results or state differ from
 a majority's. This module does not run the algorithm, but returns the event that starts a hand-over,
-and the voter's loop applies that event.
+and the voter's loop applies that event. For a leader's disk and links, see ``loop.sickness``.
 """
 
 from __future__ import annotations
@@ -160,6 +160,8 @@ class HandOvers:
                 why = f"has not been heard from for {heard_ms / 1000:.1f} s"
             elif ack is not None and not ack.has_room:
                 why = "has a full disk"
+            elif ack is not None and ack.is_stalled:
+                why = "has a stalled disk"
             elif ack is None or ack.fixed < state.fixed:
                 why = "is behind and has to catch up first"
             else:

@@ -1,0 +1,26 @@
+"""The rule on links between voters that carry heartbeats, but no large values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.majority import listed
+from trex_paxos.dashboard.health.finding import Finding
+
+
+def still(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of each voter that hears others by UDP, and does not reach them by TCP."""
+    for voter, status in evidence.statuses.items():
+        peers = [peer.voter for peer in status.peers if peer.is_link_still]
+        if not peers:
+            continue
+        others = listed(peers)
+        yield Finding(
+            "voters", "warn", f"voter {voter}",
+            f"its TCP to {others} carries nothing, although UDP passes. "
+            "So it cannot send them large values",
+            "Check the firewalls between these voters (peer_port, TCP), and the MTU of the path. "
+            "A leader whose values reach no majority hands over, if the others are one.",
+            "link_still", f"no TCP to {others}",
+        )  # fmt: skip

@@ -1,0 +1,139 @@
+"""When a leader that answers heartbeats, but cannot work, hands over.
+
+- RS1. A leader resigns only while the others are a working majority without it: they answer, have
+  disk space, and report no stalled sync. Otherwise the election would fail, or bring a leader that
+  can commit nothing and so renews no lease.
+- RS2. *Its disk has stalled:* one sync has not returned for a while, and the others still commit.
+  A leader that has stopped proposing because too much waits for its disk needs no commit, and waits
+  half as long.
+- RS3. *Its values do not arrive:* for a while nothing commits, and its links to a majority stand
+  still. Answers to heartbeats prove nothing here, because small messages take another path.
+- RS4. Slowness is no reason. Each finished sync, and each byte that arrives, begins the time again.
+- RS5. Each reason has its own back-off, because a successor may have the same problem. The voters
+  are offered leadership in turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from trex_paxos.core.paxos.state import Ack, Config, Leader, StartHandOver, State, voters_now
+from trex_paxos.core.quorum import Tally
+
+PATIENCE_TIMEOUTS: Final = 4
+"""A leader resigns after this many maximum election timeouts. By default that is 4 s, so a write
+with a deadline of 5 s still succeeds."""
+DOUBLINGS_MAX: Final = 3
+
+Reason: TypeAlias = Literal["disk", "links"]
+
+
+class Symptoms(msgspec.Struct, frozen=True):
+    """What a voter's shell knows about its own disk and links."""
+
+    sync_ticks: int = 0
+    """The age of the unfinished sync; 0 if there is none."""
+    has_backlog: bool = False
+    """True if so much waits for the disk that a leader proposes nothing."""
+    still_links: Collection[int] = ()
+    """The voters to which there is no connection, or one on which bytes wait, and none was
+    acknowledged in this tick."""
+
+
+class Resignation(msgspec.Struct, frozen=True):
+    """A decision to resign, and the event that carries it out."""
+
+    reason: Reason
+    event: StartHandOver
+
+
+def has_stalled(config: Config, sync_ticks: int) -> bool:
+    """True if a sync has taken so long that its voter could not take part in an election."""
+    return sync_ticks >= config.election_ticks_max
+
+
+class _Attempts:
+    """RS5: the resignations for one reason."""
+
+    def __init__(self, patience_ticks: int) -> None:
+        self._patience_ticks = patience_ticks
+        self._next_tick = 0
+        self._tried: list[int] = []
+
+    def successor(self, able: list[Ack], tick: int) -> int:
+        """The voter to offer leadership to now; 0 if the last attempt is too recent."""
+        if tick < self._next_tick:
+            return 0
+        if tick > self._next_tick + (self._patience_ticks << DOUBLINGS_MAX):
+            self._tried.clear()  # that was another fault
+        tried = self._tried
+        best = min(able, key=lambda ack: (tried.count(ack.voter), -ack.fixed, ack.voter))
+        self._next_tick = tick + (self._patience_ticks << min(len(tried), DOUBLINGS_MAX))
+        tried.append(best.voter)
+        return best.voter
+
+
+class Resigning:
+    """Decides when one voter resigns."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._patience_ticks = PATIENCE_TIMEOUTS * config.election_ticks_max
+        self._attempts = {
+            "disk": _Attempts(self._patience_ticks),
+            "links": _Attempts(self._patience_ticks),
+        }
+        self._fixed = 0
+        self._disk_ticks = self._links_ticks = 0
+        """For how long each problem has lasted while RS1 held."""
+
+    def tick(self, state: State, symptoms: Symptoms) -> Resignation | None:
+        """Count a tick. Returns the resignation, if one is due now."""
+        has_committed, self._fixed = state.fixed > self._fixed, state.fixed
+        role = state.role
+        able = self._able(state, role) if isinstance(role, Leader) else []
+        if not isinstance(role, Leader) or not self._is_quorum(state, (a.voter for a in able)):
+            self._disk_ticks = self._links_ticks = 0  # RS1
+            return None
+        self._disk_ticks = min(self._disk_ticks + 1, symptoms.sync_ticks)
+        is_stuck = not has_committed and self._is_cut_off(state, role, able, symptoms)
+        self._links_ticks = self._links_ticks + 1 if is_stuck else 0
+        reason = self._reason(has_committed, symptoms.has_backlog)
+        if reason is None or role.handover is not None:
+            return None
+        successor = self._attempts[reason].successor(able, state.tick)
+        if not successor:
+            return None
+        # Without this voter's disk, open proposals still commit, and are worth the wait.
+        return Resignation(reason, StartHandOver(successor, at_once=reason == "links"))
+
+    def _reason(self, has_committed: bool, has_backlog: bool) -> Reason | None:
+        if self._links_ticks >= self._patience_ticks:
+            return "links"
+        if has_committed and self._disk_ticks >= self._patience_ticks:
+            return "disk"
+        if has_backlog and self._disk_ticks >= self._patience_ticks // 2:
+            return "disk"
+        return None
+
+    def _able(self, state: State, role: Leader) -> list[Ack]:
+        """RS1: the newest answers of the followers that could elect a leader and commit."""
+        heard_tick = state.tick - self._config.election_ticks_min
+        return [ack for ack in role.acks if ack.tick >= heard_tick and ack.may_lead]
+
+    def _is_cut_off(self, state: State, role: Leader, able: list[Ack], symptoms: Symptoms) -> bool:
+        """RS3: true if the oldest open proposal cannot get the votes of a majority."""
+        if not role.flights:
+            return False
+        may_vote = {ack.voter for ack in able if ack.voter not in symptoms.still_links}
+        may_vote.update(role.flights[0].votes)
+        if not has_stalled(self._config, symptoms.sync_ticks):
+            may_vote.add(self._config.voter)
+        return not self._is_quorum(state, may_vote)
+
+    def _is_quorum(self, state: State, voters: Iterable[int]) -> bool:
+        quorums = self._config.quorums(voters_now(self._config, state))
+        return quorums.accept(list(voters)) is Tally.WIN
