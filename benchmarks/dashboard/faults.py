@@ -73,7 +73,7 @@ RATE_S = 40.0
 """An alert about a rate or a count needs so much longer: its window has to fill."""
 RATES = ("TrexSlowDisk", "TrexVoterRestarts", "TrexListenerLosesPackets")
 WRONG_ADVICE = "writes ended with the end"
-NOTHING_GOES = ("no leader", "no quorum", "unknown")
+NOTHING_GOES = ("no leader", "no quorum", "disks stalled", "unknown")
 """The verdicts that call nothing well."""
 AFTERMATH = ("elections", "boot_loop", "slow_disk")
 """Findings that count events of the last minute, or of the most recent syncs."""

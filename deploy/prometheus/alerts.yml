@@ -89,6 +89,13 @@ groups:
         annotations:
           summary: The disk of voter {{ $labels.instance }} is slow
           description: '1 % of its syncs take longer than {{ $value | humanizeDuration }}. Commits wait for the disks of a majority.'
+      - alert: TrexDiskStalls
+        expr: trex_journal_fsync_longest_seconds > 2
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of voter {{ $labels.instance }} has stalled
+          description: 'A sync has taken {{ $value | humanizeDuration }}. Check the disk, what else writes to it, and the log of the kernel.'
       - alert: TrexSlowCommits
         expr: histogram_quantile(0.99, rate(trex_commit_seconds_bucket[5m])) > 0.25
         for: 10m

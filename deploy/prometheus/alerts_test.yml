@@ -66,6 +66,21 @@ tests:
             exp_annotations:
               summary: Voter 2 answers heartbeats, but not the proposals of the leader
               description: The cluster has lost a part of its reserve. `trex status` names the likely cause.
+  - name: a disk stands still now and then
+    interval: 10s
+    input_series:
+      - series: trex_journal_fsync_longest_seconds{instance="v1"}
+        values: 0 1.5 3 3
+    alert_rule_test:
+      - eval_time: 10s
+        alertname: TrexDiskStalls
+      - eval_time: 20s
+        alertname: TrexDiskStalls
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: v1}
+            exp_annotations:
+              summary: The disk of voter v1 has stalled
+              description: A sync has taken 3s. Check the disk, what else writes to it, and the log of the kernel.
   - name: two of three voters end
     interval: 10s
     input_series:

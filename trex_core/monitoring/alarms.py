@@ -37,6 +37,10 @@ STOP_ADVICE: Final = (
     "now. Then start the voter, and run `trex snapshot --voter {0}`. If that fails too, `trex "
     "status` says what to repair"
 )
+DISK_STALL_ADVICE: Final = (
+    "The disk is stuck or very slow. Check it, what else writes to it, and the kernel's "
+    "log. The voter continues by itself when the sync ends."
+)
 LATE_LEASE_WORDS: Final = (
     "has let leases last more than 1.5 times their time plus a second, so a dead holder keeps its "
     "lock for longer"

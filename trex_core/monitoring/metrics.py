@@ -187,8 +187,14 @@ VOTER: Final = (
     Metric(
         "trex_journal_fsync_wait_seconds",
         "gauge",
-        "Time for which a vote has waited for the sync that is running",
+        "Time that the running sync has taken so far",
         lambda v, _: v.status.waits.sync_ms / 1000,
+    ),
+    Metric(
+        "trex_journal_fsync_longest_seconds",
+        "gauge",
+        "The longest sync of the last 5 minutes; 0 if none took over 1 s",
+        lambda v, _: v.status.waits.longest_sync_ms / 1000,
     ),
     Metric(
         "trex_journal_fsync_seconds",

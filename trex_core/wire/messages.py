@@ -872,13 +872,15 @@ class Waits(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a voter waits for. Older versions report no waits.
 
     ``commit_ms`` is how long the voter has led with open proposals and committed none. ``sync_ms``
-    is how long a vote has waited for one sync of the journal. ``votes`` are the votes that have
-    been missing for longer than ``vitals.STALL_MS``.
+    is how long the running sync of the journal has taken. ``votes`` are the votes that have been
+    missing for longer than ``vitals.STALL_MS``. ``longest_sync_ms`` is the longest sync of the last
+    five minutes, if one took over a second.
     """
 
     commit_ms: Number = 0
     sync_ms: Number = 0
     votes: tuple[MissingVote, ...] = ()
+    longest_sync_ms: Number = 0
 
 
 class EndingCertificate(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import (
     Refused,
     Waits,
 )
+from trex_paxos.voters.server.disk_stalls import DiskStalls
 
 REPEAT_MS: Final = STALL_MS // 5
 """The first wait before a proposal is repeated. A few lost packets must not look like a stall."""
@@ -63,10 +64,11 @@ class _Standstill:
 
 
 class StallWatch:
-    """Measures the :class:`Waits` of one voter, whose ticks last ``tick_ms``."""
+    """Measures the :class:`Waits` of ``voter``, whose ticks last ``tick_ms``."""
 
-    def __init__(self, tick_ms: int) -> None:
+    def __init__(self, tick_ms: int, voter: int = 0) -> None:
         self._tick_ms = tick_ms
+        self._disk = DiskStalls(voter, tick_ms)
         self._backoff = Backoff(max(1, REPEAT_MS // tick_ms), max(1, STALL_MS // tick_ms))
         self._commit = _Standstill()
         self._sync = _Standstill()
@@ -98,12 +100,13 @@ class StallWatch:
     def tick(
         self, state: State, batch: int, is_sending: Callable[[int], bool]
     ) -> list[tuple[int, Accept]]:
-        """Count a tick. ``batch`` is the oldest batch of the journal for which a vote waits (0:
+        """Count a tick. ``batch`` is the oldest batch of the journal that is not synced (0:
         none). ``is_sending`` says whether a link is still at work, which is no stall. Returns the
         proposals to send again, each with the receiver.
         """
         role = state.role
         self._sync.tick(batch)
+        self._disk.tick(self._sync.ticks * self._tick_ms)
         if not isinstance(role, Leader):
             self._commit.tick(0)
             self._unanswered.clear()
@@ -140,4 +143,5 @@ class StallWatch:
             for voter, kept in sorted(self._unanswered.items())
             if kept.ticks * tick_ms > STALL_MS
         )
-        return Waits(self._commit.ticks * tick_ms, self._sync.ticks * tick_ms, missing)
+        commit_ms, sync_ms = self._commit.ticks * tick_ms, self._sync.ticks * tick_ms
+        return Waits(commit_ms, sync_ms, missing, self._disk.longest_ms)

@@ -151,7 +151,7 @@ class StatusReporter:
         self.counters: Final[dict[str, int]] = {}
         self.heard_s: Final[dict[int, float]] = {}
         """The time of the last message from each other voter, by the event loop's clock."""
-        self.stalls: Final = StallWatch(cluster.timing.tick_ms)
+        self.stalls: Final = StallWatch(cluster.timing.tick_ms, config.voter)
         self.age: Final = VoterAge(config, cluster.timing.tick_ms)
         self.still_links: tuple[int, ...] = ()
         """The voters that are heard, but not reached by TCP (``loop.sickness``)."""

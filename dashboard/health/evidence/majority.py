@@ -17,7 +17,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, STALL_MS
+from trex_paxos.core.monitoring.alarms import DISK_STALL_ADVICE
+from trex_paxos.core.monitoring.vitals import BEHIND_SLOTS, LONG_SYNC_MS, STALL_MS
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, MissingVote, Status, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
 
@@ -48,7 +49,9 @@ Silence: TypeAlias = Literal["refused", "expired", "certificate", "unknown"]
 "refused": nothing listens at the voter's port. "expired": the voter's certificate has expired.
 "certificate": one side has rejected the other's certificate for another reason.
 """
-HealthState: TypeAlias = Literal["healthy", "degraded", "no leader", "no quorum", "unknown"]
+HealthState: TypeAlias = Literal[
+    "healthy", "degraded", "no leader", "no quorum", "disks stalled", "unknown"
+]
 
 
 class Cause(msgspec.Struct, frozen=True):
@@ -474,7 +477,7 @@ class _Judge:
         elif self.leader == 0:
             state = "no quorum" if len(self.speaking) < self.majority else "no leader"
         elif writes is False and not _has_ended(self.known[self.leader]):
-            state = "no quorum"
+            state = "disks stalled" if why.endswith(DISKS_STALLED) else "no quorum"
         goes = self.leader != 0 and writes is not False
         voters = tuple(
             VoterHealth(each, self.causes[each], goes and self._survives({each}, sure=True))
@@ -521,6 +524,11 @@ class _Judge:
         if self.majority > 1 and not 0 <= leader.quorum_age_ms <= QUORUM_LATE_MS:
             since = _since(leader.quorum_age_ms)
             return False, f"voter {self.leader} leads, but no majority has answered it{since}"
+        # A follower's sync begins after the proposal, and its report may be older.
+        long_ms = LONG_SYNC_MS if leader.waits.commit_ms > STALL_MS else STALL_MS
+        stalled = [each.voter for each in self.speaking if each.waits.sync_ms > long_ms]
+        if stalled and len(self.alive.difference(stalled)) < self.majority:
+            return False, f"at {listed(stalled)}, {DISKS_STALLED}"
         if leader.waits.commit_ms > STALL_MS:
             why = (
                 f"voter {self.leader} leads, but has committed none of its proposals"
@@ -552,6 +560,7 @@ class _Judge:
         return None if voter.voter in self.missing else voter.has_room
 
 
+DISKS_STALLED: Final = "the disk has stalled"
 LINK_IS_FULL: Final = "its link is probably full, or too slow for these writes"
 _NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
 REPAIR_CUT: Final = (
@@ -611,10 +620,9 @@ def _own_causes(voter: Known) -> Iterable[Cause]:
             "disk_stalled",
             "disk stalled",
             f"accepts no writes: its disk has not finished a sync{_since(voter.waits.sync_ms)}",
-            "The disk is stuck or very slow. Check it, what else writes to it, and the kernel's "
-            "log. The voter continues by itself when the sync ends.",
+            DISK_STALL_ADVICE,
         )
-    if voter.behind:
+    elif voter.behind:
         yield Cause(
             "voter_behind",
             "behind",

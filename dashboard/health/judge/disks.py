@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from statistics import median
 from typing import Final
 
-from trex_paxos.core.monitoring.vitals import SKIPPED_MAX
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, SKIPPED_MAX, STALL_MS
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count, micros, plural, size
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
@@ -31,6 +31,10 @@ Under full load a voter skips some snapshots, and writing a snapshot may last un
 """
 JOURNAL_TIMES: Final = 3
 """A journal is too large above this multiple of the size that the settings allow."""
+_SLOW_ADVICE: Final = (
+    "Commits wait for it whenever it is needed for a majority. Check whether another program "
+    "writes to that disk. A disk of its own for the journal helps (`journal_directory`)."
+)
 
 
 def _low_space(
@@ -61,21 +65,31 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
     """Warn of each voter whose syncs are slow, in absolute terms or compared with the others.
 
     The larger of median and 99th percentile counts: a voter reports the percentile only after
-    enough recent syncs, and the median is the first to show that a disk has become slow.
+    enough recent syncs, and the median is the first to show that a disk has become slow. Both
+    miss a disk that stands still now and then, so the longest recent sync counts too.
     """
     took_us = {voter: max(each.fsync_p50_us, each.fsync_p99_us) for voter, each in reports.items()}
     for voter, own_us in took_us.items():
         others = [each for other, each in took_us.items() if other != voter and each]
         odd = bool(others) and own_us >= max(SYNC_ODD_US, SYNC_ODD_TIMES * median(others))
-        if own_us >= SYNC_SLOW_US or odd:
+        waits = reports[voter].waits
+        if waits.sync_ms > STALL_MS:
+            continue  # the rule on voters reports a stall that goes on
+        if waits.longest_sync_ms:
+            yield Finding(
+                "disk speed", "warn", f"voter {voter}",
+                f"needed {micros(1000 * waits.longest_sync_ms)} for one sync of its disk within "
+                f"the last {LONG_SYNC_KEPT_MS // 60_000} minutes",
+                _SLOW_ADVICE,
+                "slow_disk", "disk stalled lately",
+            )  # fmt: skip
+        elif own_us >= SYNC_SLOW_US or odd:
             which = "median" if own_us == reports[voter].fsync_p50_us else "p99"
             usual = f"; the others need {fmt.micros(int(median(others)))}" if others else ""
             yield Finding(
                 "disk speed", "warn", f"voter {voter}",
                 f"needs {fmt.micros(own_us)} ({which}) to sync its disk{usual}",
-                "Commits wait for it whenever it is needed for a majority. Check whether another "
-                "program writes to that disk. A disk of its own for the journal helps "
-                "(`journal_directory`).",
+                _SLOW_ADVICE,
                 "slow_disk", "slow disk",
             )  # fmt: skip
 

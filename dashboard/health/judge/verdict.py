@@ -24,8 +24,8 @@ _IMPLIED: Final = (
 
 class Verdict(msgspec.Struct, frozen=True):
     """The first line of the screen: "healthy: voter 3 leads since ballot 0.17.3, can lose 2 more".
-    ``state`` is "healthy", "degraded", "no leader", "no quorum" or "unknown" (no recent heartbeat
-    has arrived). ``leader`` is 0 if no current leader is known."""
+    ``state`` is "healthy", "degraded", "no leader", "no quorum", "disks stalled" or "unknown" (no
+    recent heartbeat has arrived). ``leader`` is 0 if no current leader is known."""
 
     level: Level
     state: str
@@ -61,7 +61,7 @@ def sum_up(judged: Health, found: Sequence[Finding], if_healthy: str = "") -> Ve
         text = judged.why if judged.may_run else "no voter has been heard from yet"
         text = here[0].words if here else text
         return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)
-    if state in ("no leader", "no quorum"):
+    if state in ("no leader", "no quorum", "disks stalled"):
         first = [each for each in ours if each.code in WRITES_FAIL]
         text = "; ".join(each.short for each in first if each.code == "no_leader")
         more = _in_short(each for each in ours if each not in first and each.code != "stuck")

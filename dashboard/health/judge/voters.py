@@ -35,6 +35,7 @@ _LEVELS_OF: Final[dict[str, Level]] = {
 _CHECKS_OF: Final = {
     "voter_behind": "lag of voters",
     "disk_full": "disk room",
+    "disk_stalled": "disk speed",
     "certificate_ended": "certificates",
     "certificate_revoked": "certificates",
 }

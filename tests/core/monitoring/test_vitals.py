@@ -140,7 +140,8 @@ def values(metrics, vitals):
 
 
 def test_the_metrics_of_what_a_voter_waits_for():
-    found = values(VOTER, waiting(Waits(3_000, 500, (MissingVote(3, 2_500, 9),))))
+    found = values(VOTER, waiting(Waits(3_000, 500, (MissingVote(3, 2_500, 9),), 4_000)))
+    assert found["trex_journal_fsync_longest_seconds"] == 4
     assert found["trex_commit_wait_seconds"] == 3
     assert found["trex_journal_fsync_wait_seconds"] == 0.5
     assert found["trex_vote_wait_seconds"] == {"3": 2.5}

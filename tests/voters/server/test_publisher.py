@@ -239,7 +239,7 @@ def test_the_hashes_give_way_last_in_a_tip_with_every_field_at_its_largest():
         voters=(0xFFFF,) * 7,
         used=(1 << 31,) * 6,
         machine=service_machine("n" * NAME_CHARS_MAX),
-        waits=Waits(MOST, MOST, (MissingVote(0xFFFF, MOST, 1 << 21),) * 6),
+        waits=Waits(MOST, MOST, (MissingVote(0xFFFF, MOST, 1 << 21),) * 6, MOST),
         late_leases=1 << 31,
         overload=Overload(MOST, "connections", "n" * 512),
     )

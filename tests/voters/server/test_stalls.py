@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.voters.here import SOON_S, Here, some_cluster
-from trex_paxos.core.monitoring.vitals import STALL_MS, checks
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, LONG_SYNC_MS, STALL_MS, checks
 from trex_paxos.core.paxos.state import Ack, Flight, Follower, Leader, Propose, first_state
 from trex_paxos.core.wire.messages import (
     Accept,
@@ -94,6 +94,27 @@ def test_no_vote_is_expected_of_a_silent_or_full_voter_or_by_a_follower(other):
     assert not run(watch, LONG_MS, **other)
     run(watch, TICK_MS)
     assert watch.waits == Waits()
+
+
+def test_a_long_sync_leaves_a_trace_for_a_while(caplog):
+    watch = StallWatch(TICK_MS)
+    run(watch, LONG_SYNC_MS + TICK_MS, batch=1)
+    assert not watch.waits.longest_sync_ms and not caplog.records
+    run(watch, 3000 + TICK_MS, batch=2)
+    run(watch, 2000, batch=3)
+    run(watch, TICK_MS)
+    assert watch.waits == Waits(longest_sync_ms=3000)
+    (line,) = caplog.records
+    assert "voter.disk.stalled" in line.getMessage()
+    run(watch, LONG_SYNC_KEPT_MS)
+    assert watch.waits == Waits()
+
+
+def test_the_lines_on_a_dead_disk_back_off(caplog):
+    watch = StallWatch(TICK_MS)
+    run(watch, 1_200_000, batch=1)
+    assert 4 < len(caplog.records) < 15
+    assert watch.waits.longest_sync_ms == watch.waits.sync_ms > 1_000_000
 
 
 class Observed:
