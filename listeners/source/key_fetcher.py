@@ -29,6 +29,8 @@ from trex_paxos.core.wire.messages import (
     KeysRequest,
     Refusal,
     RefusalReason,
+    RelayRequest,
+    Status,
     StatusRequest,
 )
 from trex_paxos.listeners.source.catchup import ANSWER_DEADLINE_S, why_failed, why_not_ask
@@ -38,6 +40,7 @@ from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.runtime.net.catchup_client import CatchupLink
+from trex_paxos.runtime.net.reachability import is_cut_off
 
 LOG: Final = logging.getLogger("trex.listener").getChild("keys")
 LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
@@ -74,6 +77,8 @@ class KeyFetcher:
         self._waker = Waker()
         self._spread_s = 0.0
         self._leader = 0
+        self._failed: set[int] = set()
+        """The voters that have given no key since the last success."""
         self._why_failed = ""
         self._logged = ""
         self._shown: Holder | None = None
@@ -161,7 +166,9 @@ class KeyFetcher:
                 if error.is_final:
                     return str(error)
                 failures[voter], self._leader = str(error), error.leader
+                self._failed.add(voter)
             else:
+                self._failed.clear()
                 return ""
         return self._credentials.why_invalid() or _summary(failures)
 
@@ -182,8 +189,7 @@ class KeyFetcher:
             self._changed()
             self._trust.has_asked_for_keys.set()
             if given.leader != voter:
-                why = "it does not lead" if given.leader else "it knows no leader"
-                raise _NoKeysError(why, given.leader)
+                link, voter = await self._through(link, given.leader, revoked), given.leader
             if self._credentials.holder.is_outside:  # a voter notes the issuers at this request
                 await link.ask(StatusRequest(2), ANSWER_DEADLINE_S)
             given = await _given(link, KeysRequest(3, stream=True))
@@ -199,6 +205,19 @@ class KeyFetcher:
         self.has_stream_key.set()
         fields: dict[str, object] = {"voter": voter, "epochs": list(given.stream.epochs)}
         log_event(LOG, logging.INFO, "listener.keys.fetched", fields)
+
+    async def _through(self, follower: CatchupLink, leader: int, revoked: Revoked) -> CatchupLink:
+        """A link to ``leader`` through ``follower``, if the leader has been tried and is cut off.
+        Raises :class:`_NoKeysError` if there is no such relay, and else as a link does."""
+        places = self._trust.voters.client_ports(leader) if leader in self._failed else ()
+        if places:
+            status = decode_reply((await follower.ask(StatusRequest(2), ANSWER_DEADLINE_S)).body)
+            if isinstance(status, Status) and status.offers_relay and await is_cut_off(*places[0]):
+                reply = await follower.ask(RelayRequest(3, leader), ANSWER_DEADLINE_S)
+                if isinstance(decode_reply(reply.body), Answer):
+                    check = partial(why_not_ask, leader, revoked)
+                    return await follower.inner(places[0][0], self._credentials, check)
+        raise _NoKeysError("it does not lead" if leader else "it knows no leader", leader)
 
 
 async def _given(link: CatchupLink, request: KeysRequest) -> GivenKeys:

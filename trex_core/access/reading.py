@@ -78,6 +78,7 @@ from trex_paxos.core.wire.messages import (
     Levels,
     ListenerQuery,
     Query,
+    RelayRequest,
     Renew,
     RevokeRequest,
     SessionQuery,
@@ -122,6 +123,8 @@ def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRe
             _check(grant, "key", REVOKED_KEY)
         case Await(table="lease" | "claim") | AwaitEnd() | Renew() | LeaseQuery():
             pass
+        case RelayRequest():
+            pass  # the leader limits what is read through the relay
         case Submit() | SessionQuery() | StatusRequest() | LevelQuery() | ListenerQuery():
             pass
         case _:

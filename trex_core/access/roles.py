@@ -28,6 +28,7 @@ from trex_paxos.core.wire.messages import (
     LevelRequest,
     ListenerQuery,
     Query,
+    RelayRequest,
     Renew,
     RevokeRequest,
     SessionQuery,
@@ -87,7 +88,7 @@ def why_denied(  # noqa: C901 - one case for each kind of request
             return _no_writer(grant, voters)
         case StatusRequest() | LevelQuery() | Query() | Await() | AwaitEnd() | AppliedWait():
             return _lacks(grant, "read anything", _READERS)
-        case LeaseQuery() | ListenerQuery():
+        case LeaseQuery() | ListenerQuery() | RelayRequest():
             return _lacks(grant, "read anything", _READERS)
         case KeysRequest():
             return why_no_stream(grant)

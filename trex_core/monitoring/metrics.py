@@ -298,6 +298,12 @@ VOTER: Final = (
     ),
     Metric("trex_clients", "gauge", "Connections of clients", lambda v, _: v.clients),
     Metric(
+        "trex_relayed_clients",
+        "gauge",
+        "Clients that cannot reach this voter, and are connected through another one",
+        lambda v, _: v.status.relayed_clients,
+    ),
+    Metric(
         "trex_sessions",
         "gauge",
         "Sessions of clients in the replicated state",

@@ -578,9 +578,16 @@ class SealTold(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     """True if ``machine`` is known to be the cluster's, and not only what the sender runs."""
     interface: tuple[int, ...] = ()
     """Hashes of the commands, arguments and fields that the sender's service class knows."""
+    takes_relays: bool = False
+    """True if the sender knows :class:`RelayOpen`."""
 
     def __repr__(self) -> str:
         return f"SealTold(epoch={self.epoch}, secret=..., counter={self.counter})"
+
+
+class RelayOpen(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
+    """The only frame of a connection to a peer port that then carries a client's TLS session. It
+    goes only to a voter with ``SealTold.takes_relays``."""
 
 
 PeerMessage: TypeAlias = (
@@ -1461,6 +1468,14 @@ class GivenKeys(msgspec.Struct, frozen=True, array_like=True):
     stream: KeyRing | None = None
 
 
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True, tag=97):
+    """Ask a follower with ``Status.offers_relay`` to carry this connection to ``voter``, the
+    leader. After the :class:`Answer`, the client begins a TLS session with that voter."""
+
+    id: int
+    voter: int
+
+
 ClientRequest: TypeAlias = (
     Submit
     | Query
@@ -1479,6 +1494,7 @@ ClientRequest: TypeAlias = (
     | LeaseQuery
     | ListenerQuery
     | KeysRequest
+    | RelayRequest
 )
 
 
@@ -1704,6 +1720,12 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """
     knows_problems: bool = False
     """True if the voter passes on the problems that agents report."""
+    offers_relay: bool = False
+    """True if the voter has just heard ``leader``, and can carry a client there."""
+    relayed_by: Number = 0
+    """The voter that carries the connection on which this status was asked for; 0 if none does."""
+    relayed_clients: Number = 0
+    """How many other clients are connected to this voter through a relay."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

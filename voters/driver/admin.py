@@ -46,11 +46,12 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.connection import _ask_at, answer_of, unreachable
+from trex_paxos.voters.driver.connection import answer_of, unreachable
 from trex_paxos.voters.driver.contact import Contact, revoked, too_late
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing, loop_time
 from trex_paxos.voters.driver.leader_connection import PendingRequest
 from trex_paxos.voters.driver.pipeline import PendingCommand, Ticket
+from trex_paxos.voters.driver.relayed import ask_any_way
 from trex_paxos.voters.driver.topology import Topology
 
 LEVELS_S: Final = 2.0
@@ -295,8 +296,8 @@ class Admin:
     async def _ask_at(
         self, place: VoterEntry, request: ClientRequest, deadline_s: float
     ) -> ClientReply:
-        cluster_id = self._topology.cluster.cluster_id_bytes
-        return await _ask_at(place, cluster_id, self._credentials, request, deadline_s)
+        cluster = self._topology.cluster
+        return await ask_any_way(cluster, self._credentials, place, request, deadline_s)
 
     # --- changes that the leader proposes ---------------------------------------------------
 

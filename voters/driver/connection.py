@@ -9,8 +9,8 @@ import asyncio
 import mmap
 import os
 import ssl
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from typing import Final
 
@@ -112,6 +112,8 @@ class _Link(asyncio.BufferedProtocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self._abort: Callable[[], None] = lambda: None
+        self.is_relayed = False
+        """True if a follower carries this connection."""
         self.round_trip_s = 0.0
         """The time that the voter needs to answer, as measured when the connection was made."""
         self._on_replies: OnReplies | None = None
@@ -180,6 +182,11 @@ class _Link(asyncio.BufferedProtocol):
         timeout."""
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(something)
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        """The connection's transport."""
+        return self._transport
 
     @property
     def session(self) -> ssl.SSLObject:
@@ -325,14 +332,18 @@ async def _ask_at(
     credentials: Credentials,
     request: ClientRequest,
     deadline_s: float,
+    connect: Callable[[float], Awaitable[_Link]] | None = None,
 ) -> Answer | Status | Outcome:
     """Send a request to the voter at ``entry``, leader or not, on a new connection, and return the
     reply. With id 0, any voter at that address is accepted. Raises :class:`Unavailable` if no reply
-    comes, or the error for the voter's refusal.
+    comes, or the error for the voter's refusal. ``connect`` opens the connection within the given
+    time, in place of the direct way.
     """
+    connect = connect or partial(_link_to, entry, cluster_id, credentials)
+    ends = anyio.current_time() + deadline_s
     try:
-        with anyio.fail_after(deadline_s):
-            async with _linked(entry, cluster_id, credentials, deadline_s) as link:
+        with closing(await connect(deadline_s)) as link:
+            with anyio.fail_after(ends - anyio.current_time()):
                 reply = await link.ask(request)
     except (_LinkLost, TimeoutError) as error:
         if why := credentials.why_invalid():

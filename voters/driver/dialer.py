@@ -25,6 +25,7 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.wire.messages import Status
 from trex_paxos.voters.driver.connection import _Link, _LinkLost
 from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.relayed import NoRelay
 
 AGAIN_SILENCES_MIN: Final = 4
 """The first pause before a further attempt at a voter that has not answered, in ``silence_s``."""
@@ -52,6 +53,7 @@ class Attempt:
     began: float = 0.0
     again_at: float = 0.0
     """While this attempt runs, no further attempt at the same place begins before this time."""
+    is_relayed: bool = False
     is_kept: bool = False
     """If set, the connection stays open after the ``with`` block, and the caller must close it."""
 
@@ -110,11 +112,20 @@ class Dialer:
             with anyio.move_on_after(pause_s):
                 await self._wake.wait()
 
-    def _begin(self, place: VoterEntry) -> None:
-        attempt = Attempt(place, _LinkLost("it was not tried"), began=loop_time())
-        running = [each for each in self._running if each.place == place]
+    def relay(self, place: VoterEntry, greet: Greet) -> bool:
+        """Begin an attempt through a follower beside the direct ones, unless a recent one is still
+        running. Returns True if it has begun. If ``greet`` raises :class:`NoRelay`, the attempt
+        only ends a pause."""
+        return self._begin(place, greet)
+
+    def _begin(self, place: VoterEntry, relay: Greet | None = None) -> bool:
+        untried, is_relayed = _LinkLost("it was not tried"), relay is not None
+        attempt = Attempt(place, untried, began=loop_time(), is_relayed=is_relayed)
+        running = [
+            each for each in self._running if each.place == place and each.is_relayed == is_relayed
+        ]
         if running and attempt.began < running[-1].again_at:
-            return
+            return False
         # The oldest attempt may only be slow. A new attempt succeeds at once if the network was
         # repaired.
         for surplus in running[1:]:
@@ -124,7 +135,8 @@ class Dialer:
         pause_s = min(pause_s, AGAIN_SILENCES_MAX * self._silence_s)
         attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
         self._running.append(attempt)
-        self._group.start_soon(self._run, attempt)
+        self._group.start_soon(self._run, attempt, relay or self._greet)
+        return True
 
     def cancel(self) -> None:
         """End all attempts that were not returned."""
@@ -133,10 +145,13 @@ class Dialer:
         while self._ended:
             self._ended.pop().close()
 
-    async def _run(self, attempt: Attempt) -> None:
+    async def _run(self, attempt: Attempt, greet: Greet) -> None:
         try:
             with attempt.scope:
-                attempt.result = await self._greet(attempt.place)
+                attempt.result = await greet(attempt.place)
+        except NoRelay:
+            self._wake.set()
+            return
         except _LinkLost as lost:
             attempt.result = lost
         finally:

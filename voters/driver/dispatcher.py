@@ -4,7 +4,8 @@ After connecting, the driver asks the voter for its status. A voter that does no
 leader, and the driver goes there. The driver tries the next voter when a connection is refused or
 lost. For ``silence_s`` the driver ignores hints that point to a voter that was just lost.
 Connections to voters that do not lead stay open until the search ends, so a search of any length
-costs each voter one handshake.
+costs each voter one handshake. If the leader is lost but a follower hears it, the driver also tries
+to reach the leader through that follower (``relayed``).
 
 Once the program has read the state of the connection, the driver stays with the leader even while
 there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle
@@ -19,6 +20,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import anyio
@@ -30,6 +32,7 @@ from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, Status
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.reachability import is_cut_off
 from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
@@ -37,6 +40,7 @@ from trex_paxos.voters.driver.deadlines import Pacing, loop_time
 from trex_paxos.voters.driver.dialer import Attempt, Dialer
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
+from trex_paxos.voters.driver.relayed import NoRelay, link_through
 from trex_paxos.voters.driver.renewal import Renewal
 from trex_paxos.voters.driver.topology import Mismatch, Topology
 
@@ -51,6 +55,8 @@ election the hints may form a circle.
 """
 STRETCH_MAX: Final = 32
 """The largest factor by which the wait for a slow leader grows."""
+KNOCK_AGAIN_S_MAX: Final = 8.0
+"""The longest pause between two checks whether a leader that does not answer is cut off."""
 
 
 class Dispatcher:
@@ -81,6 +87,10 @@ class Dispatcher:
         """The open connections of the current search, to voters that did not lead."""
         self._why_lost: dict[int, str] = {}
         """Why the driver last gave up on each voter, since a leader was last found."""
+        self._named = 0
+        """The leader according to the last status of a search."""
+        self._knock_at = self._knock_pause_s = 0.0
+        """When to consider a relay again, after the leader has turned out to be only busy."""
         self._pause_s = pacing.pause_s_min
         """The next pause of the search."""
         self._wake = anyio.Event()
@@ -129,6 +139,9 @@ class Dispatcher:
         ``_LinkLost`` if the voter cannot be reached."""
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
+        return await self._greeted(link, began, reports=reports)
+
+    async def _greeted(self, link: _Link, began: float, *, reports: bool) -> tuple[_Link, Status]:
         connected = loop_time()
         status = await self._status_or_close(link, reports=reports)
         # Connecting and getting the status each take a round trip or more, and a single pause
@@ -145,6 +158,44 @@ class Dispatcher:
                 return link, await self._status_or_close(link, reports=True)
         return await self.greet(place, reports=True)
 
+    async def _greet_through(self, follower: VoterEntry, place: VoterEntry) -> tuple[_Link, Status]:
+        """As :meth:`greet`, for the leader at ``place``, through the voter at ``follower``. Raises
+        :class:`NoRelay` if the leader is not cut off, or the follower does not relay."""
+        if not await is_cut_off(place.host, place.client_port):
+            self._knock_pause_s = min(2 * self._knock_pause_s or 1.0, KNOCK_AGAIN_S_MAX)
+            self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause_s)
+            raise NoRelay("the leader can be reached")
+        try:
+            outer, _ = await self._greet_again(follower)
+        except _LinkLost as lost:
+            raise NoRelay(str(lost)) from lost
+        cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
+        try:
+            link = await link_through(outer, place, cluster_id, self._credentials)
+        except NoRelay:
+            if self._followers.setdefault(follower, outer) is not outer:
+                outer.close()
+            raise
+        return await self._greeted(link, began, reports=True)
+
+    async def _try_relay(self, dialer: Dialer, follower: VoterEntry, status: Status) -> None:
+        """Begin an attempt through ``follower``, if it hears a leader that this client has lost."""
+        places = self._topology.places_of(status.leader)
+        is_due = status.leader in self._why_lost and loop_time() >= self._knock_at
+        if not (status.offers_relay and is_due and places):
+            return
+        if dialer.relay(places[0], partial(self._greet_through, follower)):
+            await dialer.pause(self._pacing.silence_s)  # each other voter would cost a handshake
+
+    def _after(self, place: VoterEntry) -> VoterEntry:
+        """The place to try after ``place``. After the leader it is a random one, so that the
+        clients of a leader that is cut off spread over its followers."""
+        others = [each for each in self._topology.places if each.id != place.id]
+        is_leader = place.id == self._named and len(self._topology.places_of(place.id)) == 1
+        if is_leader and others:
+            return self._pacing.random.choice(others)
+        return self._topology.after(place)
+
     async def _status_or_close(self, link: _Link, *, reports: bool) -> Status:
         try:
             own = own_standing(self._credentials) if reports else Standing()
@@ -154,7 +205,8 @@ class Dispatcher:
             raise
 
     def _keep(self, attempt: Attempt, link: _Link) -> None:
-        attempt.is_kept = self._followers.setdefault(attempt.place, link) is link
+        if not link.is_relayed:
+            attempt.is_kept = self._followers.setdefault(attempt.place, link) is link
 
     def _end_search(self) -> None:
         while self._followers:
@@ -183,7 +235,9 @@ class Dispatcher:
             place, voter, hint = attempt.place, attempt.place.id, 0
             try:
                 with attempt as (link, status):
+                    self._named = status.leader
                     if status.role == "leader":
+                        self._knock_at = self._knock_pause_s = 0.0
                         dialer.cancel()
                         self._end_search()
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
@@ -195,6 +249,7 @@ class Dispatcher:
                         hint = status.leader
                         self._keep(attempt, link)
                         self._note_follower(voter, status)
+                        await self._try_relay(dialer, place, status)
             except _TurnedAway as refusal:
                 self._lost(place, str(refusal))
                 contact.turned_away = (loop_time(), str(refusal))
@@ -204,7 +259,7 @@ class Dispatcher:
                 self._lost(place, str(lost))
             named = topology.usable_place(hint, loop_time()) if hint not in (0, voter) else None
             hints = hints + 1 if named else 0
-            place = named or topology.after(place)
+            place = named or self._after(place)
             if not 0 < hints <= HINTS_MAX:
                 rest_s = await self._pause(dialer, rest_s)
 
@@ -249,7 +304,7 @@ class Dispatcher:
         self, link: _Link, place: VoterEntry, mismatch: Mismatch | None, renewal: Renewal
     ) -> tuple[int, _Link | None]:
         """:meth:`_serve` on one connection. Also returns the connection that takes over after a
-        ``renewal`` of the certificate, if that is why this one has ended."""
+        ``renewal`` of the certificate or a relay, if that is why this one has ended."""
         contact = self._contact
         silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
         pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)

@@ -1,7 +1,8 @@
-"""Moving to a new connection with the leader when another authority has renewed the certificate.
+"""Moving to a new connection with the leader: from a relay to the direct way, or when another
+authority has renewed the certificate. A voter ends a connection when the certificate that it has
+shown expires.
 
-A voter ends such a connection when the certificate that the connection has shown expires. So the
-client opens the next connection first, and only then leaves the old one. No lease notices that.
+The client opens the next connection first, and only then leaves the old one. No lease notices that.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from trex_paxos.voters.driver.dialer import Greet
 from trex_paxos.voters.driver.own_certificate import look_at
 
 LOOK_S: Final = 1.0
-"""Seconds between two looks at the files. The pause doubles while a new certificate is refused."""
+"""Seconds between two looks at the files. The pause doubles while a new connection fails."""
 LOOK_S_MAX: Final = 16.0
 
 
@@ -30,6 +31,7 @@ class Renewal:
         self, link: _Link, place: VoterEntry, credentials: Credentials, greet: Greet
     ) -> None:
         self._shown = link.shown
+        self._is_relayed = link.is_relayed
         self._place = place
         self._credentials = credentials
         self._greet = greet
@@ -44,7 +46,7 @@ class Renewal:
     async def watching(self, ready: Callable[[], None]) -> AsyncIterator[None]:
         """Watch the files during the block, and call ``ready`` when the new connection is open. A
         connection that was not taken is closed at the end of the block."""
-        if not self._credentials.holder.is_outside:
+        if not (self._credentials.holder.is_outside or self._is_relayed):
             yield
             return
         task = asyncio.create_task(self._connect_again(ready))
@@ -61,11 +63,12 @@ class Renewal:
         while self._successor is None:
             await sleep_about(pause_s)
             look_at(self._credentials)
-            if self._credentials.holder == self._shown:
+            is_renewed = self._credentials.holder != self._shown
+            if not (is_renewed or self._is_relayed):
                 continue
             try:
                 self._successor, _ = await self._greet(self._place)
             except _LinkLost:  # the old connection goes on, and reports its end to the tools
-                self._credentials.still_shown = self._shown
+                self._credentials.still_shown = self._shown if is_renewed else None
             pause_s = min(2 * pause_s, LOOK_S_MAX)
         ready()

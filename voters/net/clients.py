@@ -45,6 +45,7 @@ from trex_paxos.core.wire.messages import (
     Query,
     Refusal,
     RefusalReason,
+    RelayRequest,
     Renew,
     RevokeRequest,
     SnapshotNow,
@@ -123,6 +124,7 @@ TIMER_S_MIN: Final = 0.001
 """The shortest timer; uvloop fires a shorter timer immediately."""
 _URGENT: Final = frozenset(
     {
+        RelayRequest,
         Renew,
         StatusRequest,
         HandOverRequest,
@@ -257,8 +259,12 @@ class ClientConnection(FrameConnection):
 
     server: ClientServer
 
-    def __init__(self, server: ClientServer) -> None:
+    def __init__(self, server: ClientServer, relayed_by: int = 0) -> None:
         super().__init__(server)
+        self.relayed_by: Final = relayed_by
+        """The voter that carries this connection here; 0 if it is a direct one."""
+        self.relayed_to: FrameConnection | None = None
+        """The connection to the leader that gets all bytes of this client, if there is one."""
         self._replies: list[bytes] = []
         self.is_dirty = False
         self.compares_machines = False
@@ -270,6 +276,27 @@ class ClientConnection(FrameConnection):
         self.released_s = 0.0
         """The loop time at which reading was last resumed."""
         self._sign_due_s = 0.0
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the client's requests, or pass its bytes on to the leader."""
+        if self.relayed_to is not None:
+            self.since = self.server.loop.time()
+            self.relayed_to.write(data)
+            return
+        super().data_received(data)
+        if self.relayed_by and self.unfinished:
+            # The client's socket shows its progress only as far as the follower.
+            self.show_life(self.server.loop.time())
+
+    def pause_writing(self) -> None:
+        """Read nothing from the leader while a relayed client is slow."""
+        if self.relayed_to is not None:
+            self.relayed_to.set_reading(False)
+
+    def resume_writing(self) -> None:
+        """Undo :meth:`pause_writing`."""
+        if self.relayed_to is not None:
+            self.relayed_to.set_reading(True)
 
     def on_frames(self, frames: list[Frame]) -> None:
         """Decode one request from each frame, and queue them. Raises ``FrameError``, which closes
@@ -292,15 +319,18 @@ class ClientConnection(FrameConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection and whatever the client was waiting for."""
         super().connection_lost(exc)
+        if self.relayed_to is not None:
+            self.relayed_to.hang_up()
+        self.server.relayed.discard(self)
         self.server.gate.forget(self.end_with_rights)
         self.server.batcher.gone(self)
         self.server.hooks.on_gone(self)
 
     def reply(self, message: ClientReply) -> None:
         """Queue a reply, to be sent at the server's next flush at the latest. Does nothing if the
-        connection is closed.
+        connection is closed, or belongs to the leader by now.
         """
-        if not self.open:
+        if not self.open or self.relayed_to is not None:
             return
         if type(message) is Answer and self._has_no_capacity_for(message):
             self.server.count("client.busy")
@@ -351,7 +381,7 @@ class ClientConnection(FrameConnection):
             self.server.held.append(self)
 
     def show_life(self, now_s: float) -> None:
-        """Send SIGN_OF_LIFE to a paused client, if that is due at the loop time ``now_s``."""
+        """Send SIGN_OF_LIFE, if that is due at the loop time ``now_s``."""
         if now_s >= self._sign_due_s:
             self._sign_due_s = now_s + HELD_SIGN_S
             self.write(self.server.framer.frame(SIGN_OF_LIFE))
@@ -364,8 +394,7 @@ class ClientConnection(FrameConnection):
         """Resume reading."""
         self.held_by = None
         self.released_s = self.progress_s = self.server.loop.time()
-        if self.open and not self.transport.is_closing():
-            self.transport.resume_reading()
+        self.set_reading(True)
 
     def may_have_unread(self, since_s: float) -> bool:
         """True if requests that arrived before the loop time ``since_s`` may still be unread. That
@@ -427,7 +456,7 @@ class ClientServer(FrameServer):
             "client",
             identity.cluster_id,
             Channel.CLIENT,
-            self._context_now,
+            self.context_now,
             count,
             connections_max=connections_max,
             body_bytes_max=REQUEST_BODY_BYTES_MAX,
@@ -437,6 +466,8 @@ class ClientServer(FrameServer):
         self.holder_connections_max = connections_max * 3 // 4
         self.guests: Final[dict[FrameConnection, None]] = {}
         """Connections beyond the limits, oldest first."""
+        self.relayed: Final[set[ClientConnection]] = set()
+        """The connections that other voters carry here."""
         self.overload: Final = OverloadRecord(entry.id)
         self._largest: str | None = None
         """The name of the certificate with the most connections, if found since the last sweep."""
@@ -513,7 +544,8 @@ class ClientServer(FrameServer):
         """The holder at the other end of ``session``, also one whom the rules refuse."""
         return self.gate.identify(session)
 
-    def _context_now(self) -> ssl.SSLContext:
+    def context_now(self) -> ssl.SSLContext:
+        """The TLS context for a client that connects now."""
         self.hooks.read_rules()  # an admin may have changed the rules a moment ago
         return self.gate.server()
 
@@ -521,6 +553,8 @@ class ClientServer(FrameServer):
         """Register a client that connected."""
         assert isinstance(connection, ClientConnection)
         self.too_early = 0
+        if connection.relayed_by:
+            self.relayed.add(connection)
         super().admit(connection)
         self.gate.watch(connection.holder, connection.end_with_rights)
 

@@ -228,6 +228,15 @@ class FrameConnection(asyncio.Protocol):
         if self.transport.get_write_buffer_size() > self.server.write_bytes_max:
             self.close("slow_reader")
 
+    def set_reading(self, is_wanted: bool) -> None:
+        """Resume or pause reading, unless the connection is closing."""
+        if not self.open or self.transport.is_closing():
+            return
+        if is_wanted:
+            self.transport.resume_reading()
+        else:
+            self.transport.pause_reading()
+
     def close(self, reason: str) -> None:
         """Count ``reason`` and abort the connection."""
         if self._end(reason):
@@ -237,6 +246,11 @@ class FrameConnection(asyncio.Protocol):
         """Like :meth:`close`, but first send written data if that needs no waiting."""
         if self._end(reason):
             close_once(self.transport)
+
+    def hang_up(self) -> None:
+        """Like :meth:`dismiss`, for an ordinary end, which is not counted."""
+        self.open = False
+        close_once(self.transport)
 
     def _end(self, reason: str) -> bool:
         if not self.open:

@@ -19,7 +19,8 @@ from typing import Final
 from trex_paxos.core.access import Holder, voter_of, why_not_voter
 from trex_paxos.core.addresses import is_address
 from trex_paxos.core.cluster import ConfigError
-from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity
+from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity, encode_body
+from trex_paxos.core.wire.messages import RelayOpen
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
@@ -52,6 +53,9 @@ OnFrame = Callable[[Frame, str], bool]
 returns True if the sender has restarted, so that the sender's older links must be closed. The
 callback may raise ``FrameError``.
 """
+OnRelay = Callable[[Frame, asyncio.Transport], None]
+"""A callback that takes over a connection whose first frame has marked it as a client's relay."""
+_RELAY_OPEN: Final = encode_body(RelayOpen())
 
 
 class _Inbound(FrameConnection):
@@ -70,6 +74,10 @@ class _Inbound(FrameConnection):
         for whole in frames:
             if whole.sender != voter_of(self.holder.grant):
                 raise FrameError("sender")
+            if not self.known and whole.body == _RELAY_OPEN:
+                self.server.on_relay(whole, self.transport)
+                self.connection_lost(None)  # from now on it counts among the clients
+                return
             self.incarnation = whole.incarnation
             self.server.deliver(self, whole)
             self.known = True
@@ -85,6 +93,7 @@ class _LinkServer(FrameServer):
         count: Count,
         on_connected: Callable[[int], None],
         on_frame: OnFrame,
+        on_relay: OnRelay,
     ) -> None:
         super().__init__(
             "peer_tcp",
@@ -97,6 +106,7 @@ class _LinkServer(FrameServer):
             write_bytes_max=1 << 16,
         )
         self.connected: Final = on_connected
+        self.on_relay: Final = on_relay
         self._on_frame = on_frame
         self._credentials = credentials
 
@@ -246,6 +256,11 @@ class PeerLink(asyncio.Protocol):
             return self._reached
         best = next(iter(self._where()), None)
         return best if best is not None and is_address(best[0]) else None
+
+    @property
+    def connected_address(self) -> Address | None:
+        """The address of the link's connection; None without a connection."""
+        return None if self._holder is None else self._reached
 
     def move(self) -> None:
         """Reconnect if the peer's best address has not been tried yet."""
@@ -400,6 +415,7 @@ class Links:
         greeting: Callable[[Holder], bytes],
         on_frame: OnFrame,
         on_ended: Callable[[int], None],
+        on_relay: OnRelay,
     ) -> None:
         self._identity = identity
         self._seats = seats
@@ -411,7 +427,9 @@ class Links:
         self.outgoing: Final[Mapping[int, PeerLink]] = self._links
         """A live view of the outgoing links, by peer."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        self._server = _LinkServer(identity.cluster_id, credentials, count, self._poke, on_frame)
+        self._server = _LinkServer(
+            identity.cluster_id, credentials, count, self._poke, on_frame, on_relay
+        )
 
     async def listen(self, host: str, port: int, key: str) -> None:
         """Start accepting links. Raises ``StartError`` naming ``key``, the port's key in the

@@ -181,7 +181,11 @@ class Transport:
             greeting=self._greeting,
             on_frame=self._on_frame,
             on_ended=self._ended,
+            on_relay=self._on_relay,
         )
+        self._takes_relays: dict[int, bool] = {}
+        self.take_relay: Callable[[int, asyncio.Transport], None] = lambda _, outer: outer.abort()
+        """Called with a voter, and the connection on which that voter relays a client."""
         self._on_ended = on_ended
         seats.machine.on_settled = self._tls.greet
         self._links = self._tls.outgoing
@@ -224,6 +228,16 @@ class Transport:
         self._seats.machine.forget(voter)
         self._on_ended(voter)
 
+    def _on_relay(self, whole: Frame, outer: asyncio.Transport) -> None:
+        if not self._seats.has(whole.sender, whole.incarnation):
+            raise FrameError("sender")
+        self.take_relay(whole.sender, outer)
+
+    def relay_address(self, voter: int) -> tuple[str, int] | None:
+        """Where to carry a client of ``voter``; None if that voter is too old, or has no link."""
+        link = self._links.get(voter)
+        return link.connected_address if link and self._takes_relays.get(voter) else None
+
     def _on_udp(self) -> None:
         self._udp_ready = True
         self._on_messages()
@@ -255,6 +269,7 @@ class Transport:
             revoked=self._shared_revoked,
             service_level_known=self._seats.service_levels.get(self._me.id, 0),
             interface=tuple(self._seats.interface),
+            takes_relays=True,
         )
         return frame(self._identity, Channel.PEER, encode_body(told))
 
@@ -405,6 +420,7 @@ class Transport:
                     self._inbox.append(_received(whole, Poll(0, 0)))
                     self._on_input()
                 raise
+            self._takes_relays[who.sender] = message.takes_relays
             self._seats.levels[who.sender] = message.level_known
             self._seats.service_levels[who.sender] = message.service_level_known
             self._seats.lacking.pop(who.sender, None)

@@ -28,6 +28,7 @@ from trex_paxos.core.wire.messages import (
     ListenerQuery,
     Query,
     RefusalReason,
+    RelayRequest,
     Renew,
     RevokeRequest,
     SessionQuery,
@@ -85,6 +86,7 @@ class RequestDispatcher:
         fold: Callable[[Event], State],
         revoke: Callable[[RevokeRequest], ClientReply],
         keys: KeyGiver,
+        relay: Callable[[ClientConnection, RelayRequest], None],
     ) -> None:
         self.deferred_reads: deque[tuple[Caller, Read]] = deque()
         """Reads that arrived during an election, or were left over when a leadership ended."""
@@ -107,6 +109,7 @@ class RequestDispatcher:
         self._fold = fold
         self._revoke = revoke
         self._keys = keys
+        self._relay = relay
 
     def dispatch(  # noqa: C901 - one case for each kind of request
         self, inbox: Inbox[ClientRequest], state: State, leadership: Leadership | None
@@ -151,6 +154,8 @@ class RequestDispatcher:
                     self._listener_waits.take(client, request)
                 case RevokeRequest():
                     client.reply(self._revoke(request))
+                case RelayRequest():
+                    self._relay(client, request)
                 case Submit():
                     raise AssertionError("commands have their own queue")
             if used_up():

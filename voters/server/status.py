@@ -46,6 +46,7 @@ from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.relay import Relays
 from trex_paxos.voters.server.certificates import CertificateWatch
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.stalls import StallWatch
@@ -149,6 +150,7 @@ class StatusReporter:
         snapshot_slot: int,
     ) -> None:
         self.counters: Final[dict[str, int]] = {}
+        self.relays: Relays | None = None
         self.heard_s: Final[dict[int, float]] = {}
         """The time of the last message from each other voter, by the event loop's clock."""
         self.stalls: Final = StallWatch(cluster.timing.tick_ms, config.voter)
@@ -363,6 +365,8 @@ class StatusReporter:
             keeps_members=True,
             lists_listeners=True,
             knows_problems=True,
+            offers_relay=self.relays is not None and self.relays.is_offered,
+            relayed_clients=self.relays.clients if self.relays else 0,
             has_rules=True,
             voter_epochs=keys.voter.epochs if keys.voter else (),
             stream_epochs=keys.stream.epochs if keys.stream else (),

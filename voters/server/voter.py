@@ -93,6 +93,7 @@ from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.net.clients import ClientConnection, ClientServer, VoterHooks
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.peers import Transport
+from trex_paxos.voters.net.relay import Relays
 from trex_paxos.voters.own_clients import OwnClients
 from trex_paxos.voters.server.accept_batching import AcceptBatcher
 from trex_paxos.voters.server.admin.administration import Administration
@@ -239,6 +240,7 @@ class Voter(OwnClients):
         self._clients = self._make_clients()
         self._revocations, self._rules = self._make_rights(archive)
         self._key_giver = KeyGiver(credentials, self._clients.gate, self._enforce_rights)
+        self._relays = self._make_relays()
         self._requests = self._make_requests()
         self._periodic = self._make_periodic(archive)
 
@@ -303,6 +305,17 @@ class Voter(OwnClients):
         rules = RuleCheck(me, credentials.cluster_id, self.replica, clients.gate, archive.use_rules)
         return RevocationCheck(me, credentials, parts, file), rules
 
+    def _make_relays(self) -> Relays:
+        def leader() -> int:
+            voter, timing = self.state.leader.voter, self.cluster.timing
+            heard_ms = self._report.heard_ms(voter, self._loop.time())
+            return voter if 0 <= heard_ms < timing.election_ticks_min * timing.tick_ms else 0
+
+        address_of = self._transport.relay_address
+        relays = Relays(self.identity, self._credentials, self._clients, leader, address_of)
+        self._transport.take_relay, self._report.relays = relays.take, relays
+        return relays
+
     def _make_requests(self) -> RequestDispatcher:
         return RequestDispatcher(
             self._clients,
@@ -315,6 +328,7 @@ class Voter(OwnClients):
             fold=self._fold_now,
             revoke=self._revocations.answer,
             keys=self._key_giver,
+            relay=self._relays.open,
         )
 
     def _make_periodic(self, archive: ArchiveChild) -> PeriodicWork:
@@ -348,6 +362,7 @@ class Voter(OwnClients):
         for port in (self._transport, self._clients):
             await port.bind()
             self._ports.push_async_callback(port.aclose)
+        self._ports.push_async_callback(self._relays.aclose)
         self._ports.callback(self._clients.flush)
 
     def start(self, archive: ArchiveChild, on_failure: Callable[[], None]) -> None:
@@ -898,6 +913,7 @@ class Voter(OwnClients):
 
     def _forget(self, client: ClientConnection) -> None:
         """Drop the watches of a client whose connection has closed."""
+        self._relays.gone(client)
         if self._leadership is not None:
             self._leadership.awaits.gone(client)
 
@@ -975,6 +991,9 @@ class Voter(OwnClients):
             # `trex cert shut-out` takes the applied slot of this status for the rights in force.
             self._enforce_rights()
         status = self.status(request.id)
+        if by := client.relayed_by:
+            others = status.relayed_clients - 1
+            status = msgspec.structs.replace(status, relayed_by=by, relayed_clients=others)
         if client.holder.is_outside:  # its certificate does not say what it may do
             return msgspec.structs.replace(status, grant=msgspec.json.encode(client.holder.grant))
         return status

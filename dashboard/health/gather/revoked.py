@@ -23,7 +23,8 @@ from trex_paxos.core.wire.messages import RevokeRequest, Status
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
-from trex_paxos.voters.driver.connection import answer_of, ask_voter
+from trex_paxos.voters.driver.connection import answer_of
+from trex_paxos.voters.driver.relayed import ask_any_way
 from trex_paxos.voters.machines import has_own_machine
 
 ASK_S: Final = 1.0
@@ -50,7 +51,8 @@ async def ask_lists(
 
     async def ask(voter: int) -> None:
         try:
-            reply = await ask_voter(cluster, credentials, voter, request, deadline_s)
+            place = cluster.voter(voter)
+            reply = await ask_any_way(cluster, credentials, place, request, deadline_s)
             found[voter] = revoked_serials(answer_of(reply).body.decode())
         except TrexError as error:
             found[voter] = error

@@ -39,6 +39,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     voters.causes,
     voters.links,
     links.still,
+    voters.relays,
     voters.change,
     voters.machines,
     voters.archives,

@@ -232,6 +232,28 @@ def lag(evidence: Evidence) -> Iterator[Finding]:
     )  # fmt: skip
 
 
+def relays(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of clients that reach the leader only through other voters, which hides a fault."""
+    for reply in evidence.replies:
+        if (status := reply.status) is None:
+            continue
+        subject, where = f"voter {reply.voter}", reply.address or "its client_port"
+        advice = f"Requests still succeed. Check the firewall and the route to {where}"
+        if status.relayed_by:
+            yield Finding(
+                "voters", "warn", subject,
+                f"it is reached from this machine only through voter {status.relayed_by}",
+                f"{advice} from here.", "voter_relayed", "reached through another",
+            )  # fmt: skip
+        if status.relayed_clients:
+            yield Finding(
+                "voters", "warn", subject,
+                f"it is reached by {plural(status.relayed_clients, 'client')} only through other "
+                "voters",
+                f"{advice} from the clients' machines.", "clients_relayed", "relayed clients",
+            )  # fmt: skip
+
+
 def leases(evidence: Evidence) -> Iterator[Finding]:
     """Warn of leases that have lasted much longer than their time to live."""
     for voter, status in {**evidence.reports, **evidence.statuses}.items():

@@ -193,14 +193,15 @@ def test_a_voter_of_an_older_version_is_named(tmp_path, monkeypatch):
 
 @WITHOUT_ARCHIVES
 def test_an_admin_can_revoke_itself(tmp_path, monkeypatch):
-    async def after_voter_1(config, held, voter, request, deadline_s):
+    async def after_voter_1(config, held, place, request, deadline_s):
+        voter = place.id
         if voter != 1:  # it hears of it from voter 1 first
             await anyio.to_thread.run_sync(wait_for_file, cluster, voter)
         return await ask_voter(config, held, voter, request, deadline_s)
 
     with running(tmp_path, 3) as cluster:
         cluster.submit(b"1")
-        monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ask_voter", after_voter_1)
+        monkeypatch.setattr("trex_paxos.dashboard.health.gather.revoked.ask_any_way", after_voter_1)
         ran = cluster.trex("cert", "revoke", "admin", *PATIENT)
         assert ran.code == 0, ran.err
 

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import anyio
 
@@ -25,10 +25,11 @@ from trex_paxos.core.wire.frames import (
     encode_body,
     frame,
 )
-from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, StatusRequest
+from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, RelayRequest, StatusRequest
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
+from trex_paxos.runtime.net.inner_tls import InnerTls
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.resolver import until_known
 from trex_paxos.runtime.net.tls_streams import open_tls
@@ -129,9 +130,25 @@ class CatchupLink:
                 return await connect(*place)
         return await connect(*places[-1])
 
+    async def inner(self, host: str, credentials: Credentials, check: Check) -> CatchupLink:
+        """A link to the voter at ``host``, inside this link to a follower that has opened a relay.
+        Closing either link closes both. Raises as :func:`connect_checked` does."""
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        outer = cast("asyncio.Transport", self._writer.transport)
+        inner = InnerTls(outer, protocol, credentials.client, host)
+        async with asyncio.timeout(CONNECT_S):
+            if error := await inner.greeted:
+                raise error
+        holder = other_end(inner.get_extra_info("ssl_object"), credentials)
+        if why := check(holder):
+            raise ConfigError(why)
+        writer = asyncio.StreamWriter(inner, protocol, reader, asyncio.get_running_loop())
+        return CatchupLink(reader, writer, holder, self._identity, self._channel)
+
     async def ask(
         self,
-        request: CatchupMessage | KeysRequest | StatusRequest,
+        request: CatchupMessage | KeysRequest | RelayRequest | StatusRequest,
         timeout_s: float,
         on_read: Callable[[int], None] = lambda _size: None,
     ) -> Frame:
