@@ -27,7 +27,7 @@ from trex_paxos.core.wire.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from trex_paxos.runtime.aio.stop_iteration import call_in_pool
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.voters.archive.chunk_cache import Chunk, Chunks
 from trex_paxos.voters.archive.downloads import Downloads
 from trex_paxos.voters.config import VoterPaths
@@ -89,8 +89,8 @@ class Archive:
     def identity(self) -> Identity:
         """The identity of the voter that writes the journal, with that voter's latest boot
         number."""
-        if self.files.heads:
-            return self.files.heads[-1].identity
+        if heads := self.files.heads:  # once, because another thread replaces the list
+            return heads[-1].identity
         return Identity(self.files.cluster_id)
 
     async def tip(self) -> tuple[int, bytes]:
@@ -246,7 +246,7 @@ class Archive:
 
     async def _examined(self, slot: int) -> SnapshotOffer | None:
         path = self.files.paths.snapshots / snapshot_name(slot)
-        found = await call_in_pool(_examine, path, slot)
+        found = await call_in_thread(partial(_examine, path, slot))
         return self._signer.offer(found) if found is not None else None
 
     def _chunk(self, slot: int, offset: int) -> CatchupMessage:

@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import anyio
@@ -23,6 +24,7 @@ from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 from trex_paxos.voters.config import VoterPaths
+from trex_paxos.voters.storage.errands import Errands
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 
@@ -45,17 +47,19 @@ class Monitoring:
         self._snapshots = paths.snapshots
         self._monitor = Monitor()
         self._tls: Tls | None = None
+        self._errands = Errands("trex-figures")
+        self._newest: os.stat_result | None = None
+        """The status of the newest snapshot's file, when the disk last answered."""
 
     def take(self, line: bytes) -> None:
         """Store the figures for metrics and health that the voter sent as ``line``. A line that
-        cannot be decoded is ignored. Any thread may call this.
+        cannot be decoded is ignored. Any one thread may call this.
         """
         with suppress(ValueError):  # from a still running voter of an older version
             vitals = decode_vitals(line)
             assert isinstance(vitals, VoterVitals)
-            with suppress(OSError):
-                newest = self._snapshots / snapshot_name(vitals.status.snapshot_slot)
-                found = newest.stat()
+            self._errands.run(partial(self._look_at, vitals.status.snapshot_slot))
+            if (found := self._newest) is not None:
                 vitals = msgspec.structs.replace(
                     vitals,
                     snapshot_bytes=found.st_size,
@@ -65,6 +69,12 @@ class Monitoring:
             self._monitor.vitals = msgspec.structs.replace(
                 vitals, port_certificate_until_s=port.until_s, is_port_certificate_due=port.is_due
             )
+
+    def _look_at(self, slot: int) -> None:
+        try:
+            self._newest = (self._snapshots / snapshot_name(slot)).stat()
+        except OSError:
+            self._newest = None
 
     async def serve_health(self) -> None:
         """Serve the port of ``--health``, until cancelled."""

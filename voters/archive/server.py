@@ -33,6 +33,7 @@ from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import timeout_unless_sending
 from trex_paxos.voters.archive.answers import LOG_S, Archive
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
+from trex_paxos.voters.archive.reading import Reading
 from trex_paxos.voters.archive.stream_relay import StreamRelay
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import ArchiveSettings
@@ -79,6 +80,7 @@ class ArchiveServer:
         self, archive: Archive, cluster_id: bytes, credentials: Credentials, pair: int = -1
     ) -> None:
         self.archive = archive
+        self._reading = Reading(archive)
         self.counters: Counter[str] = Counter()
         self.relay: Final = StreamRelay(
             voter_of(credentials.grant), cluster_id, credentials, pair, self.count
@@ -130,7 +132,7 @@ class ArchiveServer:
         tasks = [task for task in self._tasks if task is not None]
         if tasks:
             await asyncio.wait(tasks, timeout=CLOSE_S)
-        self.archive.downloads.close()
+        self._reading.close()
 
     def revoked(self) -> frozenset[str]:
         """The serials of revoked certificates, as last sent by the voter."""
@@ -227,7 +229,7 @@ class ArchiveServer:
             return False
         if pace and isinstance(request, CatchupRequest):
             request = replace(request, bytes_max=min(request.bytes_max, CHUNK_BYTES_MAX))
-        answer, cursor = await self.archive.answer(request, self._cursors.pop(session, None))
+        answer, cursor = await self._reading.answer(request, self._cursors.pop(session, None))
         if isinstance(answer, CatchupEntries | SnapshotOffer):
             answer = replace(answer, machine=self._machine)
         if isinstance(answer, CatchupEntries):
@@ -249,7 +251,7 @@ class ArchiveServer:
         self._barriers.spend(1)
         if session in self._readers and (wait_s := self._barriers.debt_s):
             await self._pause(session.writer, wait_s)
-        answer, _ = await self.archive.answer(request, None)
+        answer, _ = await self._reading.answer(request, None)
         await self._send(session.writer, answer)
         self._open.pop(session, None)
         self._readers.pop(session, None)

@@ -3,7 +3,9 @@ space."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections import deque
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -20,13 +22,15 @@ from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.logs import LOG, log
 from trex_paxos.voters.net.address_book import AddressBook
-from trex_paxos.voters.net.clients import ClientServer
+from trex_paxos.voters.net.clients import ClientConnection, ClientServer
 from trex_paxos.voters.server.admin.revocations import RevocationFile
 
 TOO_EARLY_MAX: Final = 3
 """If this many clients in a row have a certificate that is not valid yet, the voter assumes that
 the local clock is wrong.
 """
+CHANGES_MAX: Final = 64
+"""Maximum number of changes of the revoked certificates that wait for the disk."""
 
 
 class SeatCheck:
@@ -122,6 +126,8 @@ class RevocationCheck:
         self._file = file
         self._entry: ConfigEntry | None = None
         self._serials: frozenset[str] = frozenset()
+        self._changes: deque[tuple[ClientConnection, RevokeRequest]] = deque()
+        self._due = asyncio.Event()
 
     @property
     def is_revoked(self) -> bool:
@@ -134,22 +140,46 @@ class RevocationCheck:
         voters.
         """
         if self._file is not None:
-            self._file.follow_peers()
+            self._due.set()
             self._enforce(self._file.serials)
         elif isinstance(machine, MetadataMachine):
             self._read(machine.state.config.get(REVOKED_KEY))
 
-    def answer(self, request: RevokeRequest) -> Answer | Refusal:
-        """Revoke the certificates in ``request``, and return an answer with the whole list. Returns
-        a refusal if the serials are invalid, too many or cannot be stored, or if the cluster keeps
-        the list in the metadata.
+    def take(self, client: ClientConnection, request: RevokeRequest) -> None:
+        """Revoke the certificates in ``request``, and answer with the whole list once that is on
+        the disk. Refuses if the serials are invalid, too many or cannot be stored, or if the
+        cluster keeps the list in the metadata.
         """
         if self._file is None:
             why = f"this cluster keeps its revoked certificates in the key {REVOKED_KEY}"
-        elif not (why := self._file.change(set(request.serials), set(request.expired))):
-            self._enforce(self._file.serials)
-            return Answer(request.id, 0, revoked_text(self._serials).encode())
-        return Refusal(request.id, RefusalReason.MALFORMED, 0, why)
+        elif not request.serials and not request.expired:
+            why = ""  # only a question, which needs no disk
+        elif len(self._changes) >= CHANGES_MAX:
+            why = "its disk has not yet stored the earlier changes. Check that disk, and try again"
+        else:
+            self._changes.append((client, request))
+            self._due.set()
+            return
+        client.reply(self._answer(request, why))
+
+    async def keep_file(self) -> None:
+        """Store the changes of admins and the serials of the other voters, until cancelled."""
+        while (file := self._file) is not None:
+            await self._due.wait()
+            self._due.clear()
+            await file.follow_peers()
+            self._enforce(file.serials)
+            while self._changes:
+                client, request = self._changes.popleft()
+                why = await file.change(set(request.serials), set(request.expired))
+                self._enforce(file.serials)  # before the answer
+                client.reply(self._answer(request, why))
+                client.flush()
+
+    def _answer(self, request: RevokeRequest, why_refused: str) -> Answer | Refusal:
+        if why_refused:
+            return Refusal(request.id, RefusalReason.MALFORMED, 0, why_refused)
+        return Answer(request.id, 0, revoked_text(self._serials).encode())
 
     def _read(self, entry: ConfigEntry | None) -> None:
         if entry == self._entry:

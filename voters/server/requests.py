@@ -18,7 +18,6 @@ from trex_paxos.core.wire.messages import (
     AppliedWait,
     Await,
     AwaitEnd,
-    ClientReply,
     ClientRequest,
     HandOverRequest,
     KeysRequest,
@@ -84,7 +83,7 @@ class RequestDispatcher:
         status: Callable[[ClientConnection, StatusRequest], Status],
         refuse: Refuse,
         fold: Callable[[Event], State],
-        revoke: Callable[[RevokeRequest], ClientReply],
+        revoke: Callable[[ClientConnection, RevokeRequest], None],
         keys: KeyGiver,
         relay: Callable[[ClientConnection, RelayRequest], None],
     ) -> None:
@@ -153,7 +152,7 @@ class RequestDispatcher:
                 case AppliedWait():
                     self._listener_waits.take(client, request)
                 case RevokeRequest():
-                    client.reply(self._revoke(request))
+                    self._revoke(client, request)
                 case RelayRequest():
                     self._relay(client, request)
                 case Submit():

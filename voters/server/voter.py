@@ -326,7 +326,7 @@ class Voter(OwnClients):
             status=self._status_for,
             refuse=self._refuse,
             fold=self._fold_now,
-            revoke=self._revocations.answer,
+            revoke=self._revocations.take,
             keys=self._key_giver,
             relay=self._relays.open,
         )
@@ -379,6 +379,7 @@ class Voter(OwnClients):
         self._enforce_rights()  # before the first message is read
         self._loop.add_reader(self._journal.wakeup_fd, self._on_synced)
         self._run_aside(self._catchup.run())
+        self._run_aside(self._revocations.keep_file())
         self._running = True
         self._turns.start()  # the event loop runs the first turn, too
         self._on_tick()

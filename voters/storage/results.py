@@ -8,7 +8,7 @@ slot has 16 bytes at a fixed place, big endian::
 
 The files are never synced. They survive the end of the process, but a power failure may lose or
 tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
-So a failed read or write is only logged.
+So a failed read or write is only logged, and the voter does not wait for a write that hangs.
 
 Three *notes* lie beside these files: ``meaning`` describes the class of the last run, ``versions``
 that run's Python and libraries, and ``code`` the code that ran each slot. See ``service.calls``.
@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 import os
 import struct
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +29,7 @@ from zlib import crc32
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
+from trex_paxos.voters.storage.errands import Errands
 
 RESULTS_FOLDER: Final = "results"
 MEANING_FILE: Final = "meaning"
@@ -36,6 +38,10 @@ VERSIONS_FILE: Final = "versions"
 _NOTES: Final = (MEANING_FILE, CODE_FILE, VERSIONS_FILE)
 FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
+FLUSHES_MAX: Final = 4096
+"""Maximum number of flushes that wait for a stalled disk. The oldest are dropped."""
+CLOSE_S: Final = 5.0
+"""Seconds for which a voter that stops waits for a write."""
 _BODY: Final = struct.Struct(">8sI")
 
 
@@ -60,6 +66,8 @@ class ResultFiles:
         self._fd, self._fd_first = -1, -1
         self._pending = bytearray()
         self._pending_first = 0
+        self._flushed: deque[tuple[int, bytes]] = deque(maxlen=FLUSHES_MAX)
+        self._errands = Errands("trex-results")
         found = self.copy() if copy is None else copy
         self._earlier = {int(name): data for name, data in found.items() if name.isdecimal()}
         """The files as earlier runs left them, by first slot."""
@@ -106,10 +114,19 @@ class ResultFiles:
 
     def flush(self) -> None:
         """Write the collected entries, without a sync. Write errors are not raised, and only the
-        first is logged.
+        first is logged. While the disk hangs, the entries wait for a later call.
         """
-        slot, data = self._pending_first, bytes(self._pending)
-        self._pending.clear()
+        if self._pending:
+            self._flushed.append((self._pending_first, bytes(self._pending)))
+            self._pending.clear()
+        if self._flushed:
+            self._errands.run(self._write_flushed)
+
+    def _write_flushed(self) -> None:
+        while self._flushed:
+            self._write(*self._flushed.popleft())
+
+    def _write(self, slot: int, data: bytes) -> None:
         if self._unwritten and slot + len(data) // ENTRY_BYTES > self.earlier_end:
             self._write_notes()
             self._delete_outdated_notes()
@@ -142,6 +159,12 @@ class ResultFiles:
 
     def close(self) -> None:
         """Close the open file. Entries that were not flushed are lost."""
+        if self._errands.wait(CLOSE_S):  # else the write could go on with a reused descriptor
+            self._write_flushed()
+            self._close_file()
+        self._errands.close()
+
+    def _close_file(self) -> None:
         fd, self._fd, self._fd_first = self._fd, -1, -1
         if fd >= 0:
             try:
@@ -174,7 +197,7 @@ class ResultFiles:
                 self._disk.unlink(self._folder / name)
 
     def _open(self, first: int) -> None:
-        self.close()
+        self._close_file()
         self._folder.mkdir(exist_ok=True)
         self._fd = os.open(self._folder / f"{first:016d}", os.O_WRONLY | os.O_CREAT, 0o600)
         self._fd_first = first

@@ -61,7 +61,8 @@ def wait_for_file(cluster, voter):
     """Wait until the voter has a list. It looks for new serials once a second."""
     file, state = cluster.base / f"voter-{voter}" / "revoked.json", cluster.voters[voter].state
     ticks = state.tick + 1000  # of 20 ms, which do not pass while the process stalls
-    cluster.until(voter, lambda: file.exists() or cluster.voters[voter].state.tick > ticks)
+    running = cluster.voters[voter]
+    cluster.until(voter, lambda: running._clients.revoked or running.state.tick > ticks)
     assert file.exists()
 
 

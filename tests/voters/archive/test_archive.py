@@ -299,7 +299,9 @@ def test_a_snapshot_is_read_once_however_many_ask_for_it_first(
             assert reads == [40]
             monkeypatch.setattr(answers_module, "OFFER_S", 20.0)
             (reading,) = stage.server.archive._offers.values()
-            await asyncio.wait([reading])
+            await asyncio.wrap_future(
+                asyncio.run_coroutine_threadsafe(asyncio.wait([reading]), reading.get_loop())
+            )
             # A disk that failed is tried again, by one of them.
             asked = [asyncio.create_task(follower.ask(request)) for follower in followers]
             offers = await asyncio.gather(*asked)
@@ -807,14 +809,14 @@ def test_a_voter_learns_nothing_from_who_was_revoked(tmp_path: Path) -> None:
             learned = await heard.get()
             assert isinstance(learned, Learn) and len(learned.values) == 5
             # in the middle of an answer, ...
-            answer, asked, go = stage.server.archive.answer, asyncio.Event(), asyncio.Event()
+            answer, asked, go = stage.server._reading.answer, asyncio.Event(), asyncio.Event()
 
             async def slow(*arguments: Any) -> Any:
                 asked.set()
                 await go.wait()
                 return await answer(*arguments)
 
-            stage.server.archive.answer = slow  # type: ignore[method-assign]
+            stage.server._reading.answer = slow  # type: ignore[method-assign]
             client.ask(VOTER, 1)
             await asked.wait()
             client.revoke(frozenset({HELD.holder.serial}))

@@ -17,6 +17,7 @@ from trex_paxos.core.access import revoked_serials, revoked_text
 from trex_paxos.core.access.pruning import SERIALS_IN_FILE_MAX
 from trex_paxos.core.access.writes import SERIAL
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.segments import JournalError
@@ -39,7 +40,7 @@ class SharesRevocations(Protocol):
 class RevocationFile:
     """The list in ``directory``. Raises :class:`JournalError` if the file cannot be read.
 
-    Writing blocks the voter's loop for two syncs. That happens once for each revocation."""
+    A thread writes the file. Await one change at a time."""
 
     def __init__(self, voter: int, directory: Path, peers: SharesRevocations) -> None:
         self._voter = voter
@@ -53,7 +54,7 @@ class RevocationFile:
         if self.serials:
             peers.share_revoked(self.serials)
 
-    def change(self, added: AbstractSet[str], expired: AbstractSet[str]) -> str:
+    async def change(self, added: AbstractSet[str], expired: AbstractSet[str]) -> str:
         """Add and remove the serials that an admin sent. Returns why the list was not changed; ""
         on success."""
         leaving = (self.serials & expired) - added
@@ -66,20 +67,20 @@ class RevocationFile:
         if not all(map(SERIAL.fullmatch, added)):
             return "a serial number has 1 to 40 hexadecimal digits, in lower case"
         self._expired |= leaving
-        return self._store(serials)
+        return await self._store(serials)
 
-    def follow_peers(self) -> None:
+    async def follow_peers(self) -> None:
         """Add the serials that the other voters have. After a failure, the next call tries
         again.
         """
         if new := self._peers.revoked_by_peers - self.serials - self._expired:
-            self._store(self.serials | new)
+            await self._store(self.serials | new)
 
-    def _store(self, serials: frozenset[str]) -> str:
+    async def _store(self, serials: frozenset[str]) -> str:
         if serials == self.serials:
             return ""
         try:
-            write_whole(self._path, [revoked_text(serials).encode()])
+            await call_in_thread(lambda: write_whole(self._path, [revoked_text(serials).encode()]))
         except OSError as error:
             why = f"{self._path} cannot be written: {error.strerror}"
             if why != self._logged:

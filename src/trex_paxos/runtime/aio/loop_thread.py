@@ -99,7 +99,7 @@ class LoopThread(Generic[T_co]):
         self._tasks: set[asyncio.Task[None]] = set()
         self._entered: list[AbstractAsyncContextManager[Any]] = []
         """The context managers that :meth:`within` has entered and not yet exited."""
-        self._loop = loop or _new_loop()
+        self._loop = loop or new_loop()
         opened: Future[T_co] = Future()
         self._calls.add(opened)
         # The thread's frames keep `self` and all open resources alive. In a forked child they do so
@@ -317,7 +317,8 @@ async def _settle(call: Future[R], work: Callable[[], Awaitable[R]]) -> None:
         call.set_result(result)
 
 
-def _new_loop() -> asyncio.AbstractEventLoop:
+def new_loop() -> asyncio.AbstractEventLoop:
+    """A new event loop: uvloop's, if that is installed."""
     if loop_options()["use_uvloop"]:
         import uvloop
 

@@ -16,8 +16,8 @@ MUTANTS = (
         "revocation-is-not-stored",
         "a revocation outlasts a restart",
         FILE,
-        "            write_whole(self._path, [revoked_text(serials).encode()])\n",
-        "            pass\n",
+        "write_whole(self._path, [revoked_text(serials).encode()])",
+        "None",
         "dashboard/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
     one(
@@ -32,8 +32,8 @@ MUTANTS = (
         "revocation-is-confirmed-before-it-holds",
         "a confirmed revocation is in force",
         CHECKS,
-        "            self._enforce(self._file.serials)\n            return",
-        "            return",
+        "                self._enforce(file.serials)  # before the answer\n                client",
+        "                client",
         "dashboard/admin/test_revocation.py::test_a_revocation_is_in_force_at_once_and_after_a_restart",
     ),
     one(
