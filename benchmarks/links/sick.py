@@ -24,6 +24,7 @@ DEADLINE_S = 5
 LEASE_S = 10
 CALLS_PER_S = 5
 CALM_S = 2
+WARMING_WRITES = 100
 STALL_BYTES_S = 1e6
 SNAPSHOT_WRITES_PER_S = 50
 LAST_S = 10
@@ -125,6 +126,8 @@ async def no_tcp(stage: Stage) -> None:
 
 async def all_disks(stage: Stage) -> None:
     """All disks stall for ``--seconds``. The writes of that time must fail."""
+    # A voter treats its disk as quick only after a row of quick syncs.
+    await in_turn(await stage.connect(), SMALL_BYTES, 1, count=WARMING_WRITES)
     async with witnessed(stage, await stage.system.followers()):
         with stalled(stage.disks.values()):
             await asyncio.sleep(stage.asked.seconds)
