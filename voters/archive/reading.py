@@ -12,7 +12,7 @@ import time
 from contextlib import closing
 from typing import Final
 
-from trex_paxos.core.wire.messages import AskOther, CatchupMessage
+from trex_paxos.core.wire.messages import AcceptedRequest, AskOther, CatchupMessage
 from trex_paxos.runtime.aio.loop_thread import new_loop
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.storage.reader import Cursor
@@ -36,6 +36,8 @@ class Reading:
         """Cleared at each look, and set by the thread as soon as it is not in a read."""
         self._has_moved.set()
         self._looked_s = 0.0
+        self._barrier_turn = asyncio.Lock()
+        self._next_barrier: asyncio.Task[CatchupMessage] | None = None
 
     async def answer(
         self, message: CatchupMessage, cursor: Cursor | None
@@ -58,6 +60,19 @@ class Reading:
                 answered.cancel()
         self._archive.log_error("archive.disk.stalled", f"{STALLED}. Others serve catch-up")
         return AskOther(0, STALLED), None
+
+    async def answer_barrier(self, request: AcceptedRequest) -> CatchupMessage:
+        """Answer a read barrier. All that wait share one read, because the way to the thread and
+        back costs more than the read."""
+        if self._next_barrier is None:
+            self._next_barrier = asyncio.create_task(self._read_for_barriers(request))
+        return await asyncio.shield(self._next_barrier)
+
+    async def _read_for_barriers(self, request: AcceptedRequest) -> CatchupMessage:
+        async with self._barrier_turn:
+            self._next_barrier = None  # a read that has begun could miss a later barrier's slot
+            answer, _ = await self.answer(request, None)
+            return answer
 
     def close(self) -> None:
         """Let the thread close the files and end. Does not wait for that."""

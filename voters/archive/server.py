@@ -251,7 +251,7 @@ class ArchiveServer:
         self._barriers.spend(1)
         if session in self._readers and (wait_s := self._barriers.debt_s):
             await self._pause(session.writer, wait_s)
-        answer, _ = await self._reading.answer(request, None)
+        answer = await self._reading.answer_barrier(request)
         await self._send(session.writer, answer)
         self._open.pop(session, None)
         self._readers.pop(session, None)

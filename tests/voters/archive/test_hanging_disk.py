@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from tests.waiting import until_async
 from trex_paxos.core.monitoring.vitals import encode_vitals
 from trex_paxos.core.wire.messages import (
     AcceptedRequest,
+    AcceptedSlot,
     AskOther,
     CatchupRequest,
     Follow,
@@ -80,6 +82,23 @@ async def test_followers_are_sent_elsewhere_until_the_disk_answers(tmp_path, mon
         await until_async(stage.server._reading._has_moved.is_set, 50)
         monkeypatch.setattr(reading, "LOOK_S", 1000)
         assert len((await follower.entries(1)).values) == 5
+
+
+async def test_barriers_share_only_a_read_that_begins_after_them():
+    reader, begun, slots = reading.Reading(Mock()), asyncio.Queue(), asyncio.Queue()
+
+    async def read(*_):
+        begun.put_nowait(None)
+        return AcceptedSlot(await slots.get()), None
+
+    reader.answer = read
+    first = asyncio.create_task(reader.answer_barrier(AcceptedRequest()))
+    await begun.get()
+    later = [asyncio.create_task(reader.answer_barrier(AcceptedRequest())) for _ in range(3)]
+    await asyncio.sleep(0)  # they begin to wait
+    for slot in range(1, 5):
+        slots.put_nowait(slot)
+    assert [each.slot for each in await asyncio.gather(first, *later)] == [1, 2, 2, 2]
 
 
 async def test_health_gets_its_figures_while_the_snapshots_hang(tmp_path, monkeypatch):

@@ -41,6 +41,14 @@ MUTANTS = (
         "voters/archive/test_archive.py::test_the_highest_accepted_slot_is_told_as_soon_as_it_is_written",
     ),
     one(
+        "barrier-shares-an-earlier-read",
+        "a barrier is answered by a read that began after it came",
+        "voters/archive/reading.py",
+        "            self._next_barrier = None  # a read that has begun could miss a later barrier's slot\n            answer, _ = await self.answer(request, None)\n",
+        "            answer, _ = await self.answer(request, None)\n            self._next_barrier = None\n",
+        "voters/archive/test_hanging_disk.py::test_barriers_share_only_a_read_that_begins_after_them",
+    ),
+    one(
         "followers-take-the-places-of-catch-up",
         "followers do not keep others from catching up",
         SERVER,
