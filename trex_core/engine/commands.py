@@ -3,7 +3,8 @@
 Each instance has one session (``core.sessions``). The engine forwards its commands to the
 leader until it sees them in the log. No reply carries a result: the local machine computes it.
 
-A command gets its sequence number when it is first sent. Until then it cannot have run.
+A command gets its sequence number when it is first sent. Until then it cannot have run, and
+an overload may leave it out (``core.overload``).
 
 A storage that has gone back in time repeats a boot number, and so finds the session of an earlier
 instance. So the first command waits until all slots from before the start are applied. If the
@@ -33,6 +34,7 @@ from trex_paxos.core.engine.messages import (
 from trex_paxos.core.engine.requests import Requests
 from trex_paxos.core.engine.storage_checks import WENT_BACK
 from trex_paxos.core.machine import message_of
+from trex_paxos.core.overload import Overload
 from trex_paxos.core.pacing import SMALL_BYTES
 from trex_paxos.core.paxos.state import State
 from trex_paxos.core.paxos.vote_gate import HaltedError
@@ -53,6 +55,8 @@ OWNER: Final = struct.Struct(">HQQ")
 SENT_MAX: Final = SESSION_RESULTS_MAX
 """Maximum number of commands that are sent and not applied yet."""
 SENT_BYTES_MAX: Final = 4 << 20
+BRIEF_TICKS: Final = 50
+"""A wait of up to this length is no sign of an overload."""
 _USED_BEFORE: Final = f"{WENT_BACK}. The log has commands of a start that it has forgotten"
 
 
@@ -63,6 +67,7 @@ class _Sent(msgspec.Struct, gc=False):
     command: bytes | None
     size: int
     tick: int
+    submitted_tick: int
 
 
 class Commands:
@@ -78,7 +83,8 @@ class Commands:
         self._me = me
         self._requests = requests
         self._outbox = outbox
-        self._unsent: OrderedDict[int, bytes] = OrderedDict()
+        self._unsent: OrderedDict[int, tuple[bytes, int, float]] = OrderedDict()
+        """By request: the command, the tick of its submission, and that of its deadline."""
         self._sent: dict[int, _Sent] = {}
         """By sequence number. The numbers are consecutive, and end before ``_next``."""
         self._sent_bytes = 0
@@ -89,10 +95,11 @@ class Commands:
         self._must_open = False
         self._tick = 0
         self._forwarding = Forwarding(0)
+        self._overload = Overload(BRIEF_TICKS)
 
-    def add(self, request: int, command: bytes) -> None:
+    def add(self, request: int, command: bytes, deadline_ticks: float) -> None:
         """Take a new command."""
-        self._unsent[request] = command
+        self._unsent[request] = command, self._tick, self._tick + deadline_ticks
 
     def give_up(self, request: int) -> bool:
         """Stop sending the command of ``request``. Returns True if it was sent, and so may run."""
@@ -144,10 +151,13 @@ class Commands:
             self._forwarding.begin_wait(self._tick)
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
-        before, is_local = window.flying, leader.voter == self._me[0]
-        limit = before + (SENT_BYTES_MAX if is_local else window.batch(self._tick))
+        # A leader needs no window to itself, except in an overload: then its commands must wait
+        # here, where they can still be left out.
+        is_free = leader.voter == self._me[0] and self._tick >= self._overload.until
+        before = window.flying
+        limit = before + (SENT_BYTES_MAX if is_free else window.batch(self._tick))
         while window.flying < limit and (size := self._size_of(end)) is not None:
-            if not (is_local or window.fits(self._tick, size)):
+            if not (is_free or window.fits(self._tick, size)):
                 break
             if end == self._next:
                 self._number_next()
@@ -174,13 +184,20 @@ class Commands:
         """The bytes of the command that has or would get ``sequence``; None if there is none."""
         if sequence < self._next:
             return len(self._sent[sequence].command or b"")
-        if self._unsent and len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX:
-            return len(next(iter(self._unsent.values())))
+        while self._unsent and len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX:
+            command, submitted, deadline = next(iter(self._unsent.values()))
+            if self._tick >= self._overload.until or not self._leaves_out(submitted, deadline):
+                return len(command)
+            self._unsent.popitem(last=False)  # O3: its caller gives up, and learns "did not run"
         return None
 
+    def _leaves_out(self, submitted: int, deadline: float) -> bool:
+        is_alone = len(self._unsent) == 1 and not self._sent
+        return self._overload.leaves_out(self._tick, submitted, deadline, is_alone)
+
     def _number_next(self) -> None:
-        request, command = self._unsent.popitem(last=False)
-        self._sent[self._next] = _Sent(request, command, len(command), self._tick)
+        request, (command, submitted, _) = self._unsent.popitem(last=False)
+        self._sent[self._next] = _Sent(request, command, len(command), self._tick, submitted)
         self._sent_bytes += len(command)
         self._next += 1
 
@@ -206,6 +223,7 @@ class Commands:
         sent = self._sent.pop(sequence)
         self._sent_bytes -= sent.size
         self._forwarding.applied(self._tick, sequence, sent.tick)
+        self._overload.answered(self._tick, sent.submitted_tick, sent.tick, sent.command is None)
         if outcome.status == OutcomeStatus.APPLIED:
             self._requests.answer(sent.request, outcome.body)
         elif outcome.status == OutcomeStatus.FAILED:

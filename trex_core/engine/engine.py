@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import TypeVar, TypeVarTuple
 
 import msgspec
@@ -49,12 +50,16 @@ class Engine:
         """Take one message from another voter. Damaged or foreign bytes are dropped and counted."""
         self._call(self._advance, self._node.receive, _as_bytes("A message", data))
 
-    def submit(self, command: bytes) -> int:
+    def submit(self, command: bytes, deadline_ticks: float | None = None) -> int:
         """Have every machine apply ``command``, at most once. Returns the number of the request.
 
         The engine forwards and repeats the command until it answers, or until :meth:`give_up`.
-        When the result comes, the local machine has applied the command."""
-        return self._call(self._node.submit, _as_bytes("A command", command))
+        When the result comes, the local machine has applied the command.
+
+        ``deadline_ticks`` says after how many ticks you will give up. In an overload, a command
+        that cannot be answered by then is never sent, and only :meth:`give_up` ends it."""
+        ticks = inf if deadline_ticks is None else float(deadline_ticks)
+        return self._call(self._node.submit, _as_bytes("A command", command), ticks)
 
     def query(self, query: bytes) -> int:
         """Run ``query`` on the local machine, once that has all commands that were answered at any

@@ -134,11 +134,11 @@ class Node:
 
     # --- requests ---------------------------------------------------------------------------
 
-    def submit(self, command: bytes) -> int:
+    def submit(self, command: bytes, deadline_ticks: float) -> int:
         """Take a command."""
         request = self.requests.add(len(command))
         if request in self.requests.waiting:
-            self._commands.add(request, command)
+            self._commands.add(request, command, deadline_ticks)
         return request
 
     def query(self, query: bytes | None) -> int:

@@ -422,7 +422,7 @@ class Driver:
             self._command_permits.acquire_nowait()
         except anyio.WouldBlock:
             await self._acquire(self._command_permits, deadline_s, since)
-        call = PendingCommand(Kind.COMMAND, command, self._ended)
+        call = PendingCommand(Kind.COMMAND, command, self._ended, submitted_s=since)
         ticket = self._tickets[call] = Ticket(call, OneShot(), since)
         self._pipeline.add(call)
         self._dispatcher.schedule_send()
@@ -445,6 +445,7 @@ class Driver:
         return await self._finish(ticket, loop_time() + self._given_s(deadline_s))
 
     async def _finish(self, ticket: Ticket, ends: float) -> Outcome:
+        ticket.call.ends_s = ends
         try:
             await ticket.done.wait(self._deadlines, ends)
         except asyncio.CancelledError as error:

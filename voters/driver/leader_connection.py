@@ -290,7 +290,7 @@ class LeaderConnection:
             self._pipeline.refuse_queued(self._mismatch.refusal, self._mismatch.bars_command)
         # The machine of a frozen voter still acknowledges data, which would look like progress.
         free_bytes = 0 if self._pinged else self._window.free_bytes
-        submits = self._pipeline.outgoing(min(BATCH_BYTES, free_bytes))
+        submits = self._pipeline.outgoing(min(BATCH_BYTES, free_bytes), now)
         self._window.sent(submits, now)
         if LOG.isEnabledFor(logging.DEBUG):
             for each in submits:
@@ -330,7 +330,7 @@ class LeaderConnection:
         self._window.answered(replies, now)
         self._slow_until = now + SLOW_LINK_S if self._window.is_late(now) else 0.0
         for reply in replies:
-            away = self._take(reply)
+            away = self._take(reply, now)
             if away is not None:
                 self._hint = away or self._hint
                 self.is_retired = False
@@ -343,7 +343,7 @@ class LeaderConnection:
         elif self._pipeline.unsent or self._queue:
             self.schedule_send()
 
-    def _take(self, reply: ClientReply) -> int | None:
+    def _take(self, reply: ClientReply, now: float) -> int | None:
         """Handle one reply. Returns None to stay with this voter, otherwise the leader that the
         voter names (0: unknown).
         """
@@ -366,7 +366,7 @@ class LeaderConnection:
         if type(reply) is not Outcome and not isinstance(reply, Refusal):
             return None  # the caller gave up
         expired = self._pipeline.expired
-        bounced = not self._pipeline.receive(reply)
+        bounced = not self._pipeline.receive(reply, now)
         if self._pipeline.expired != expired:
             self._contact.states.lost()
             self.confirm_leader()

@@ -18,16 +18,21 @@ Rules, each tested in tests/voters/driver/test_pipeline.py:
   All others move, in order, to a new session.
 - PL6. In a *pinned* session (used by imports), PL4 makes no SKIP and PL5 moves nothing: a sequence
   belongs to its command for ever.
+- PL7. In an overload (``core.overload``), a command without a sequence number is left out if its
+  answer would come too late. It is never sent, and ends when its caller gives up. A pinned session
+  leaves out nothing, since the next command would take that command's sequence number.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import Final
 
 import msgspec
 
+from trex_paxos.core.overload import Overload
 from trex_paxos.core.wire.messages import (
     Kind,
     Outcome,
@@ -38,6 +43,7 @@ from trex_paxos.core.wire.messages import (
     Vouched,
 )
 from trex_paxos.voters.driver.deadlines import OneShot
+from trex_paxos.voters.driver.send_window import LATE_S
 
 SURELY_NOT_PROPOSED: Final = frozenset(
     {
@@ -80,6 +86,10 @@ class PendingCommand(msgspec.Struct, eq=False):
     given_up: bool = False
     end: Outcome | Refusal | None = None
     caller: Vouched | None = None
+    submitted_s: float = 0.0
+    sent_s: float = 0.0
+    ends_s: float = inf
+    """The caller's deadline, once it is known."""
 
     @property
     def place(self) -> tuple[int, int]:
@@ -114,6 +124,7 @@ class Pipeline:
         self._ready: deque[PendingCommand] = deque()
         self._copies: dict[int, PendingCommand] = {}
         self._limit = COPIES_MAX
+        self._overload = Overload(LATE_S)
 
     # --- commands ----------------------------------------------------------------------------
 
@@ -174,7 +185,7 @@ class Pipeline:
 
     # --- sending ----------------------------------------------------------------------------
 
-    def outgoing(self, bytes_max: int) -> list[Submit]:
+    def outgoing(self, bytes_max: int, now_s: float = 0.0) -> list[Submit]:
         """The requests to write now, in order: about ``bytes_max`` bytes of commands at most. The
         returned requests count as sent."""
         out: list[Submit] = []
@@ -193,10 +204,12 @@ class Pipeline:
                 self._open_id = self.new_id()
                 out.append(Submit(self._open_id, Kind.OPEN, 0, 0, 0, b""))
             return out
+        may_leave_out = now_s < self._overload.until and not self.pinned
         while self._queue and bytes_left > 0 and self.in_flight < self._limit:
             call = self._queue.popleft()
-            if call.given_up:
+            if call.given_up or (may_leave_out and self._leaves_out(call, now_s)):
                 continue
+            call.sent_s = now_s
             call.session, call.sequence = self.session, self._next
             self._next += 1
             self._pending[call.sequence] = call
@@ -206,7 +219,7 @@ class Pipeline:
 
     # --- receiving --------------------------------------------------------------------------
 
-    def receive(self, reply: Outcome | Refusal) -> bool:
+    def receive(self, reply: Outcome | Refusal, now_s: float = 0.0) -> bool:
         """Handle a reply. Returns False if a request bounced, and so must be sent again: then pause
         before the next outgoing().
         """
@@ -235,6 +248,8 @@ class Pipeline:
             case _:
                 if self._limit < COPIES_MAX:
                     self._limit *= 2
+                if call.kind != Kind.SKIP:
+                    self._overload.answered(now_s, call.submitted_s, call.sent_s, call.given_up)
                 self._finish(call, reply)
         return True
 
@@ -246,6 +261,10 @@ class Pipeline:
         self._again(self._waiting())
 
     # --- internals --------------------------------------------------------------------------
+
+    def _leaves_out(self, call: PendingCommand, now_s: float) -> bool:
+        is_alone = not (self._queue or self._copies)
+        return self._overload.leaves_out(now_s, call.submitted_s, call.ends_s, is_alone)
 
     def _waiting(self) -> list[PendingCommand]:
         return [*self._leftover, *self._pending.values()]

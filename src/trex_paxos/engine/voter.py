@@ -65,6 +65,8 @@ class _Runner:
         append_in_loop: bool,
     ) -> None:
         self.failure: EngineFailedError | None = None
+        self.ticks_per_s = 0.0
+        """As measured lately, because a busy event loop ticks more slowly than it was asked to."""
         self._engine = engine
         self._storage = storage
         self._thread = thread
@@ -112,11 +114,14 @@ class _Runner:
         self._input(self._engine.receive, data)
 
     async def run_ticks(self, tick_s: float) -> None:
+        self.ticks_per_s = 1 / tick_s
         while True:
             self._guarded(self._report)
+            began_s = self._loop.time()
             for _ in range(REPORT_TICKS):
                 self._input(self._tick)
                 await asyncio.sleep(tick_s)
+            self.ticks_per_s = REPORT_TICKS / max(tick_s, self._loop.time() - began_s)
             if hasattr(self._storage, "check_lock") and not self._is_checking_lock:
                 self._is_checking_lock = True
                 self._thread.submit(partial(self._check_lock, self._storage.check_lock))
@@ -265,7 +270,10 @@ class EngineVoter:
     async def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
         """Have every machine apply ``command``, at most once, and return the result. Raises
         :class:`Failed` if ``apply`` has raised."""
-        return await self._runner.ask(Engine.submit, command, deadline_s)
+        ticks = deadline_s * self._runner.ticks_per_s
+        return await self._runner.ask(
+            lambda engine, what: engine.submit(what, ticks), command, deadline_s
+        )
 
     async def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
         """Return the result of a linearizable query. See :meth:`Engine.query`."""
