@@ -4,12 +4,13 @@ A queue that always sends its oldest command sends the one that is about to expi
 overload the link is full, and yet no answer comes in time. These rules give the link to the
 commands that can still be answered:
 
-O1  An overload begins only when a command has missed its deadline in a queue that moved all the
-    while. Until then, every command is sent. It ends once no command has missed its deadline or
-    been left out for as long as that command took.
-O2  A pause in the answers, as in a failover or a stall, says nothing about the next command. So
-    answers that it has delayed are not measured, and nothing is left out while it lasts.
-O3  In an overload, a command is left out if its time is short for the latest answer's.
+- OL1. An overload begins only when a command has missed its deadline in a queue that moved all the
+  while. Until then, every command is sent. It ends when, for as long as that command took, no
+  answer was slow and no command was left out.
+- OL2. A pause in the answers, as in a failover or a stall, says nothing about the next command. The
+  answers that it has delayed are not measured, and nothing is left out while it lasts.
+- OL3. In an overload, a command is left out if its time left is less than the latest answer took,
+  plus a reserve. One that would be answered after a brief wait is always sent.
 
 Times are in any one unit: seconds, or ticks.
 """
@@ -19,9 +20,6 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-MARGIN: Final = 3
-"""A command needs this many times the latest answer's time. A window may double in a round trip, so
-the next answer can take twice as long."""
 PAUSE_SHARE: Final = 1 / 3
 """A queue has not moved if a command has spent more than this part of its time in one pause."""
 
@@ -36,32 +34,49 @@ class Overload:
         self._lasts = 0.0
         self._answered = -inf
         """When the latest answer came."""
+        self._took = 0.0
+        """The time from that command's submission to its answer."""
         self._resumed = -inf
         """When the latest pause ended."""
+        self._recovered = -inf
+        """Until when that pause's backlog explains a missed deadline."""
         self._answer_time = 0.0
+        """The time from sending to the answer, of the latest command that no pause has delayed."""
 
     def answered(self, now: float, submitted: float, sent: float, is_missed: bool) -> None:
         """Record the answer to a command. ``is_missed`` says that its caller has given up."""
         took = now - submitted
         if took > self._brief:
-            pause = min(took, now - self._answered)
-            if pause > max(self._brief, PAUSE_SHARE * took):  # O2
-                self._resumed = now
-            elif is_missed and submitted >= self._resumed:  # O1
+            pause = self._pause(now, submitted)
+            if pause > max(self._brief, PAUSE_SHARE * took):  # OL2
+                self._resumed, self._recovered = now, now + pause
+            elif is_missed and submitted >= self._recovered:  # OL1
                 self._lasts, self.until = took, now + took
-        self._answered = now
-        if sent >= self._resumed:  # O2
+            if now < self.until:
+                self.until = now + self._lasts
+        self._answered, self._took = now, took
+        if sent >= self._resumed:  # OL2
             self._answer_time = now - sent
+
+    def _pause(self, now: float, submitted: float) -> float:
+        """The longest that the queue may have stood still before this answer. Between the answers
+        of one client it also moves for others, so only a sudden rise of the wait counts."""
+        took = now - submitted
+        if submitted >= self._answered:
+            return took
+        return min(now - self._answered, took - self._took)
 
     def leaves_out(self, now: float, submitted: float, deadline: float, is_alone: bool) -> bool:
         """True if a command that could be sent now must never be. ``is_alone`` says that no other
-        waits or is in flight. Such a command is sent, since only an answer can end the overload."""
+        waits or is in flight. Such a command is sent, since only an answer shows a recovery."""
         answer_time = self._answer_time
-        if now >= self.until or is_alone:  # O1
+        if now >= self.until or is_alone:  # OL1
             return False
-        if now - self._answered > max(self._brief, answer_time):  # O2
+        if now - self._answered > answer_time + self._brief:  # OL2
             return False
-        if now - submitted + answer_time <= self._brief or deadline - now >= MARGIN * answer_time:
-            return False  # O3
+        # While answers are brief, a window doubles in each round trip, and so does their time.
+        reserve = 2 * min(answer_time, self._brief)
+        if now - submitted + answer_time <= self._brief or deadline - now >= answer_time + reserve:
+            return False  # OL3
         self.until = self._answered + self._lasts
         return True

@@ -3,12 +3,15 @@
 ``python -m tests.simulator.overload`` runs more seeds.
 """
 
+from dataclasses import replace
+
 import pytest
 
-from tests.core.engine.simulation.loaded import try_engines
+from tests.core.engine.simulation.loaded import overload_engines, try_engines
 from tests.simulator.overload.scene import OVERLOADS, Scene, draw
 from tests.simulator.overload.trial import Faults, Trial
-from tests.simulator.overload.voters import try_voters
+from tests.simulator.overload.voters import overload_voters, try_voters
+from trex_paxos.core.overload import Overload
 from trex_paxos.core.paxos.state import Leader
 
 pytestmark = pytest.mark.computes
@@ -55,3 +58,35 @@ def test_the_judge_of_progress_notices_a_deaf_leader_that_stays(play, monkeypatc
     monkeypatch.setattr(Trial, "_any_faults", deafen_leader)
     monkeypatch.setattr(Leader, "quorum_age", lambda *_: 0)
     assert list(play(draw(5), overloads=False).failures) == ["progress"]
+
+
+def test_small_accepts_do_not_overflow_the_queue_of_a_slow_link():
+    assert not try_voters(draw(70)).failures
+
+
+def busy_links(seed):
+    """Links that carry ten values a second."""
+    return replace(
+        draw(10),
+        seed=seed,
+        voters=3,
+        link_bytes_per_s=1_000_000,
+        value_bytes=50_000,
+        delay_s=0.005,
+        has_slow_follower=False,
+    )
+
+
+@pytest.mark.parametrize("clients", [1, 10])
+def test_voters_answer_in_time_during_a_lasting_overload(clients):
+    assert not overload_voters(busy_links(1), clients).failures
+
+
+@pytest.mark.parametrize("seed", [1, 2], ids=["at the leader", "at a follower"])
+def test_engines_answer_in_time_during_a_lasting_overload(seed):
+    assert not overload_engines(busy_links(seed)).failures
+
+
+def test_the_judge_of_answers_in_time_notices_a_queue_that_sends_its_oldest(monkeypatch):
+    monkeypatch.setattr(Overload, "leaves_out", lambda *_: False)
+    assert list(overload_voters(busy_links(1)).failures) == ["in time"]

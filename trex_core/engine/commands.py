@@ -188,7 +188,7 @@ class Commands:
             command, submitted, deadline = next(iter(self._unsent.values()))
             if self._tick >= self._overload.until or not self._leaves_out(submitted, deadline):
                 return len(command)
-            self._unsent.popitem(last=False)  # O3: its caller gives up, and learns "did not run"
+            self._unsent.popitem(last=False)  # OL3: its caller gives up, and learns "did not run"
         return None
 
     def _leaves_out(self, submitted: int, deadline: float) -> bool:

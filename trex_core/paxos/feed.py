@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -24,6 +24,8 @@ from trex_paxos.core.wire.messages import WINDOW_BYTES_MAX, Accept, Heartbeat, H
 IsSending: TypeAlias = Callable[[int], bool]
 """For a network in which small messages overtake large ones: a function that returns True while
 large messages to a voter are being transmitted."""
+QUEUE_TICKS: Final = 2
+"""A round trip that is this much longer than the quickest shows a queue. One tick is rounding."""
 
 
 class _Fate(Enum):
@@ -75,12 +77,19 @@ class Feed:
         """The heartbeat whose round trip is being measured, and when it was sent."""
         self._round_trips = deque([0], maxlen=ANSWERS_KEPT)
         """Recent such measurements. No loss can lengthen one, so the slowest shows a queue."""
+        self._quickest_trip = self._patience_ticks
         self._owed: Heartbeat | None = None
         """The newest heartbeat, if the follower got it with an older tip."""
 
     def room(self, tick: int) -> int:
         """The bytes that a new Accept should have at most."""
         return 0 if self._queued else self._window.batch(tick)
+
+    def is_crowded(self) -> bool:
+        """S7: true if many bytes are on their way, and heartbeats have lately waited in a queue."""
+        if self._window.flying <= SMALL_BYTES:
+            return False
+        return max(self._round_trips) - self._quickest_trip >= QUEUE_TICKS
 
     # --- new messages -----------------------------------------------------------------------
 
@@ -191,6 +200,7 @@ class Feed:
         if self._timed is not None and ack.beat >= self._timed[0]:
             if ack.beat == self._timed[0]:
                 self._round_trips.append(tick - self._timed[1])
+                self._quickest_trip = min(self._quickest_trip, self._round_trips[-1])
             self._timed = None
         self._await_link(fixed, tick)
         for entry in self._sent:

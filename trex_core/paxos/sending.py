@@ -17,6 +17,8 @@ S5  A follower repeats its newest vote for large values at a heartbeat, while th
     So a lost vote costs no second copy of the values.
 S6  A voter sends a candidate no values while earlier ones are being transmitted. Where nothing
     overtakes them, the candidate cannot ask again so soon: it waits for a promise first.
+S7  On a crowded link, small Accepts take the path of large ones. As datagrams, a window of them
+    would overflow the link's queue. Distance or loss alone makes no link crowded.
 """
 
 from __future__ import annotations
@@ -71,6 +73,11 @@ class Sender:
             if quorums.accept(voters) is Tally.WIN:
                 return room
         return 0
+
+    def is_crowded(self, voter: int) -> bool:
+        """S7: true if an Accept for ``voter`` should go by TCP, whatever its size."""
+        feed = self._feeds.get(voter)
+        return feed is not None and feed.is_crowded()
 
     def pace(self, state: State, event: Event, sends: list[Send]) -> list[Send]:
         """The messages to send now, after a step in which ``event`` has led to ``state`` and to

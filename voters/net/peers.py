@@ -5,8 +5,8 @@ There are five paths. All are non-blocking, and none needs an ``await`` per data
 ========================  ===================================================================
 voter -> voter, small     sealed UDP on ``peer_port``, in at most PEER_DATAGRAMS_MAX datagrams
 voter -> voter, large     TLS to ``peer_port`` (``links``): messages over
-                          PEER_UDP_BODY_BYTES_MAX bytes, Fetch and Fetched, and first of all
-                          the secret that the datagrams are sealed with
+                          PEER_UDP_BODY_BYTES_MAX bytes, Fetch and Fetched, Accepts on a
+                          crowded link, and first of all the secret that seals the datagrams
 voter -> listeners        sealed multicast, one datagram at a time (``multicast``)
 listeners -> voters       repair requests and reports, by sealed multicast (``multicast``)
 voter <-> its archive     both kinds of stream datagrams, for followers without multicast
@@ -308,10 +308,10 @@ class Transport:
 
     # --- between voters ---------------------------------------------------------------------
 
-    def send(self, to: int, message: PeerMessage) -> None:
+    def send(self, to: int, message: PeerMessage, *, by_tcp: bool = False) -> None:
         """Send ``message`` to voter ``to``. A message sent to several peers in a row is encoded
         once. Never waits, and may lose the message: a message that cannot be sent is counted and
-        dropped.
+        dropped. With ``by_tcp``, even a small message takes the path of large ones.
         """
         if message is not self._last_message or self._last_receiver not in (0, to):
             self._encode(message, 0 if type(message) in TO_ALL else to)
@@ -321,6 +321,9 @@ class Transport:
             return
         if self._last_datagrams is None:
             link.send(self._last_frame)
+            return
+        if by_tcp:
+            link.send(frame(self._identity, Channel.PEER, encode_body(message)))
             return
         address = link.address
         if address is None:

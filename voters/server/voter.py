@@ -737,9 +737,11 @@ class Voter(OwnClients):
             self._catchup.ask(voter, first)
 
     def _send(self, to: int, message: PeerMessage) -> None:
-        self._transport.send(to, message)
         if type(message) is Accept:
+            self._transport.send(to, message, by_tcp=self._gate.sender.is_crowded(to))
             self._report.stalls.sent(to, message)
+        else:
+            self._transport.send(to, message)
 
     def _to_myself(self, send: Send) -> Receive:
         return Receive(self._me, self.identity.incarnation, self.identity.boot, send.message)

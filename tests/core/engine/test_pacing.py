@@ -207,3 +207,26 @@ def test_a_large_command_waits_until_it_fits_the_window():
         group[2].submit(command)
         group.settle()
     assert forwarded(group) == 1
+
+
+@pytest.mark.parametrize("voter", [1, 2], ids=["leader", "follower"])
+def test_a_command_that_an_overload_leaves_out_never_runs_and_says_so(voter):
+    group = serving()
+    group.hold(Accept)
+    early = [group[voter].submit(LARGE, deadline_ticks=50) for _ in range(8)]
+    for _ in range(8):  # a queue that moves, but too slowly
+        group.tick(15)
+        group.release()
+        if early[4] not in group.answers[voter] and early[1] in group.answers[voter]:
+            group[voter].give_up(early[4])
+    late = group[voter].submit(b"b", deadline_ticks=5)
+    timely = group[voter].submit(b"c")
+    group.tick(10)
+    group.hold()
+    group.release()
+    group.result(voter, timely)
+    group.tick(200)
+    assert late not in group.answers[voter]
+    group[voter].give_up(late)
+    assert "did not run" in str(group.answer(voter, late).error)
+    assert b"b" not in group.machines[voter].data

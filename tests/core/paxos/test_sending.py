@@ -1,4 +1,4 @@
-"""S1 to S6: a leader and its followers, whose gates get only the messages that a test passes on."""
+"""S1 to S7: a leader and its followers, whose gates get only the messages that a test passes on."""
 
 from collections import defaultdict
 from itertools import pairwise
@@ -424,3 +424,17 @@ def test_an_accept_is_repeated_although_the_follower_has_reported_its_slot_as_co
     cluster.step(1, Receive(2, 2, 1, report))
     cluster.tick(12, 2)
     assert cluster.state().fixed == slot
+
+
+def test_only_a_link_with_a_queue_and_many_bytes_is_crowded():
+    cluster = Cluster()
+    is_crowded = cluster.gates[1].sender.is_crowded
+    cluster.propose(LARGE)
+    cluster.tick(10, only=BEATS)
+    assert not is_crowded(2), "its heartbeats pass at once"
+    cluster.tick(10, 3, only=BEATS)
+    cluster.deliver(2, only=BEATS)
+    assert [is_crowded(voter) for voter in (1, 2, 3)] == [False, True, False]
+    cluster.deliver()
+    cluster.propose(SMALL)
+    assert not is_crowded(2)

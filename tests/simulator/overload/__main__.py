@@ -2,24 +2,32 @@
 
 import argparse
 import sys
+from functools import partial
 
-from tests.core.engine.simulation.loaded import try_engines
+from tests.core.engine.simulation.loaded import overload_engines, try_engines
 from tests.simulator.overload.scene import draw
-from tests.simulator.overload.voters import try_voters
+from tests.simulator.overload.voters import overload_voters, try_voters
 
 parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
 parser.add_argument("--seed", type=int, default=0, help="the seed, or the first of them")
 parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
 parser.add_argument("--engines", action="store_true", help="engines in place of voters")
 parser.add_argument("--faults", action="store_true", help="only the faults, without the overload")
+parser.add_argument("--lasting", action="store_true", help="a lasting overload, with deadlines")
+parser.add_argument("--clients", type=int, default=1, help="how many clients of voters cause it")
 arguments = parser.parse_args()
 
-play = try_engines if arguments.engines else try_voters
+if not arguments.lasting:
+    play = partial(try_engines if arguments.engines else try_voters, overloads=not arguments.faults)
+elif arguments.engines:
+    play = partial(overload_engines)
+else:
+    play = partial(overload_voters, clients=arguments.clients)
 failed = 0
 for seed in range(arguments.seed, arguments.seed + arguments.seeds):
     scene = draw(seed)
     try:
-        trial = play(scene, overloads=not arguments.faults)
+        trial = play(scene)
     except AssertionError as error:
         problems = [str(error)]
     else:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import combinations, permutations
+from math import inf
 from random import Random
 from statistics import mean
 from typing import Protocol
@@ -43,6 +44,8 @@ class Write:
 
     value: bytes
     submitted_s: float
+    ends_s: float = inf
+    """When its caller gives up."""
     answered_s: float | None = None
 
 
@@ -91,7 +94,7 @@ class Cluster(Protocol):
         """The newest slot that ``voter`` has applied."""
 
     def submit(self, write: Write) -> None:
-        """Have ``write`` committed, however long that takes."""
+        """Have ``write`` committed, or give it up at its end."""
 
     def slow_down(self, voter: int) -> None:
         """Put ``voter`` behind a slow link."""

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 from itertools import islice
+from math import inf
 from random import Random
 
 from tests.simulator.network import PEER_PORT, Network, Node
 from tests.simulator.options import Options
+from tests.simulator.overload.client import Client
+from tests.simulator.overload.lasting import LastingTrial
 from tests.simulator.overload.scene import Scene
 from tests.simulator.overload.trial import FILLER, STEP_S, Faults, Trial, Write
 from tests.simulator.process import holder_of, machines_of
@@ -179,9 +182,9 @@ class CountingNetwork(Network):
 
 
 class LoadedVoters(World):
-    """A ``trial.Cluster``."""
+    """A ``trial.Cluster``. Each write with a deadline goes to any of the ``clients``."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: Scene, clients: int = 0) -> None:
         random = Random(f"voters {scene.seed}")
         queue_s = random.choice((0.05, 0.1))
         options = Options(
@@ -205,6 +208,8 @@ class LoadedVoters(World):
         self.network = CountingNetwork(self)
         self.sent_fillers = self.network.sent_fillers
         self._writers = Writer(self, "small"), Writer(self, "values")
+        self._clients = [Client(self, f"client-{number}") for number in range(clients)]
+        self._choose = random.choice
         self._faults = Faults()
 
     def _tick(self) -> int:
@@ -221,6 +226,8 @@ class LoadedVoters(World):
         if (number := self.newest_leader()) and number not in self._faults.paused:
             for writer in self._writers:
                 writer.send(self.voters[number])
+            for client in self._clients:
+                self.voters[number].inbox.extend((client, each) for each in client.outgoing())
             self.voters[number].propose()
         while self.heap and self.heap[0][0] <= end_us:
             self.turn()
@@ -249,7 +256,10 @@ class LoadedVoters(World):
 
     def submit(self, write: Write) -> None:
         """Small commands have their own session."""
-        self._writers[bool(write.value)].add(write)
+        if write.ends_s < inf:
+            self._choose(self._clients).add(write)
+        else:
+            self._writers[bool(write.value)].add(write)
 
     def slow_down(self, voter: int) -> None:
         """Put ``voter`` behind a slow link."""
@@ -267,10 +277,14 @@ class LoadedVoters(World):
             elif not voter.up:
                 voter.start()
 
+    def _is_busy(self) -> bool:
+        is_writing = any(writer.unanswered for writer in self._writers)
+        return is_writing or any(client.is_busy for client in self._clients)
+
     def finish(self, deadline_s: float) -> None:
         """Lift all limits, wait for all answers, and check that the voters agree."""
         self.heal()
-        while any(writer.unanswered for writer in self._writers) or not self._converged():
+        while self._is_busy() or not self._converged():
             assert self.now_s() < deadline_s, f"no progress after healing: {self.describe()}"
             self.step()
         self.check_end()
@@ -281,3 +295,10 @@ def try_voters(scene: Scene, *, overloads: bool = True) -> Trial:
     cluster = LoadedVoters(scene)
     with machines_of(cluster):
         return Trial(scene, cluster).run(overloads=overloads)
+
+
+def overload_voters(scene: Scene, clients: int = 1) -> Trial:
+    """Put voters on the links of ``scene`` through a lasting overload."""
+    cluster = LoadedVoters(scene, clients)
+    with machines_of(cluster):
+        return LastingTrial(scene, cluster).overload()

@@ -284,3 +284,57 @@ def test_a_skip_refused_for_good_is_not_said_again():
     assert skip.kind == Kind.SKIP
     pipeline.receive(refused(skip, RefusalReason.UNAUTHORIZED))
     assert not pipeline.outgoing(MUCH) and not pipeline.busy
+
+
+def overloaded(pipeline: Pipeline) -> Submit:
+    """Let a command miss its deadline at 6 s, in a queue that moves. Returns the next command,
+    which is in flight."""
+    calls = [PendingCommand(Kind.COMMAND, b"early") for _ in range(7)]
+    for call in calls:
+        pipeline.add(call)
+    if not pipeline.session:
+        pipeline.receive(applied(pipeline.outgoing(MUCH)[0], slot=7))
+    *answered, flying = pipeline.outgoing(MUCH)
+    pipeline.give_up(calls[5])
+    for now_s, submit in enumerate(answered, 1):
+        pipeline.receive(applied(submit), now_s)
+    return flying
+
+
+def queued(pipeline: Pipeline, *ends_s: float) -> list[PendingCommand]:
+    calls = [PendingCommand(Kind.COMMAND, b"%r" % each, ends_s=each) for each in ends_s]
+    for call in calls:
+        pipeline.add(call)
+    return calls
+
+
+def test_a_command_that_an_overload_leaves_out_is_never_sent_and_surely_not_proposed():
+    pipeline = Pipeline()
+    flying = overloaded(pipeline)
+    late, _, _ = queued(pipeline, 9, 60, float("inf"))
+    sent = pipeline.outgoing(MUCH, 6)
+    assert [(each.sequence, each.command) for each in sent] == [(8, b"60"), (9, b"inf")]
+    for submit in (flying, *sent):
+        pipeline.receive(applied(submit), 7)
+    pipeline.cut()
+    assert pipeline.outgoing(MUCH, 8) == [], "it would run after a later command"
+    assert late.end is None and pipeline.give_up(late)
+
+
+def test_an_overload_leaves_out_no_command_that_has_a_sequence_number():
+    pipeline = Pipeline()
+    overloaded(pipeline)
+    pipeline.cut()
+    call, _ = queued(pipeline, 60, 60)
+    before = sequences(pipeline.outgoing(MUCH, 6))
+    call.ends_s = 7
+    pipeline.cut()
+    assert sequences(pipeline.outgoing(MUCH, 6)) == before == [7, 8, 9]
+    assert not pipeline.give_up(call)
+
+
+def test_an_overload_leaves_nothing_out_of_a_pinned_session():
+    pipeline = Pipeline(session=7)
+    overloaded(pipeline)
+    queued(pipeline, 9, 60)
+    assert [each.command for each in pipeline.outgoing(MUCH, 6)] == [b"9", b"60"]

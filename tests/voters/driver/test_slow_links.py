@@ -7,6 +7,7 @@ import pytest
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
+from trex_paxos.core.overload import Overload
 from trex_paxos.core.wire.messages import Answer, Kind, Submit
 from trex_paxos.runtime.net import progress
 from trex_paxos.voters import NoQuorum, connect
@@ -93,3 +94,27 @@ async def test_a_client_has_more_patience_only_while_a_large_command_is_late(mon
         monkeypatch.setattr(send_window, "LATE_S", -1)
         await client.driver.renew((7,))
         assert connection._is_link_slow(loop_time())
+
+
+async def test_a_write_that_an_overload_leaves_out_fails_at_its_deadline_unsent(monkeypatch):
+    judged = []
+
+    def answered(overload, now, submitted, sent, _is_missed):
+        assert began_s <= submitted <= sent <= now <= loop_time()
+        overload.until = now + NEVER_S
+
+    def leaves_out(_overload, _now, submitted, deadline, _is_alone):
+        judged.append(round(deadline - submitted))
+        return deadline - submitted < NEVER_S / 2
+
+    monkeypatch.setattr(Overload, "answered", answered)
+    monkeypatch.setattr(Overload, "leaves_out", leaves_out)
+    began_s = loop_time()
+    async with FakeCluster(1) as fake, connect(fake.config, folder(fake.config)) as client:
+        await client.put("a", "1")
+        before = len(fake.seen)
+        late = asyncio.ensure_future(client.put("a", "2", deadline_s=0.2))
+        await asyncio.ensure_future(client.put("a", "3", deadline_s=NEVER_S))
+        with pytest.raises(NoQuorum, match="surely was not proposed"):
+            await late
+        assert judged[-1] == NEVER_S and len(fake.seen) == before + 1

@@ -212,6 +212,15 @@ async def test_a_large_message_and_a_fetch_travel_by_tcp(peers, message):
     assert one.transport._links[2]._transport
 
 
+async def test_a_small_message_can_be_sent_behind_large_ones(peers):
+    one, two = await peers(1), await peers(2)
+    await met(one, two)
+    one.transport.send(2, accept(1 << 20))
+    one.transport.send(2, accept(100), by_tcp=True)
+    await two.until(lambda: len(two.heard) == 2)
+    assert [each.message for each in two.heard] == [accept(1 << 20), accept(100)]
+
+
 async def test_a_link_is_sending_until_the_peer_has_all_bytes(peers):
     one, two = await peers(1), await peers(2)
     await met(one, two)

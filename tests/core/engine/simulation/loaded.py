@@ -1,6 +1,7 @@
 """Engines for a trial of ``tests.simulator.overload``: real limits, and diligent callers."""
 
-from collections import Counter
+from collections import Counter, deque
+from math import inf
 from random import Random
 
 from tests.core.engine.simulation.admin import Admin
@@ -9,8 +10,9 @@ from tests.core.engine.simulation.judge import Request
 from tests.core.engine.simulation.network import Network
 from tests.core.engine.simulation.options import MOMENTS_PER_S, Options
 from tests.core.engine.simulation.world import World
+from tests.simulator.overload.lasting import LastingTrial
 from tests.simulator.overload.scene import Scene
-from tests.simulator.overload.trial import FILLER, Faults, Trial, Write
+from tests.simulator.overload.trial import FILLER, TICK_S, Faults, Trial, Write
 
 NEVER = 1 << 60
 
@@ -49,6 +51,7 @@ class LoadedEngines(World):
         self.network = CountingNetwork(self)
         self.sent_fillers = self.network.sent_fillers
         self._writes: list[tuple[Write, Request]] = []
+        self._deadlines: deque[tuple[float, Host, int]] = deque()
         self._writes_at_leader = random.choice((False, True))
         self._writer: Host | None = None
         self._has_faults = False
@@ -60,9 +63,13 @@ class LoadedEngines(World):
     def step(self) -> None:
         self._pass_moment()
         for write, request in self._writes:
-            if request.answer:
+            if request.answer and not request.is_given_up:
                 write.answered_s = self.now_s()
         self._writes = [each for each in self._writes if not each[1].answer]
+        while self._deadlines and self._deadlines[0][0] <= self.now_s():
+            _, host, number = self._deadlines.popleft()
+            if number in host.waiting:
+                host.give_up(number)
 
     def now_s(self) -> float:
         return self.now / MOMENTS_PER_S
@@ -92,7 +99,10 @@ class LoadedEngines(World):
         if host.is_awake:
             data = b"#%07d" % next(self._names) + write.value
             request = self.judge.called("command", data)
-            self._writes.append((write, host.expect(host.engine.submit(data), request)))
+            number = host.engine.submit(data, (write.ends_s - self.now_s()) / TICK_S)
+            self._writes.append((write, host.expect(number, request)))
+            if write.ends_s < inf:
+                self._deadlines.append((write.ends_s, host, number))
 
     def _writing_host(self) -> Host:
         """The leader or a follower that is not slow. It changes only if its engine has stopped."""
@@ -130,3 +140,8 @@ class LoadedEngines(World):
 def try_engines(scene: Scene, *, overloads: bool = True) -> Trial:
     """Play ``scene`` with engines."""
     return Trial(scene, LoadedEngines(scene)).run(overloads=overloads)
+
+
+def overload_engines(scene: Scene) -> Trial:
+    """Put engines on the links of ``scene`` through a lasting overload."""
+    return LastingTrial(scene, LoadedEngines(scene)).overload()

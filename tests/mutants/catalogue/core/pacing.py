@@ -1,4 +1,4 @@
-"""Mutants of the rules that keep a slow link from jamming (S1 to S6)."""
+"""Mutants of the rules that keep a slow link from jamming (S1 to S7, OL3)."""
 
 from tests.mutants.tree import one
 
@@ -325,5 +325,13 @@ MUTANTS = (
         "if records and not self._held:",
         "if False:",
         _SLOW + "a_stall_does_not_delay_the_election_after_the_next",
+    ),
+    one(
+        "left-out-runs-at-an-engine",
+        "OL3: a command that was left out never runs after a later one",
+        COMMANDS,
+        "self._unsent.popitem(last=False)  # OL3",
+        "self._unsent.move_to_end(next(iter(self._unsent)))\n            return 0  # OL3",
+        _ENGINE + "a_command_that_an_overload_leaves_out_never_runs_and_says_so",
     ),
 )

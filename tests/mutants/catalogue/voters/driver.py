@@ -186,4 +186,28 @@ MUTANTS = (
         "voters/driver/test_slow_links.py::test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up",
         dies_of="OutcomeUnknown",
     ),
+    one(
+        "left-out-is-sent-later",
+        "PL7: a command that was left out is never sent after a later one",
+        PIPELINE,
+        "self._leaves_out(call, now_s)):\n",
+        "self._leaves_out(call, now_s)):\n                self._leftover.append(call)\n",
+        "voters/driver/test_pipeline.py::test_a_command_that_an_overload_leaves_out_is_never_sent_and_surely_not_proposed",
+    ),
+    one(
+        "left-out-after-it-was-sent",
+        "PL7: only a command without a sequence number is left out",
+        PIPELINE,
+        "            if call.end is None:\n                out.append",
+        "            if call.end is None and not self._leaves_out(call, now_s):\n                out.append",
+        "voters/driver/test_pipeline.py::test_an_overload_leaves_out_no_command_that_has_a_sequence_number",
+    ),
+    one(
+        "left-out-of-a-pinned-session",
+        "PL7: a pinned session leaves out nothing",
+        PIPELINE,
+        "self._overload.until and not self.pinned",
+        "self._overload.until",
+        "voters/driver/test_pipeline.py::test_an_overload_leaves_nothing_out_of_a_pinned_session",
+    ),
 )
