@@ -706,7 +706,7 @@ async def open_listener_replica(
         )
     finally:
         if store is not None:
-            await workers.run(store.close)
+            await store.stalls.finish(workers, store.close)
         workers.close()
         held.close()
 

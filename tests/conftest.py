@@ -107,6 +107,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: places[item.path])
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _patience_with_disks() -> None:
+    """On a busy machine, a thread may be late although its disk is not. A test of a disk that hangs
+    sets these times itself."""
+    from trex_paxos.runtime.aio import disk_calls
+
+    vars(disk_calls).update(BRIEF_S=30.0, PATIENT_S=30.0)
+
+
 def pytest_collection_finish() -> None:
     """Thousands of test objects live to the end, so the garbage collector may skip them."""
     gc.freeze()

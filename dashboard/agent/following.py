@@ -26,7 +26,9 @@ from trex_paxos.dashboard.agent.control import Answer
 from trex_paxos.dashboard.agent.parts import FindCluster, Part
 from trex_paxos.dashboard.agent.settings import Settings
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.aio.loop_thread import loop_options
+from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.runtime.process import collect_rarely
 
 if TYPE_CHECKING:
@@ -63,16 +65,20 @@ class Problems:
         with suppress(OSError, ValueError):
             self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
         self._clock = ProblemClock(self._saved)
+        self._poll: DiskPoll[dict[str, int]] = DiskPoll(self._file)
 
     def look(self, confirmed_ms: int) -> tuple[Problem, ...]:
         """See :meth:`ProblemClock.look`."""
         problems = self._clock.look(self._undone(), confirmed_ms)
         lasting = {key: ms for key, ms in self._clock.lasted_ms.items() if ms}
         if lasting != self._saved:
-            self._saved = lasting
-            with suppress(OSError):  # the next program then counts from zero
-                self._file.write_bytes(msgspec.json.encode(lasting))
+            self._saved = self._poll(partial(self._save, lasting), self._saved)
         return problems
+
+    def _save(self, lasting: dict[str, int]) -> dict[str, int]:
+        with suppress(OSError):  # the next program then counts from zero
+            self._file.write_bytes(msgspec.json.encode(lasting))
+        return lasting
 
 
 class ListenerThread:
@@ -124,6 +130,13 @@ class ListenerThread:
         except TimeoutError:
             return True
         return False
+
+    def stalled_store(self) -> list[Path]:
+        """The store's file, if its disk has stalled."""
+        from trex_paxos.listeners.listener import replica_of
+
+        storage = replica_of(self._listener).storage if self._listener else None
+        return [storage.store.path] if storage and storage.store.stalls.is_stalled else []
 
     def ring(self) -> Answer:
         """The slot and the age of the state, or why there is none."""
@@ -185,7 +198,7 @@ class ListenerThread:
     async def _follow(self, port: Port | None, stopping: anyio.Event) -> None:
         from trex_paxos.listeners.listener import open_listener, report_problems
 
-        settings, (cluster, credentials) = self._settings, self._find()
+        settings, (cluster, credentials) = self._settings, await found_on_disk(self._find)
         opening = open_listener(cluster, credentials, name=settings.name, directory=settings.store)
         async with opening as listener, anyio.create_task_group() as tasks:
             if settings.store:

@@ -32,6 +32,7 @@ from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
 from trex_paxos.dashboard.agent.trial import try_settings
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.aio.disk_calls import stalled_paths, why_stalled
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import listening
@@ -197,6 +198,9 @@ class Agent:
         await self._reloading.acquire()
         self._hangup.clear()
         try:
+            # `exec` ends the renewals at once, but waits for a thread that hangs in the kernel.
+            if stalled := stalled_paths() + self._listener.stalled_store():
+                raise ConfigError(f"{why_stalled(stalled[0])}, and reload again")
             await call_in_thread(self._check_reload)
             if tries_first and (client := self._members.client):
                 new = await call_in_thread(partial(read_settings, self._file))

@@ -25,7 +25,9 @@ from trex_paxos.dashboard.agent.control import (
 from trex_paxos.dashboard.agent.handover import HandoverMember
 from trex_paxos.dashboard.agent.parts import LOG, FindCluster, Part
 from trex_paxos.dashboard.agent.settings import MemberSettings, MemberTable
+from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.holding.agent_holder import AgentHolder, HolderState
 from trex_paxos.voters.client.holding.health import Outcome, Result
@@ -84,7 +86,8 @@ class Members:
         """Hold the members until ``stopping`` is set. Then unlist them all, and linger."""
 
         async def hold_all() -> None:
-            async with connect(*find()) as client, anyio.create_task_group() as tasks:
+            found = await found_on_disk(find, CONFIRM_S)
+            async with connect(*found) as client, anyio.create_task_group() as tasks:
                 self.client, self._connection.error = client, ""
                 for name, part in self._parts.items():
                     hold = partial(self._hold, client, name, stopping)
@@ -110,11 +113,12 @@ class Members:
         options, ring, digest = self._wanted[name]
         if options.join.id in self._dropped:
             await self._has_dropped.wait()
+        marker = self._marker(name)  # first, because it may fail
         previous: HolderState | None = None
         if old := self._inherited.pop(options.join.id, None):
             previous = old.held if old.digest == digest else replace(old.held, is_changed=True)
         holder = self._holders[name] = AgentHolder(client, options, previous, ring)
-        self._apply_marker(name)
+        holder.set_listed(*marker)
         self._parts[name].error = ""
         self._has_holder[name].set()
         async with holder.holding(), anyio.create_task_group() as tasks:
@@ -145,21 +149,31 @@ class Members:
             raise ConfigError(f"the agent has no [members.{name}]. It has: {names}")
 
     def _apply_marker(self, name: str) -> None:
-        is_listed = not is_unlisted(self._folder, name)
-        self._holders[name].set_listed(is_listed, failure_of(self._folder, name))
+        self._holders[name].set_listed(*self._marker(name))
+
+    def _marker(self, name: str) -> tuple[bool, str]:
+        """Whether ``name`` is listed, and how its server has failed. Raises ``StalledError``."""
+        folder = self._folder
+        return ask_disk(folder, lambda: (not is_unlisted(folder, name), failure_of(folder, name)))
+
+    def _has_ended(self, name: str) -> bool:
+        return ask_disk(self._folder, partial(read_marker, self._folder, name)) == ENDED
 
     async def _detect_unplanned_exit(self, name: str) -> None:
         """Check the server of a unit that stops without a main process. If the server is gone
         already, its exit was not planned."""
         is_gone = not await self._holders[name].is_answering()
-        if is_gone and read_marker(self._folder, name) == ENDED:  # unless it has restarted
-            unlist(self._folder, name, "it has ended, although its unit was not asked to stop")
-            self._apply_marker(name)
+        with suppress(StalledError):  # the member stays unlisted, and only lacks the reason
+            if is_gone and self._has_ended(name):  # unless it has restarted
+                why = "it has ended, although its unit was not asked to stop"
+                ask_disk(self._folder / name, partial(unlist, self._folder, name, why))
+                self._apply_marker(name)
 
     async def confirm_unlisting(self, name: str | None) -> Answer:
         """Wait until the voters know that ``name``, or each member, is stopped."""
         names = [name] if name else list(self._wanted)
         unconfirmed = set(names)
+        has_ended = name in self._holders and self._has_ended(name)
 
         async def confirm(each: str) -> None:
             await self._has_holder[each].wait()
@@ -170,7 +184,7 @@ class Members:
             async with anyio.create_task_group() as tasks:
                 for each in names:
                     tasks.start_soon(confirm, each)
-                if name in self._holders and read_marker(self._folder, name) == ENDED:
+                if name is not None and has_ended:
                     tasks.start_soon(self._detect_unplanned_exit, name)
         linger_s = max((self._wanted[each].options.linger_s for each in names), default=0)
         refusals = {
@@ -252,7 +266,7 @@ class Members:
             "id": self._wanted[name].options.join.id,
             "state": state,
             # A crashed server has a marker too, but that is a failure, not an unlisting.
-            "unlisted": is_unlisted(self._folder, name) and not failure_of(self._folder, name),
+            "unlisted": self._marker(name) == (False, ""),
             "error": error,
             "output": output,
         }

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import math
 import os
 import subprocess
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -15,21 +18,31 @@ import anyio
 
 from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.aio.disk_calls import DiskCall
 from trex_paxos.runtime.durable import move_whole, sync_path, write_whole
 from trex_paxos.runtime.portable import sync_file, try_lock
 from trex_paxos.runtime.shell import kill_session, start_shell
 
 POLL_S: Final = 0.01
 LAST_CHANCE_S: Final = 0.5
+STOP_S: Final = 3.0
 STANDARD_ERROR: Final = 2
 T = TypeVar("T")
 
 
 async def on_disk(work: Callable[[], T]) -> T:
-    """Do ``work`` in a thread. A cancellation waits for it, so that no write outlasts the lock."""
-    with anyio.CancelScope(shield=True):
-        result = await call_in_thread(work)
-    return result  # noqa: RET504 - for mypy, a cancel scope may skip a return
+    """Do ``work`` in a thread. A cancellation waits for it, but at most STOP_S."""
+    job = asyncio.ensure_future(call_in_thread(work))
+    try:
+        return await asyncio.shield(job)
+    except asyncio.CancelledError:
+        with anyio.CancelScope(shield=True):
+            await asyncio.wait([job], timeout=STOP_S)
+        if job.done() and anyio.current_effective_deadline() == -math.inf:
+            return job.result()  # it may have to be closed, and anyio cancels the next wait too
+        raise
+    finally:
+        job.cancel()
 
 
 class TargetFile:
@@ -46,6 +59,8 @@ class TargetFile:
         # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
         self._note = self._open_note()
         self._is_owed = False
+        self._working = threading.Lock()
+        """Held during each write, so that one that hangs does not outlast the note's lock."""
         try:
             self._lock()
         except BaseException:
@@ -70,8 +85,15 @@ class TargetFile:
             self._set_owed(is_owed=True)
 
     def close(self) -> None:
-        """Let another process write the file."""
-        os.close(self._note)
+        """Let another process write the file, as soon as no write hangs."""
+        DiskCall(partial(self._alone, lambda: os.close(self._note))).wait(STOP_S)
+
+    def _alone(self, work: Callable[[], T]) -> T:
+        with self._working:
+            return work()
+
+    async def _on_disk(self, work: Callable[[], T]) -> T:
+        return await on_disk(partial(self._alone, work))
 
     def _beside(self, suffix: str) -> Path:
         """A path that a proxy's ``include *`` or ``include *.conf`` does not match."""
@@ -87,14 +109,15 @@ class TargetFile:
 
     async def write(self, text: bytes) -> bool:
         """Replace the file if ``text`` passes the check. False if the text is not new."""
-        await on_disk(self._follow_path)
+        await self._on_disk(self._follow_path)
         try:
-            if not await on_disk(partial(self._write_draft, text)):
+            if not await self._on_disk(partial(self._write_draft, text)):
                 return False
             await self._check_draft()
-            await on_disk(self._replace)
+            await self._on_disk(self._replace)
         finally:
-            await on_disk(partial(self._draft.unlink, missing_ok=True))
+            if not self._working.locked():  # else the next write replaces the draft
+                await self._on_disk(partial(self._draft.unlink, missing_ok=True))
         return True
 
     def _follow_path(self) -> None:
@@ -154,7 +177,7 @@ class TargetFile:
         if not self._options.then or not self._is_owed:
             return False
         await self._run("--then", self._options.then, self._file)
-        await on_disk(partial(self._set_owed, is_owed=False))
+        await self._on_disk(partial(self._set_owed, is_owed=False))
         return True
 
     async def _run(self, flag: str, command: str, file: Path) -> None:

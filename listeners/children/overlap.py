@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from cryptography import x509
@@ -18,6 +19,7 @@ from trex_paxos.core.access.outside import NO_RULES, OutsideRules
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.listener_faults import OVERRIDE_ADVICE, OVERRIDE_WORDS
 from trex_paxos.listeners.following.logs import log
+from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.http.authorities import read_bundle
 from trex_paxos.runtime.http.current import stamp_of
 
@@ -57,7 +59,7 @@ class Overlap:
         rules = self._rules() or NO_RULES
         if (sources := (stamp_of(self._file), rules)) != self._sources:
             with suppress(ConfigError):  # the port logs the error
-                self._compare(read_bundle(self._file), rules)
+                self._compare(ask_disk(self._file, partial(read_bundle, self._file)), rules)
                 self._sources = sources
         return bool(self._overridden)
 

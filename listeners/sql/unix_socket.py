@@ -16,6 +16,7 @@ import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -41,6 +42,8 @@ from trex_paxos.listeners.sql.queries import (
     _log,
 )
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.files import how_to_act_as_owner, how_to_own
@@ -190,14 +193,15 @@ async def serve_sql(
 
         server: Acceptor | None = None
         mine, started, why = 0, False, ""
+        poll: DiskPoll[bool] = DiskPoll(path)
         try:
             while True:
-                if server is None or not _is_there(path):
+                if server is None or not poll(partial(_is_there, path), True):
                     if server is not None:
                         await server.aclose()
                         server = None
                     try:
-                        sock, mine = _listening(path)
+                        sock, mine = await call_in_thread(partial(_listening, path))
                         server = Acceptor(sock, protocol)
                     except (OSError, SqlUnavailableError) as error:
                         if str(error) != why:
@@ -208,7 +212,8 @@ async def serve_sql(
                         task_status.started(path)
                 await sleep_about(SOCKET_AGAIN_S)
         finally:
-            remove_own(path, mine)
+            with suppress(StalledError):
+                ask_disk(path, partial(remove_own, path, mine))
             encoders.close()
             tasks.cancel_scope.cancel()
             if server is not None:

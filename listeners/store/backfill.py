@@ -20,8 +20,9 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import anyio
 
@@ -72,6 +73,7 @@ PAUSE_S_MAX: Final = 5.0
 _RESTING: Final = threading.Lock()
 """The backfills of a process pause one after the other, so together they use about half a core."""
 _log = logging.getLogger("trex.listener")
+_R = TypeVar("_R")
 
 
 class _Pace:
@@ -125,12 +127,12 @@ class Backfill:
         try:
             while True:
                 if self._writer.filled is None:
-                    await self._thread.run(self._forget)
+                    await self._on_disk(self._forget)
                     await self._writer.wait_missing()
                 held: dict[str, object] = {"filled": self._writer.filled}
                 held["stored"] = self._writer.stored
                 log_event(_log, logging.INFO, "listener.history.filling", held)
-                await self._fill(await self._thread.run(self._begin))
+                await self._fill(await self._on_disk(self._begin))
                 if self._writer.filled is None:
                     log_event(_log, logging.INFO, "listener.history.filled", {})
         finally:
@@ -174,12 +176,12 @@ class Backfill:
                     break
                 since = past
             if time.monotonic() >= self._save_s and self._writer.filled is not None:
-                await self._thread.run(self._save, since)  # slots up to `since` are stored
+                await self._on_disk(partial(self._save, since))  # slots up to `since` are stored
             since, slots, size_bytes = past, [], 0
         else:
             return
         await self._writer.fitted()
-        await self._thread.run(self._forget)  # the file was of another store
+        await self._on_disk(self._forget)  # the file was of another store
         await anyio.sleep(PAUSE_S)
 
     @property
@@ -231,6 +233,9 @@ class Backfill:
             if asked >= len(voters):
                 await anyio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - spreads load
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+    async def _on_disk(self, work: Callable[[], _R]) -> _R:
+        return await self._writer.stalls.run(self._thread, work)
 
     # --- in the thread
 

@@ -22,6 +22,7 @@ The store guarantees:
 from __future__ import annotations
 
 import logging
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -113,6 +114,8 @@ from trex_paxos.listeners.store.schema import (
 )
 from trex_paxos.listeners.store.shrinking import moves
 from trex_paxos.listeners.store.space import Disk, Space
+from trex_paxos.listeners.store.stalls import StallWatch
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.logs import log_event
 
 MEMORY_ATTEMPTS: Final = 4
@@ -170,6 +173,10 @@ class Store:
         journal: JournalConfig | None = None,
     ) -> None:
         self.path: Final = file.path
+        self.stalls: Final = StallWatch(file.path.parent)
+        self.in_use: Final = threading.Lock()
+        """Held by the writer's thread. After a stall, its work may outlast the listener."""
+        self._poll: DiskPoll[bool] = DiskPoll(file.path)
         self.relieve: Callable[[], None] = lambda: None
         """Called when the store needs the memory or the disk space that user queries hold. The
         callback should interrupt the queries, and return when they have ended."""
@@ -315,7 +322,7 @@ class Store:
     @property
     def is_untidy(self) -> bool:
         """True if :meth:`tidy` has work to do, even if no slot is written."""
-        return self._moves is not None and not self._file.needs_opening()
+        return self._moves is not None and not self._poll(self._file.needs_opening, False)
 
     @property
     def wanted_from(self) -> int:
@@ -600,7 +607,8 @@ class Store:
 
     def close(self) -> None:
         """Close the file. No query may be running: call ``Queries.close`` first."""
-        self._file.close()
+        with self.in_use:
+            self._file.close()
 
     def try_disk(self, size_bytes: int) -> None:
         """See :meth:`StoreFile.try_disk`."""

@@ -19,7 +19,9 @@ from trex_paxos.listeners.store.backfill import Backfill
 from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
+from trex_paxos.listeners.store.space import Disk
 from trex_paxos.listeners.store.writer import StoreWriter
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 
 
 class Storage:
@@ -42,6 +44,8 @@ class Storage:
             )
         self._tip: Final = tip
         self._slots: list[AppliedSlot] = []
+        self._sizes: tuple[int, Disk | None] = 0, None
+        self._poll: DiskPoll[tuple[int, Disk | None]] = DiskPoll(store.path.parent)
         store.relieve = self.queries.relieve
 
     @property
@@ -60,15 +64,20 @@ class Storage:
             )
 
     def vitals(self) -> StoreVitals:
-        """The figures of the store and its disk, for the metrics."""
-        store, disk = self.store, self.store.disk()
+        """The figures of the store and its disk, for the metrics. While the disk does not answer,
+        the sizes are the last known ones."""
+        store = self.store
+        size_bytes, disk = self._sizes = self._poll(self._measure, self._sizes)
         return StoreVitals(
-            size_bytes=store.size_bytes,
+            size_bytes=size_bytes,
             free_bytes=None if disk is None else disk.free_bytes,
             reserve_bytes=None if disk is None else disk.reserve_bytes,
             oldest_slot=store.held.oldest_slot,
             missing_slots=store.held.missing_slots,
         )
+
+    def _measure(self) -> tuple[int, Disk | None]:
+        return self.store.size_bytes, self.store.disk()
 
     def add(
         self, replica: MachineReplica[MetadataMachine], data: bytes, changes: tuple[Change, ...]

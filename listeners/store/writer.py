@@ -17,6 +17,8 @@ from trex_paxos.listeners.store.file import StoreDiskError, StoreError, StoreMov
 from trex_paxos.listeners.store.history import Bridge
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
+from trex_paxos.listeners.store.stalls import StallWatch
+from trex_paxos.runtime.aio.disk_calls import why_stalled
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.logs import log_event
@@ -98,6 +100,7 @@ class StoreWriter:
         self._failure: StoreError | None = None
         self.refusal: StoreDiskError | None = None
         """The reason why nothing is being stored; None if storing works."""
+        self._stall: Final = StoreDiskError(why_stalled(store.path))
         self.hurried = 0
         """Number of callers that wait for ``commits`` and ``history`` to be filled."""
         self.transactions = 0
@@ -109,6 +112,11 @@ class StoreWriter:
     def stored(self) -> int:
         """The stored slot."""
         return self._store.slot
+
+    @property
+    def stalls(self) -> StallWatch:
+        """The watch for stalls of the store's disk."""
+        return self._store.stalls
 
     @property
     def wanted_from(self) -> int:
@@ -148,8 +156,9 @@ class StoreWriter:
             self._wake.wake()
 
     async def run(self) -> None:
-        """Store until cancelled; a transaction under way is finished first. Raises
-        :class:`StoreError` when a transaction fails for another reason than the disk."""
+        """Store until cancelled; a transaction under way is finished first, unless the disk has
+        stalled. Raises :class:`StoreError` when a transaction fails for another reason than the
+        disk."""
         try:
             while True:
                 await self._wait_for_work()
@@ -158,15 +167,17 @@ class StoreWriter:
                     if self._is_due():
                         await self._store_next()
                     elif self._is_stopped_at_rest:
-                        await self._thread.run(self._in_thread, self._store.resume, SPARE_BYTES)
+                        await self._transact(self._store.resume, SPARE_BYTES)
                         self._succeeded()
                     elif self._store.is_untidy:
-                        await self._thread.run(self._store.tidy)
+                        await self._work(self._store.tidy)
                     if self._older is not None:
                         await self._store_older(self._older)
                 except StoreDiskError as error:
+                    # The time of a stall was no work, and must not delay the recovery.
+                    took_s = 0 if self.refusal is self._stall else time.monotonic() - began
                     self._refused(error)
-                    await anyio.sleep(max(RETRY_S, REST_RATIO * (time.monotonic() - began)))
+                    await anyio.sleep(max(RETRY_S, REST_RATIO * took_s))
                 except StoreMovedError:
                     continue  # the next batch is chosen by the file's new slot
         except StoreError as error:
@@ -325,7 +336,7 @@ class StoreWriter:
                 return
             transaction = partial(self._store.write, batch)
             size_bytes = 3 * _value_bytes(batch)  # a row, and in history the old and the new row
-        await self._thread.run(self._in_thread, transaction, SPARE_BYTES + size_bytes)
+        await self._transact(transaction, SPARE_BYTES + size_bytes)
         self.transactions += 1
         if self._whole is whole:
             self._whole = None
@@ -338,7 +349,7 @@ class StoreWriter:
 
     async def _store_older(self, older: _Older) -> None:
         size_bytes = 3 * sum(slot.size_bytes for slot in older.slots)
-        self._fits = await self._thread.run(self._in_thread, older.store, SPARE_BYTES + size_bytes)
+        self._fits = await self._transact(older.store, SPARE_BYTES + size_bytes)
         self._older = None
         self._succeeded()
 
@@ -376,6 +387,19 @@ class StoreWriter:
             batch = self._pending.popleft()
             self._pending_slots -= len(batch.slots)
             self._pending_bytes -= _value_bytes(batch)
+
+    async def _transact(self, transaction: Callable[[], _R], size_bytes: int) -> _R:
+        return await self._work(partial(self._in_thread, transaction, size_bytes))
+
+    async def _work(self, work: Callable[[], _R]) -> _R:
+        """Do ``work`` in the thread. A disk that stalls meanwhile counts as one that refuses."""
+
+        def alone() -> _R:
+            with self._store.in_use:
+                return work()
+
+        on_stall = partial(self._refused, self._stall)
+        return await self._store.stalls.run(self._thread, alone, on_stall)
 
     def _in_thread(self, transaction: Callable[[], _R], size_bytes: int) -> _R:
         if self.refusal is not None:

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -17,9 +18,10 @@ from trex_paxos.core.access import Holder
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.monitoring.vitals import EtcdState
 from trex_paxos.listeners.listener import Listener, replica_of
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.certificate_expiry import Expiry
-from trex_paxos.runtime.credentials import Credentials, own_files
+from trex_paxos.runtime.credentials import Credentials, own_files, read_folder
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.connection_state import ConnectionState
 from trex_paxos.voters.driver.driver import Driver, also_try, grant_held_by, open_driver, vouch_with
@@ -73,6 +75,7 @@ class FolderWriter:
         """Why the folder could not be used at the last check; "" if the folder has no
         certificate.
         """
+        self._poll: DiskPoll[bool] = DiskPoll(folder, is_patient=True)
         self._replaced = anyio.Event()
         self._over = asyncio.Event()
 
@@ -114,6 +117,8 @@ class FolderWriter:
         self._over.set()
 
     async def _look(self, drivers: anyio.abc.TaskGroup) -> None:
+        if self._files is None and not self._poll(partial(read_folder, self._folder), False):
+            return
         try:
             self._files = self._files or Credentials(self._folder, self._cluster.cluster_id_bytes)
             self._files.refresh()

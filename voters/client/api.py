@@ -25,6 +25,7 @@ from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.moved import moved_from
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
+from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.voters.client.base import BaseClient, encoded
 from trex_paxos.voters.client.change_voters import CHANGE_S, Copied, change_voters
 from trex_paxos.voters.client.leases import LeaseKeeper
@@ -314,7 +315,8 @@ async def connect(
     ``credentials/admin`` beside the cluster file. Raises ConfigError if these files cannot be used.
     A cluster that is down is only noticed at the first call, and so is a cluster that runs a
     ``Machine`` of your own: there, all but the administrative calls raise :class:`Rejected`."""
-    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    find = partial(find_cluster, cluster, credentials, ADMIN)
+    cluster, folder = await found_on_disk(find, deadline_s)
     make = partial(Driver, cluster, folder, deadline_s, in_flight_max, machine=METADATA)
     driver = await once_valid(make, deadline_s)
     keeper = LeaseKeeper(driver)

@@ -72,6 +72,7 @@ from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
+from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.voters.driver.admin import Admin
 from trex_paxos.voters.driver.connection import _refused, answer_of
 from trex_paxos.voters.driver.connection_state import ConnectionState, StateRecord, States
@@ -921,7 +922,8 @@ async def open_driver(
     With ``session``, the driver is pinned to that open session, and the first command gets the
     number ``next_sequence``. Such a session is not closed at the end.
     """
-    cluster, folder = find_cluster(cluster, credentials, ADMIN)
+    find = partial(find_cluster, cluster, credentials, ADMIN)
+    cluster, folder = await found_on_disk(find, deadline_s)
     make = partial(Driver, cluster, folder, deadline_s, in_flight_max, session, next_sequence)
     driver = await once_valid(make, deadline_s)
     async with driver.opened():

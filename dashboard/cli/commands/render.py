@@ -171,6 +171,8 @@ async def _run(
     import anyio
 
     from trex_paxos.dashboard.render.sources import follow
+    from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+    from trex_paxos.runtime.files import read_ahead
 
     async def end_at_signal() -> None:
         with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -183,6 +185,7 @@ async def _run(
         with anyio.open_signal_receiver(signal.SIGHUP) as signals:
             async for _ in signals:
                 drop_closed_terminal()
+                await call_in_thread(partial(read_ahead, options.template))
                 renderer.read_again(options.template)
 
     async with opening as source, anyio.create_task_group() as tasks:

@@ -43,6 +43,7 @@ from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, Started, etcd
 from trex_paxos.listeners.children.launcher import decode_setup
 from trex_paxos.listeners.listener import DeadlineError, Listener, replica_of
 from trex_paxos.listeners.writes.writer import FolderWriter
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.lazy_timers import sleep_at_least
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tls, port_trouble
@@ -127,7 +128,7 @@ async def _keep_place(
     found_s = -math.inf
     while not over.is_set():
         if time.monotonic() - found_s > PLACE_S:
-            members.place, found_s = await anyio.to_thread.run_sync(find), time.monotonic()
+            members.place, found_s = await call_in_thread(find), time.monotonic()
         members.group = group_of(members.place, writer.holder.grant if writer.holder else None)
         await sleep_at_least(REPORT_S, over)
 

@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 from cryptography import x509
@@ -49,7 +49,8 @@ from trex_paxos.core.credentials import (
 from trex_paxos.core.errors import quoted
 from trex_paxos.core.monitoring.certificates import is_issuer_due
 from trex_paxos.core.wire.keys import Key, KeyRing
-from trex_paxos.runtime.files import how_to_own, read_regular
+from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
+from trex_paxos.runtime.files import how_to_own, read_ahead, read_regular
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import verified_certificates
 
@@ -58,6 +59,7 @@ RENEWAL_S: Final = 5.0
 many seconds after a change, files that do not fit together are no fault."""
 RENEWAL_LOOK_S: Final = 0.05
 _PEM_CERTIFICATE: Final = re.compile(rb"BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]+)-----END")
+_Stamps: TypeAlias = tuple[tuple[int, ...], ...]
 
 
 def date(seconds: int) -> str:
@@ -71,6 +73,12 @@ def own_files(folder: Path) -> OwnFiles:
     if not has_node_files and os.path.lexists(folder / CERT_MANAGER_FILES.certificate):
         return CERT_MANAGER_FILES
     return NODE_FILES
+
+
+def read_folder(folder: Path) -> bool:
+    """:func:`read_ahead` for the credentials in ``folder``."""
+    names = AUTHORITY_FILE, *own_files(folder), KEYS_FILE
+    return read_ahead(*(folder / name for name in names))
 
 
 class _OutsideMismatchError(NotIssuedError):
@@ -125,6 +133,7 @@ class Credentials:
         self._given_public: Mapping[int, bytes] = {}
         self._given_stream: KeyRing | None = None
         self._unfit_since_s: float | None = None
+        self._poll: DiskPoll[_Stamps | None] = DiskPoll(self.folder)
         for _ in range(int(RENEWAL_S / RENEWAL_LOOK_S)):
             try:
                 self._open()
@@ -297,10 +306,11 @@ class Credentials:
         """Reload the folder if the files changed, and return True if they did. Raises
         :class:`ConfigError` if the new files are invalid, are of another role or another voter, or,
         with ``same_name``, have another holder's name. The object then keeps the old credentials.
-        A certificate that is not valid yet is taken by the first call after it has begun.
+        A certificate that is not valid yet is taken by the first call after it has begun. While the
+        folder's disk does not answer, the files count as unchanged.
         """
-        stamp = self._file_stamps()
-        if stamp == self._stamp and time.time() < self._again_s:
+        stamp = self._poll(self._new_stamps, None)
+        if stamp is None or not self._is_new(stamp):  # a late answer may have been used already
             return False
         self._again_s = math.inf
         try:
@@ -314,6 +324,17 @@ class Credentials:
         self._stamp = stamp
         self.are_files_refused, self._unfit_since_s = False, None
         return True
+
+    def _is_new(self, stamp: _Stamps) -> bool:
+        return stamp != self._stamp or time.time() >= self._again_s
+
+    def _new_stamps(self) -> _Stamps | None:
+        """The stamps if the files are to be loaded, which then needs no disk. Runs in a thread."""
+        stamp = self._file_stamps()
+        return stamp if self._is_new(stamp) and read_folder(self.folder) else None
+
+    def _is_unchanged(self) -> bool:
+        return read_folder(self.folder) and self._file_stamps() == self._stamp
 
     def _may_be_renewing(self) -> bool:
         if self._unfit_since_s is None:
@@ -374,12 +395,12 @@ class Credentials:
     def context_trusting(self, protocol: int, others: Collection[bytes]) -> ssl.SSLContext | None:
         """A new context that lets the certificates of the authorities ``others`` (DER) pass too.
         Such a certificate may claim anything: see ``runtime.net.gate``. None while the folder has
-        other files than those in use."""
-        if self.are_files_refused or self._file_stamps() != self._stamp:
-            return None
+        other files than those in use, or does not answer."""
         try:
+            if self.are_files_refused or not ask_disk(self.folder, self._is_unchanged):
+                return None
             context = self._context(protocol)
-        except ConfigError:  # the files have changed just now
+        except ConfigError:  # the disk hangs, or the files have changed just now
             return None
         if self.authorities:
             context.load_verify_locations(cadata=b"".join(self.authorities))
@@ -401,7 +422,7 @@ class Credentials:
         log_event(logger, logging.INFO, f"{process}.credentials.read", fields)
         return True
 
-    def _file_stamps(self) -> tuple[tuple[int, ...], ...]:
+    def _file_stamps(self) -> _Stamps:
         found: list[tuple[int, ...]] = []
         for name in (AUTHORITY_FILE, *self.files, KEYS_FILE):
             try:

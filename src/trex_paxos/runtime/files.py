@@ -111,6 +111,15 @@ def read_regular(path: Path) -> tuple[bytes, os.stat_result]:
     return data, status
 
 
+def read_ahead(*paths: Path) -> bool:
+    """Read the small files ``paths`` and drop their content, so that the next reader finds them in
+    the kernel's cache and need not wait for the disk. Always True: that reader meets the errors."""
+    for path in paths:
+        with suppress(OSError, ValueError):
+            read_regular(path)
+    return True
+
+
 @contextmanager
 def rereadable(path: Path) -> Iterator[Path]:
     """A path from which this process and its children can read ``path`` more than once. A pipe, a

@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.runtime.aio.disk_calls import ask_disk
+
 _OF_SYSTEMD: Final = frozenset({"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"})
 """With these variables, a command would report to systemd as if it were this service."""
 
@@ -17,7 +19,9 @@ def start_shell(
     command: str, folder: Path | None, output: int, **variables: str
 ) -> subprocess.Popen[bytes]:
     """Start ``command`` in ``folder``, in a new session and without input. All that it prints goes
-    to ``output``, and ``variables`` are added to its environment."""
+    to ``output``, and ``variables`` are added to its environment. Raises ``OSError``."""
+    if folder is not None:  # `Popen` waits until the shell has entered the folder
+        ask_disk(folder, folder.stat)
     inherited = {name: value for name, value in os.environ.items() if name not in _OF_SYSTEMD}
     # asyncio's own call, if cancelled during the start, would leave the shell's children alive.
     return subprocess.Popen(  # noqa: S602 - the user's own command

@@ -12,6 +12,7 @@ AUTHORITIES, CURRENT, VALIDITY = (
 )
 CHAINS = "trex_core/access/chains.py"
 IN_USE = "runtime/test_authorities.py::test_"
+HUNG = "runtime/test_hung_disks.py::test_"
 OPEN = IN_USE + "an_open_or_resumed_connection_needs_its_authority"
 BUNDLE = IN_USE + "no_authority_of_a_bundle_is_skipped_in_silence"
 DATES = IN_USE + "the_dates_of_the_ports_certificate_are_logged_once"
@@ -102,6 +103,9 @@ MUTANTS = tuple(one(f"users-{name}", *rest) for name, *rest in (
     ("authority-skipped", "no authority of a bundle is skipped", AUTHORITIES, "if _REMAINS.search(", "if False and _REMAINS.search(", BUNDLE),
     ("mounted-singly", "a file that was replaced behind its mount is refused", CURRENT, "status.st_nlink == 0 and", "False and", IN_USE + "a_file_that_is_mounted_singly_and_was_replaced_is_not_believed"),
     ("token-exposed", "the file of tokens stays secret", CREDENTIALS, "if why := why_exposed(", "if why := False and why_exposed(", IN_USE + "tokens_that_would_be_refused_at_the_start_admit_nobody"),
+    ("users-hung", "users whose disk hangs admit nobody", CURRENT, "    except StalledError:\n        return ()", "    except StalledError:\n        return read_stamp(file)", HUNG + "users_on_a_hung_disk_admit_nobody"),
+    ("token-hung", "tokens whose disk hangs admit nobody", CREDENTIALS, "tokens = ask_disk(self._file, self._read)", "tokens = self._last = DiskPoll(self._file)(self._read, getattr(self, '_last', []))", HUNG + "tokens_on_a_hung_disk_admit_nobody"),
+    ("ceiling-hung", "write credentials whose disk hangs keep their limit", CERTIFICATES, "self._poll(self._read, (self._chain, self._stamp))", "self._poll(self._read, ((), ())); self._began_without = True", HUNG + "the_last_good_credentials_stay_until_the_folder_answers[False]"),
     ("token-stream", "a removed token gets no further change", AUTH, "if caller.proof is not None:", "if caller.grant is not None:", "listeners/http/test_service.py::test_a_removed_token_gets_no_further_change"),
     ("port-expired", "a port with an expired certificate is not ready", CREDENTIALS, "if tls and not tls.validity.is_valid():", "if False:", DATES),
     ("port-intermediate", "the intermediates of a port's certificate expire", VALIDITY, "self._first_to_end = min(", "self._first_to_end = max(", DATES),

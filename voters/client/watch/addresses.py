@@ -20,6 +20,7 @@ import ssl
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
@@ -29,6 +30,7 @@ from trex_paxos.core.addresses import is_loopback
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, why_not_good
 from trex_paxos.core.request_errors import Unauthorized
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.credentials import (
     Credentials,
     TlsFault,
@@ -154,7 +156,7 @@ class PortDialer:
             streams[1].transport.abort()
         if _is_good_for_its_hosts(grant):
             try:
-                context = _by_host_name(held.folder)
+                context = await call_in_thread(partial(_by_host_name, held.folder))
                 streams, grant = await _handshake(address, context, self._cluster_id)
             except ssl.SSLCertVerificationError as error:
                 raise ConfigError(_why_untrusted(error, address, grant)) from error

@@ -10,11 +10,13 @@ import base64
 import logging
 import re
 import ssl
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from trex_paxos.core.access.chains import vouched_until_s
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import KeptChains
@@ -58,7 +60,7 @@ class Authorities:
 
     def _read(self) -> None:
         try:
-            self._trusted = read_bundle(self._file)
+            self._trusted = ask_disk(self._file, partial(read_bundle, self._file))
         except ConfigError as error:
             if str(error) != self._trouble:
                 log_event(LOG, logging.ERROR, "authorities.refused", {"why": str(error)})

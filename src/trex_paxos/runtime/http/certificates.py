@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -20,10 +20,14 @@ from trex_paxos.core.access.issuers import issuers_of
 from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.access.outside_certificates import certificates_of, outside_certificate
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.credentials import own_files
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.runtime.http.current import stamp_of
+from trex_paxos.runtime.http.current import read_stamp
 from trex_paxos.runtime.http.errors import RefusedError, not_caught_up
+
+_Read: TypeAlias = tuple[tuple[bytes, ...], tuple[int, ...]]
+"""The certificates of a file, and the file's stamp."""
 
 
 class Foreigner(NamedTuple):
@@ -69,12 +73,13 @@ class Ceiling:
         self._cluster_id = cluster_id
         self._rules = rules
         self._stamp: tuple[int, ...] = ()
+        self._poll: DiskPoll[_Read] = DiskPoll(folder, is_patient=True)
         self._chain: tuple[bytes, ...] = ()
         """The newest certificates that could be read in the folder."""
         self._sources: tuple[object, ...] = ()
         self._grant: Grant | None = None
         self._began_without = not os.path.lexists(folder / own_files(folder).certificate)
-        self.refresh()
+        self._chain, self._stamp = self._read()
 
     def __call__(self) -> Grant | None:
         """:meth:`grant`, by the present files."""
@@ -83,14 +88,18 @@ class Ceiling:
 
     def refresh(self) -> object:
         """Read the certificate if it has changed. While the result is equal, so are the rights."""
+        self._chain, self._stamp = self._poll(self._read, (self._chain, self._stamp))
+        return self._chain, self._rules()
+
+    def _read(self) -> _Read:
         file = self._folder / own_files(self._folder).certificate
-        if (stamp := stamp_of(file)) != self._stamp:
+        if (stamp := read_stamp(file)) != self._stamp:
             with suppress(OSError, ConfigError):  # the writer logs the error
                 chain = certificates_of(read_regular(file)[0])
                 if outside_certificate(chain[0]).claims_role:
                     holder_of(chain[0], self._cluster_id)
-                self._chain, self._stamp = chain, stamp
-        return self._chain, self._rules()
+                return chain, stamp
+        return self._chain, self._stamp
 
     def grant(self) -> Grant | None:
         """The rights; None if the port has had no write credentials since its start. Raises

@@ -17,7 +17,9 @@ from trex_paxos.core.access.outside import OutsideRules
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import why_exposed
 from trex_paxos.core.monitoring.vitals import EtcdState
-from trex_paxos.runtime.credentials import Credentials, date, trust_also
+from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
+from trex_paxos.runtime.credentials import Credentials, date, read_folder, trust_also
+from trex_paxos.runtime.files import read_ahead
 from trex_paxos.runtime.http.authorities import LOG, Authorities
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.current import read_current, stamp_of
@@ -61,7 +63,7 @@ class Tokens:
         """The bearer tokens that the file holds now. If the file is unusable, log that once and
         return no tokens."""
         try:
-            tokens = self._read()
+            tokens = ask_disk(self._file, self._read)
         except ConfigError as error:
             if str(error) != self._trouble:
                 log_event(LOG, logging.ERROR, "tokens.refused", {"why": str(error)})
@@ -110,6 +112,7 @@ class Tls:
             self.authorities = Authorities(Path(client_ca), own, self.chains)
         self._again_s = math.inf
         """When to load a renewed certificate that was not valid yet."""
+        self._poll: DiskPoll[bool] = DiskPoll(certificate or credentials.folder, is_patient=True)
         self._loaded = self._sources()
         self.context, self.validity = self._load()
         """The context for new connections, and the certificate's dates. :meth:`refresh` may replace
@@ -182,11 +185,18 @@ class Tls:
         now_s = time.time()
         return stamp, valid_at(of_option, now_s), valid_at(of_rules, now_s)
 
+    def _read_ahead(self) -> bool:
+        own = [self._certificate] if self._certificate else []
+        return read_ahead(*own) and read_folder(self._credentials.folder)
+
     def refresh(self) -> None:
         """Load renewed certificates. Raises :class:`ConfigError` if they are unusable, and then
         keeps the old ones."""
         sources = self._sources()
         if self._credentials.refresh() or sources != self._loaded or time.time() >= self._again_s:
+            if not self._poll(self._read_ahead, False):
+                self._again_s = 0.0
+                return
             self._loaded = sources  # first, so that a fault is reported only once
             self._again_s = math.inf
             # A context cannot forget an authority, or a certificate with another kind of key.

@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import errno
 import os
+from functools import partial
 from pathlib import Path
 
+from trex_paxos.runtime.aio.disk_calls import StalledError, ask_disk
 from trex_paxos.runtime.files import read_regular
 
 
 def stamp_of(file: Path) -> tuple[int, ...]:
+    """:func:`read_stamp` for an event loop. Also empty while the file's disk does not answer."""
+    try:
+        return ask_disk(file, partial(read_stamp, file))
+    except StalledError:
+        return ()
+
+
+def read_stamp(file: Path) -> tuple[int, ...]:
     """Numbers that change when ``file`` is written or replaced, even if its date is preserved.
     Empty if the file is missing or cannot be reached."""
     try:

@@ -9,12 +9,14 @@ import hmac
 import logging
 import secrets
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
 from trex_paxos.core.access import NAME_CHARS_MAX, Grant
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.aio.stop_iteration import call_for_future
 from trex_paxos.runtime.http.current import stamp_of
 from trex_paxos.runtime.http.errors import RefusedError
@@ -169,7 +171,7 @@ class Logins:
     def _read(self) -> None:
         self._stamp = stamp_of(self._file)
         try:
-            users = read_users(self._file)
+            users = ask_disk(self._file, partial(read_users, self._file))
         except ConfigError as error:
             if str(error) != self._trouble:
                 log_event(LOG, logging.ERROR, "users.refused", {"why": str(error)})
