@@ -76,6 +76,11 @@ def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
             await agent.run(sockets[_address_in(folder)])
 
         anyio.run(run, backend_options=loop_options())
+    if settings.store:
+        from trex_paxos.listeners.sql.queries import exit_if_stuck
+        from trex_paxos.listeners.store.stalls import left_open
+
+        exit_if_stuck(0, is_store_open=bool(left_open))
 
 
 def _address_in(folder: Path) -> str:

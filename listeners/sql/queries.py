@@ -642,10 +642,11 @@ _left_running: Final[set[_Running]] = set()
 """The queries that were still running when their store was closed."""
 
 
-def exit_if_stuck(code: int) -> None:
+def exit_if_stuck(code: int, *, is_store_open: bool = False) -> None:
     """End the process at once with ``code`` if a query of a closed store still runs. In a normal
-    exit, DuckDB would wait for that query."""
-    if not all(query.wait_finished(0) for query in _left_running):
+    exit, DuckDB would wait for that query. Likewise if a store is still open: its thread would
+    abort the process if it woke during the exit."""
+    if is_store_open or not all(query.wait_finished(0) for query in _left_running):
         flush_log()
         logging.shutdown()
         os._exit(code)

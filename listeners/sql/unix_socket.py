@@ -43,7 +43,7 @@ from trex_paxos.listeners.sql.queries import (
 )
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
-from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.aio.lazy_timers import sleep_about
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.files import how_to_act_as_owner, how_to_own
@@ -212,8 +212,7 @@ async def serve_sql(
                         task_status.started(path)
                 await sleep_about(SOCKET_AGAIN_S)
         finally:
-            with suppress(StalledError):
-                ask_disk(path, partial(remove_own, path, mine))
+            remove_own(path, mine)
             encoders.close()
             tasks.cancel_scope.cancel()
             if server is not None:

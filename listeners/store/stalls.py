@@ -23,6 +23,9 @@ from trex_paxos.runtime.portable import sync_file
 LOOK_S: Final = 1.0
 """Seconds of work before the first probe, and between two looks at a probe."""
 
+left_open: Final[set[Path]] = set()
+"""The folders of the stores that a stall has kept from being closed in time."""
+
 _R = TypeVar("_R")
 
 
@@ -63,6 +66,8 @@ class StallWatch:
         """As :meth:`run`, but leave ``work`` to the thread if the disk stalls."""
         with anyio.CancelScope() as scope:
             await self.run(thread, work, scope.cancel)
+        if scope.cancelled_caught:
+            left_open.add(self._folder)
 
     async def _wait(self, job: asyncio.Future[_R]) -> None:
         """Wait until ``job`` is done, or the disk has stalled."""

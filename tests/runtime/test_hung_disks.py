@@ -7,6 +7,7 @@ import logging
 import os
 import ssl
 import threading
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -24,6 +25,7 @@ from trex_paxos.listeners.children.overlap import Overlap
 from trex_paxos.runtime.aio import disk_calls
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk, stalled_paths
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.http.binding import listening
 from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.credentials import Tokens
 from trex_paxos.runtime.http.errors import RefusedError
@@ -123,6 +125,14 @@ def test_a_port_keeps_its_certificate_but_no_authority_of_a_hung_disk(tmp_path):
         assert tls.context is before and not tls.authorities.trusted() and not overlap.check()
     tls.refresh()
     assert tls.context is not before and tls.authorities.trusted()
+
+
+def test_a_socket_in_a_hung_folder_delays_no_exit(tmp_path):
+    with ExitStack() as stack:
+        stack.enter_context(listening("--run-dir", f"unix:{tmp_path}/s"))
+        with hanging(tmp_path):
+            stack.close()
+    assert not (tmp_path / "s").exists()
 
 
 def test_no_command_starts_in_a_hung_folder(tmp_path):

@@ -73,7 +73,8 @@ async def test_a_listener_ends_during_a_stall_and_its_store_is_closed_later(back
         backbone.stream(slot, slot)
         await until_async(lambda: listener.status.store_error)
         await opened.__aexit__(None, None, None)
-        assert path in store_file._in_use
+        assert path in store_file._in_use and path.parent in stalls.left_open
+        stalls.left_open.clear()
     until(lambda: path not in store_file._in_use)
 
 

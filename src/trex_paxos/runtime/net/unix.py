@@ -8,6 +8,8 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from trex_paxos.runtime.aio.disk_calls import ask_disk
+
 
 def private_socket(path: Path, waiting_max: int) -> tuple[socket.socket, int]:
     """Open a listening socket that only the owner can use. Returns the socket and the inode of the
@@ -47,7 +49,11 @@ def make_private(path: Path) -> int:
 
 
 def remove_own(path: Path, inode: int) -> None:
-    """Remove the socket file, unless another process has replaced the file."""
-    with suppress(OSError):
+    """Remove the socket file, unless another process has replaced the file, or its disk hangs."""
+
+    def remove() -> None:
         if path.stat().st_ino == inode:
             path.unlink()
+
+    with suppress(OSError):
+        ask_disk(path, remove)
