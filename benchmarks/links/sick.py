@@ -23,7 +23,8 @@ from benchmarks.processes import cpu_s, memory_mib, tree
 DEADLINE_S = 5
 LEASE_S = 10
 CALLS_PER_S = 5
-CALM_S = 2
+CALM_S = LEASE_S / 3 - 0.2
+"""So a fault begins at the worst time for the last holder: just before its first renewal."""
 WARMING_WRITES = 100
 STALL_BYTES_S = 1e6
 SNAPSHOT_WRITES_PER_S = 50
