@@ -456,6 +456,14 @@ MUTANTS = (
         "voters/server/test_voter.py::test_votes_wait_for_the_disk_and_nothing_else_does",
     ),
     one(
+        "leader-with-a-backlog-proposes",
+        "what waits for the leader's disk is bounded",
+        VOTER,
+        "        if self._gate.has_backlog:\n",
+        "        if False:\n",
+        "voters/server/test_stalled_disks.py::test_reads_and_renewals_go_on_while_all_disks_stall",
+    ),
+    one(
         "full-disks-are-written",
         "proposals are refused while too few disks have room",
         VOTER,
