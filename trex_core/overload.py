@@ -6,7 +6,7 @@ commands that can still be answered:
 
 - OL1. An overload begins only when a command has missed its deadline in a queue that moved all the
   while. Until then, every command is sent. It ends when, for as long as that command took, no
-  answer was slow and no command was left out.
+  answer was slow and no command was left out, and at the latest after ``SPANS_MAX`` such times.
 - OL2. A pause in the answers, as in a failover or a stall, says nothing about the next command. The
   answers that it has delayed are not measured, and nothing is left out while it lasts.
 - OL3. In an overload, a command is left out if its time left is less than the latest answer took,
@@ -22,6 +22,8 @@ from typing import Final
 
 PAUSE_SHARE: Final = 1 / 3
 """A queue has not moved if a command has spent more than this part of its time in one pause."""
+SPANS_MAX: Final = 20
+"""Answers that are slow but in time would otherwise keep an overload alive for ever."""
 
 
 class Overload:
@@ -31,7 +33,8 @@ class Overload:
         self.until = -inf
         """The end of the overload. From then on, callers need not ask :meth:`leaves_out`."""
         self._brief = brief
-        self._lasts = 0.0
+        self._span = self._missed = 0.0
+        """How long the latest command that missed its deadline took, and when it was answered."""
         self._answered = -inf
         """When the latest answer came."""
         self._took = 0.0
@@ -51,12 +54,15 @@ class Overload:
             if pause > max(self._brief, PAUSE_SHARE * took):  # OL2
                 self._resumed, self._recovered = now, now + pause
             elif is_missed and submitted >= self._recovered:  # OL1
-                self._lasts, self.until = took, now + took
+                self._span, self._missed, self.until = took, now, now + took
             if now < self.until:
-                self.until = now + self._lasts
+                self._prolong(now)
         self._answered, self._took = now, took
         if sent >= self._resumed:  # OL2
             self._answer_time = now - sent
+
+    def _prolong(self, since: float) -> None:
+        self.until = min(since + self._span, self._missed + SPANS_MAX * self._span)
 
     def _pause(self, now: float, submitted: float) -> float:
         """The longest that the queue may have stood still before this answer. Between the answers
@@ -78,5 +84,5 @@ class Overload:
         reserve = 2 * min(answer_time, self._brief)
         if now - submitted + answer_time <= self._brief or deadline - now >= answer_time + reserve:
             return False  # OL3
-        self.until = self._answered + self._lasts
+        self._prolong(self._answered)
         return True

@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from trex_paxos.core.overload import Overload
+from trex_paxos.core.overload import SPANS_MAX, Overload
 
 SECOND = 100
 """All times are in hundredths of a second."""
@@ -99,3 +99,11 @@ def test_short_deadlines_do_not_keep_an_overload_alive():
     overload = overloaded()
     overload.answered(610, 605, 605, False)
     assert not overload.leaves_out(610, 610, 620, False)
+
+
+def test_answers_that_are_slow_but_in_time_keep_an_overload_only_for_a_while():
+    overload = overloaded()
+    end = 600 + SPANS_MAX * 600
+    for now in range(700, 2 * end, 100):
+        overload.answered(now, now - 400, now - 400, False)
+        assert overload.leaves_out(now, now, now + DEADLINE, False) == (now < end)
