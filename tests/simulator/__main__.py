@@ -13,7 +13,7 @@ import time
 from collections import Counter
 
 from tests.simulator.observer import Violation
-from tests.simulator.options import draw, draw_locks, draw_parts, draw_spares
+from tests.simulator.options import draw, draw_locks, draw_parts, draw_sick, draw_spares
 from tests.simulator.swarm import run_seeds, summary
 from tests.simulator.world import World
 
@@ -62,11 +62,17 @@ def main() -> int:
     parser.add_argument("--locks", action="store_true", help="mostly locks and elections")
     parser.add_argument("--spares", action="store_true", help="hold and merge Accepts")
     parser.add_argument("--parts", action="store_true", help="many values that need parts")
+    parser.add_argument("--sick", action="store_true", help="stalled disks, links without TCP")
     parser.add_argument("--jobs", type=int, default=2, help="processes")
     parser.add_argument("--trace", action="store_true", help="one line per event (one seed)")
     parser.add_argument("--digest", action="store_true", help="print the digest of each history")
     args = parser.parse_args()
-    kinds = {draw_locks: args.locks, draw_spares: args.spares, draw_parts: args.parts}
+    kinds = {
+        draw_locks: args.locks,
+        draw_spares: args.spares,
+        draw_parts: args.parts,
+        draw_sick: args.sick,
+    }
     drawn = next((kind for kind, is_asked in kinds.items() if is_asked), draw)
     if args.seeds == 1 or args.digest:
         for seed in range(args.seed, args.seed + args.seeds):

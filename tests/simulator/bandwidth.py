@@ -57,6 +57,8 @@ class Connection:
 
     def __init__(self, world: World, path: Callable[[], list[Bottleneck]]) -> None:
         self.buffer: deque[_Message] = deque()
+        self.has_moved = False
+        """Whether bytes have left the buffer since :meth:`Bandwidth.stands_still` last asked."""
         self._world = world
         self._path = path
         self._is_waiting = False
@@ -85,6 +87,7 @@ class Connection:
                 passed_us = max(passed_us, queued_us)
                 wait_us = max(wait_us, queued_us - each.time_us(each.queue_bytes // 2))
             message.unsent_bytes -= size
+            self.has_moved = True
             if not message.unsent_bytes:
                 self.buffer.popleft().on_passed(passed_us)
             if wait_us:
@@ -140,6 +143,14 @@ class Bandwidth:
         if key not in self._connections:
             self._connections[key] = Connection(self._world, lambda: self._path(source, target))
         return self._connections[key]
+
+    def stands_still(self, source: int, target: int, port: str) -> bool:
+        """Whether bytes wait in that connection, and none has left since the last call."""
+        connection = self._connections.get((source, target, port))
+        if connection is None:
+            return False
+        has_moved, connection.has_moved = connection.has_moved, False
+        return bool(connection.buffer) and not has_moved
 
     def reset(self, voter: int, port: str) -> None:
         """Drop what waits in the connections of ``voter`` at ``port``, in both directions."""

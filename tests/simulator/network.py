@@ -47,6 +47,8 @@ class Network:
         self.delay_min_us = options.delay_min_us
         self.delay_span_us = options.delay_span_us
         self.cut: set[tuple[int, int]] = set()
+        self.small_only: set[tuple[int, int]] = set()
+        """Links that carry datagrams and no connection, and so lose only large messages."""
         self.clogged: dict[tuple[int, int], int] = {}
         """Links that hold back all that is sent until this time, then let it through at once."""
         self.lossy: dict[tuple[int, int], float] = {}
@@ -62,6 +64,7 @@ class Network:
         self.connection_failure = 0.0
         self.delay_span_us = min(self.delay_span_us, 2_000)
         self.cut.clear()
+        self.small_only.clear()
         self.clogged.clear()
         if self.bandwidth is not None:
             self.bandwidth.set_uplinks(FAST_BYTES_PER_S, HEALED_QUEUE_BYTES)
@@ -76,6 +79,20 @@ class Network:
         if self.bandwidth and self.bandwidth.connection(source, target, PEER_PORT).buffer:
             return True
         return self._stream_end.get((source, target, PEER_PORT), 0) > self.world.now
+
+    def still_links(self, source: int) -> list[int]:
+        """The voters to which nothing has passed on the connection from ``source`` since the last
+        call, because it is broken or its bytes wait."""
+        still = []
+        for target in self.world.voters:
+            waits = self.bandwidth and self.bandwidth.stands_still(source, target, PEER_PORT)
+            if waits or self._has_no_connection(source, target):
+                still.append(target)
+        return still
+
+    def _has_no_connection(self, source: int, target: int) -> bool:
+        link = (source, target)
+        return link in self.cut or (target, source) in self.cut or link in self.small_only
 
     def _is_limited(self, source: int, target: int) -> bool:
         voters = self.world.voters
@@ -153,7 +170,7 @@ class Network:
         """Send bytes over a connection: in order and intact, or not at all. Returns whether they
         are in flight; the sender is not told."""
         world = self.world
-        if (source, target.address) in self.cut or (target.address, source) in self.cut:
+        if self._has_no_connection(source, target.address):
             return False
         if self.connection_failure and world.random() < self.connection_failure:
             world.counts["connections_broken"] += 1

@@ -10,6 +10,8 @@ from random import Random
 
 import msgspec
 
+from trex_paxos.core.paxos.vote_gate import UNSYNCED_BYTES_MAX
+
 TICK_US = 10_000
 """A nominal tick. Each node's own differs by its clock skew."""
 LARGE_SHARE = 0.3
@@ -43,6 +45,8 @@ FAULTS = (
     "archives_down",
     "loss_burst",
 )
+SICK_FAULTS = ("stall_disks", "lose_large", "resign")
+"""The further faults of :func:`draw_sick`."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -83,6 +87,7 @@ class Options(msgspec.Struct, frozen=True):
     mtu_one_way: bool = False
     sync_min_us: int = 200
     sync_span_us: int = 2_000
+    unsynced_bytes_max: int = UNSYNCED_BYTES_MAX
     holds_records: bool = False
     """Whether records wait for the sync of a vote as long as the gate allows, or are hurried."""
     spares: bool = False
@@ -224,6 +229,18 @@ def draw_parts(seed: int, events: int = 2_000) -> Options:
         "large_bytes": (6_000, 20_000, 100_000)[seed % 3],
     }
     return msgspec.structs.replace(draw(seed, events), **large, tenants=0, burst=1)
+
+
+def draw_sick(seed: int, events: int = 2_000) -> Options:
+    """Fewer of the same faults, and also disks that stall and links that lose large messages."""
+    options = draw(seed, events)
+    return msgspec.structs.replace(
+        options,
+        faults=(*options.faults[:: 1 + seed % 4], *SICK_FAULTS),
+        large=0.2,
+        large_bytes=30_000,
+        unsynced_bytes_max=(20_000, UNSYNCED_BYTES_MAX)[seed % 3 > 0],
+    )
 
 
 def draw_locks(seed: int, events: int = 2_000) -> Options:
