@@ -145,6 +145,8 @@ class Sender:
         vote = self._vote
         if vote is None or vote.ballot != heartbeat.ballot or self._vote_tick == state.tick:
             return []
+        if vote.ballot < state.promised:
+            return []  # that leader is being replaced
         first = max(vote.first, state.fixed + 1)
         held = contiguous(state.accepted, first, vote.last, vote.ballot)
         if sum(map(len, held)) <= SMALL_BYTES:

@@ -19,6 +19,7 @@ from trex_paxos.core.wire.messages import (
     HeartbeatAck,
     Kind,
     Pairs,
+    Prepare,
     Refused,
     Value,
     encode_value,
@@ -281,6 +282,17 @@ def test_a_repeated_vote_leaves_out_what_is_not_stored():
     gate.step(Tick())
     _, vote = gate.step(Receive(1, 1, 1, Heartbeat(first.ballot, 9, first.tip, 0))).sends
     assert vote.message == Accepted(first.ballot, slots[2], slots[2])
+
+
+def test_no_vote_is_repeated_after_a_higher_promise():
+    cluster = Cluster()
+    slot = cluster.propose(LARGE)
+    (accept,) = cluster.links.pop((1, 2))
+    cluster.step(2, Receive(1, 1, 1, accept))
+    cluster.step(2, Receive(3, 3, 1, Prepare(replace(accept.ballot, round=99, voter=3), slot)))
+    cluster.step(2, Tick())
+    cluster.step(2, Receive(1, 1, 1, Heartbeat(accept.ballot, 9, accept.tip, 0)))
+    assert len(cluster.sent(Accepted, 1, sender=2)) == 1
 
 
 def test_votes_are_repeated_once_in_a_tick_and_only_for_large_values():
