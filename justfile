@@ -111,6 +111,8 @@ soak seeds="10000" search_s="1800" cases="1000000" datagrams="1000000" attack_s=
     .venv/bin/python -m tests.simulator --seeds {{seeds}}
     .venv/bin/python -m tests.simulator --locks --events 3000 --seeds {{seeds}}
     .venv/bin/python -m tests.simulator --spares --seeds {{seeds}}
+    .venv/bin/python -m tests.simulator --sick --seeds {{seeds}}
+    .venv/bin/python -m tests.simulator.sickness --seeds 1000
     .venv/bin/python -m tests.simulator.staleness --seeds 1000
     .venv/bin/python -m tests.node.simulation --seeds {{seeds}}
     .venv/bin/python -m tests.core.engine.simulation --seeds {{seeds}}

@@ -25,7 +25,7 @@ from trex_paxos.core.quorum import Tally
 
 PATIENCE_TIMEOUTS: Final = 4
 """A leader resigns after this many maximum election timeouts. By default that is 4 s, so a write
-with a deadline of 5 s still succeeds."""
+with a deadline of 5 s can still succeed."""
 DOUBLINGS_MAX: Final = 3
 
 Reason: TypeAlias = Literal["disk", "links"]
