@@ -24,17 +24,17 @@ def test_scene(name):
 
 
 class Stubborn(Resigning):
-    def tick(self, state, symptoms):
+    def tick(self, _state, _symptoms):
         return None
 
 
 class Hasty(Resigning):
     """Takes every follower that has ever answered for one that works."""
 
-    def _able(self, state, role):
+    def _able(self, _state, role):
         return list(role.acks)
 
-    def _is_cut_off(self, state, role, able, symptoms):
+    def _is_cut_off(self, _state, role, _able, _symptoms):
         return bool(role.flights)
 
 

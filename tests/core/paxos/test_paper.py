@@ -707,6 +707,15 @@ def test_an_old_leader_resumes_if_nobody_takes_over():
         assert one_step(given, {"Tick": []}, "role.handover").then["role.handover"] == handover
 
 
+def test_no_election_begins_while_promises_wait_for_disks():
+    """R12: a follower past its deadline polls, unless an election may still wait for disks."""
+    for awaits_promises, role in ((False, "polling"), (True, "follower")):
+        got = one_step(
+            {"promised": "5.1", "deadline": 1}, {"Tick": [False, awaits_promises]}, "role"
+        )
+        assert got.then == {"role": role}
+
+
 def test_a_split_vote_is_lost():
     """WIN, LOSE, WAIT; a split vote is a LOSE."""
     four = Majority((1, 2, 3, 4))

@@ -220,6 +220,14 @@ MUTANTS = (
         "core/paxos/test_exhaustive.py::test_resignation",
     ),
     one(
+        "leader-without-tcp-leads-on",
+        "RS3: a leader whose values do not arrive resigns",
+        "trex_core/paxos/resigning.py",
+        " if ack.voter not in symptoms.still_links}",
+        "}",
+        "simulation/test_sickness.py::test_scene[no-tcp]",
+    ),
+    one(
         "resignation-without-a-majority",
         "RS1: the others are a working majority without the leader",
         "trex_core/paxos/resigning.py",
