@@ -7,9 +7,9 @@ for one slot. The voter, the engine and the simulator all run the algorithm thro
 What waits for the disk is bounded. Above the bound, the voter has a *backlog*, and takes no new
 values until the disk has caught up. It drops no record, and still answers heartbeats:
 
-D1  An Accept is dropped before the step. This is safe: any network may lose a message.
-D2  A catch-up begins only when the backlog has ended.
-D3  The shell of a leader proposes no commands.
+BL1  An Accept is dropped before the step. This is safe: any network may lose a message.
+BL2  A catch-up begins only when the backlog has ended.
+BL3  The shell of a leader proposes no commands.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class VoteGate:
         self.votes: list[Send] = []
         """The votes whose write has not begun."""
         self.has_backlog = False
-        """True while too much waits for the disk (D1 to D3)."""
+        """True while too much waits for the disk (BL1 to BL3)."""
         self._unsynced_bytes_max = math.inf if unsynced_bytes_max is None else unsynced_bytes_max
         self._made_bytes = self._synced_bytes = 0
         """The size of all records and votes so far, and of those whose write is durable."""
@@ -120,7 +120,7 @@ class VoteGate:
         if type(event) is Tick and self._awaits_promises():
             event = Tick(event.is_busy, awaits_promises=True)
         if self.has_backlog and type(event) is Receive and type(event.message) is Accept:
-            return Effects()  # D1
+            return Effects()  # BL1
         after, effects = step(self.config, before, event)
         check_step(self.config, before, event, after, effects)
         if after.halted:
@@ -143,7 +143,7 @@ class VoteGate:
         sends = self.sender.pace(after, event, at_once)
         self.has_backlog = self._made_bytes - self._synced_bytes > self._unsynced_bytes_max
         catchups, self._catchups = effects.catchups or self._catchups, ()
-        if self.has_backlog:  # D2
+        if self.has_backlog:  # BL2
             catchups, self._catchups = (), catchups
         return Effects((), tuple(sends), effects.fixed, catchups)
 

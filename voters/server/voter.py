@@ -865,7 +865,7 @@ class Voter(OwnClients):
             self._refuse_submits(RefusalReason.DISK_FULL, "the disks of too many voters are full")
             slots = 0
         if self._gate.has_backlog:
-            slots = 0  # D3: the commands wait in the inbox
+            slots = 0  # BL3: the commands wait in the inbox
         leadership.keep_leases(expired[slots:])
         if slots == 0:
             return

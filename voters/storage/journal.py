@@ -563,9 +563,11 @@ class Journal:
             except ValueError as error:
                 self._fail(error)
             # The keeper ends last, because these batches may need further segments.
-            for queue, thread in zip((self._jobs, self._chores), self._threads, strict=True):
-                queue.put(None)
-                thread.join()
+            syncing, keeper = self._threads
+            self._jobs.put(None)
+            syncing.join()
+            self._chores.put(None)
+            keeper.join()
         for fd in (self._fd, self._next_fd):
             if fd >= 0:
                 self._disk.close(fd)

@@ -322,7 +322,7 @@ MUTANTS = (
         "election-remembers-a-stall",
         "R12: a quick sync ends the wait",
         "trex_core/paxos/vote_gate.py",
-        "if records and not self._held:",
+        "if self._patient_tick and self.votes and records and not self._holds_votes():",
         "if False:",
         _SLOW + "a_stall_does_not_delay_the_election_after_the_next",
     ),
