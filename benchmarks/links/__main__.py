@@ -21,6 +21,7 @@ Figures (null means never):
   leases_lost                        of `holders`, with 10 s. Without: of three, with 3, 5 and 10 s
   pause_s                            the longest time in which no write was answered
   grown_mib, others_grown_mib        the most memory that the sick server gained, and a follower
+  callers_cpu_s                      of the one process of all clients, which can be the limit
   answered_share                     of the writes that the link can carry, in the last 10 s
   load                               of this machine: above its cores, times mean little
 

@@ -48,9 +48,9 @@ async def witnessed(
     elections = await system.elections()
     async with steadily(write, size, per_s) as writes, steadily(read, 0, CALLS_PER_S) as reads:
         await asyncio.sleep(CALM_S)
-        began_s = monotonic()
+        began_s, used_s = monotonic(), process_time()
         yield
-        ended_s = monotonic()
+        ended_s, used_s = monotonic(), process_time() - used_s
     writes, reads = (
         [each for each in samples if began_s <= each.began_s <= ended_s]
         for samples in (writes, reads)
@@ -62,6 +62,7 @@ async def witnessed(
         "reads_failed": failed(reads),
         "elections": await system.elections() - elections,
         "pause_s": longest_pause_s(writes, began_s, ended_s),
+        "callers_cpu_s": used_s,
         **latency_ms([each.took_s for each in writes]),
     }
     if leases:
@@ -204,10 +205,9 @@ async def leader_killed(stage: Stage) -> None:
 
     async with witnessed(stage, followers):
         system.kill(leader)
-        before, callers_before_s = used_s(), process_time()
+        before = used_s()
         await asyncio.sleep(stage.asked.seconds)
         after = used_s()
-        stage.figures["callers_cpu_s"] = process_time() - callers_before_s
     successor = await system.leader()
     stage.figures["new_leader_cpu_s"] = after[successor] - before[successor]
 
