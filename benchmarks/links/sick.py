@@ -23,7 +23,8 @@ from benchmarks.processes import cpu_s, memory_mib, tree
 DEADLINE_S = 5
 LEASE_S = 10
 CALLS_PER_S = 5
-CALM_S = LEASE_S / 3 - 0.2
+RENEWAL_S = LEASE_S / 3
+CALM_S = RENEWAL_S - 0.2
 """So a fault begins at the worst time for the last holder: just before its first renewal."""
 WARMING_WRITES = 100
 STALL_BYTES_S = 1e6
@@ -41,8 +42,10 @@ async def witnessed(
     system = stage.system
     system.deadline_s = DEADLINE_S
     write, read = await system.connect(*servers), await system.reader(*servers)
-    leases = []
+    leases, first_s = [], monotonic()
     for holder in range(stage.asked.holders):
+        # Independent holders do not all renew at the same moment.
+        await asyncio.sleep(first_s + RENEWAL_S * holder / stage.asked.holders - monotonic())
         first = holder % len(servers)
         leases += await system.hold_leases((LEASE_S,), *servers[first:], *servers[:first])
     elections = await system.elections()
