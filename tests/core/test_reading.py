@@ -102,6 +102,7 @@ def test_what_names_nothing_passes_only_if_it_is_known_to_be_harmless():
         m.StatusRequest(1),
         m.LevelQuery(1),
         m.ListenerQuery(1),
+        m.RelayRequest(1, 2),
         m.Renew(1, (1,)),
         m.LeaseQuery(1, 1),
         m.Await(1, "lease", "1", 0),

@@ -94,6 +94,16 @@ async def test_a_network_that_falls_apart(tmp_path):
     _checked_enough(figures)
 
 
+async def test_relays_that_begin_end_and_are_killed(tmp_path):
+    if why := hosts.why_not():
+        pytest.skip(why)
+    with Machines(tmp_path, 3, apart=True, timing=SLOW_ELECTIONS) as machines:
+        figures = await run_trial(machines, [nemesis.clients_cut_from_leader], operations=600)
+    print(figures)
+    assert figures.faults["kill -9 of a relaying voter"] == 2
+    _checked_enough(figures)
+
+
 async def test_a_leader_that_asks_no_quorum_is_found(tmp_path):
     """The trial is tried: planted in real voters, a stale read is found in what clients noted."""
     if why := hosts.why_not():

@@ -1,54 +1,37 @@
 """A client that cannot reach the leader, with real voters."""
 
+# ruff: noqa: F811 - fixtures are imported
 import asyncio
 from collections import Counter
-from types import SimpleNamespace
 
 import pytest
 
-from tests.credentials import folder
-from tests.voters.cut_clients import SOON_S, close_client_port
-from tests.voters.here import Here, no_archive, some_cluster
+from tests.outside import authority
+from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
+from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
 from trex_paxos.dashboard.health.gather.replies import evidence_of
 from trex_paxos.dashboard.health.show.status_report import status_words
-from trex_paxos.voters import Unavailable, connect
+from trex_paxos.listeners.listener import open_listener, replica_of
+from trex_paxos.voters import Unavailable
 from trex_paxos.voters.driver import dispatcher, renewal
-from trex_paxos.voters.server import voter as server
 
 pytestmark = pytest.mark.anyio
-STEADY = {"election_ticks_min": 300, "election_ticks_max": 310}
-"""No election happens on a busy machine, once there is a leader."""
-
-
-@pytest.fixture
-async def site(tmp_path, monkeypatch):
-    monkeypatch.setattr(server.ArchiveChild, "run", no_archive)
-    with some_cluster(timing=STEADY) as cluster:
-        async with Here(cluster, tmp_path) as here:
-            await here.start()
-            leader = await here.leader()
-            followers = [each for each in here.running.values() if each is not leader]
-            await until_async(lambda: all(each._relays.is_offered for each in followers))
-            async with connect(cluster, folder(cluster), deadline_s=SOON_S) as client:
-                yield SimpleNamespace(
-                    here=here, cluster=cluster, leader=leader, followers=followers, client=client
-                )
 
 
 def carriers(leader) -> list[int]:
     return [each.relayed_by for each in leader._clients.relayed]
 
 
-async def test_a_client_writes_through_a_follower_and_returns_to_the_direct_way(site):
-    client, leader = site.client, site.leader
+async def test_a_client_writes_through_a_follower_and_returns_to_the_direct_way(trio):
+    client, leader = trio.client, trio.leader
     async with client.lease(60_000) as lease:
         await close_client_port(leader)
         await client.put("a", "x" * 50_000)
         assert (await client.get("a")).value == "x" * 50_000
         (carrier,) = carriers(leader)
 
-        await site.here.crash(carrier)
+        await trio.cluster._group.crash(carrier)
         await client.put("a", "2")
         assert set(carriers(leader)) - {carrier}
 
@@ -59,27 +42,27 @@ async def test_a_client_writes_through_a_follower_and_returns_to_the_direct_way(
         assert lease.held and await client.driver.renew((lease.id,)) == (lease.id,)
 
 
-async def test_the_tools_reach_the_leader_and_say_through_whom(site):
-    driver, leader = site.client.driver, site.leader
+async def test_the_tools_reach_the_leader_and_say_through_whom(trio):
+    driver, leader = trio.client.driver, trio.leader
     me = leader.identity.sender
     await close_client_port(leader)
     found = await driver.statuses()
     assert found[me].relayed_clients == 0, "the tool does not count itself"
-    words = status_words(evidence_of(site.cluster, found))[1]
+    words = status_words(evidence_of(trio.config, found))[1]
     assert f"only through voter {found[me].relayed_by}" in words and "silent" not in words
 
-    await site.client.put("a", "1")
+    await trio.client.put("a", "1")
     await until_async(lambda: leader.status().relayed_clients == 1)
     assert (await driver.status(me)).relayed_clients == 1
 
     successor = await driver.hand_over()  # its answer passes the relay after the hand-over
     assert successor != me
-    await site.client.put("a", "2")
+    await trio.client.put("a", "2")
     with pytest.raises(Unavailable, match="Connection refused"):
         await driver.status(me)  # only the leader is reached through others
 
 
-async def test_a_leader_that_is_only_busy_attracts_no_relay(site, monkeypatch):
+async def test_a_leader_that_is_only_busy_attracts_no_relay(trio, monkeypatch):
     knocks, is_cut_off = [], dispatcher.is_cut_off
 
     async def knock(host, port):
@@ -87,27 +70,27 @@ async def test_a_leader_that_is_only_busy_attracts_no_relay(site, monkeypatch):
         return knocks[-1]
 
     monkeypatch.setattr(dispatcher, "is_cut_off", knock)
-    acceptor = site.leader._clients._acceptor
+    acceptor = trio.leader._clients._acceptor
     acceptor.stop_accepting()  # the kernel still completes each connection
-    write = asyncio.ensure_future(site.client.put("a", "1"))
+    write = asyncio.ensure_future(trio.client.put("a", "1"))
     await until_async(lambda: knocks)
     with pytest.raises(Unavailable, match="no answer"):
-        await site.client.driver.status(site.leader.identity.sender, 1.0)
+        await trio.client.driver.status(trio.leader_id, 1.0)
     assert not any(knocks) and not write.done()
-    assert not any(each.status().counters.get("relay.opened") for each in site.followers)
-    await close_client_port(site.leader)
+    assert not any(each.status().counters.get("relay.opened") for each in trio.followers)
+    await close_client_port(trio.leader)
     await write
 
 
-async def test_the_clients_of_a_leader_spread_over_its_followers(site):
-    searcher = site.client.driver._dispatcher
-    searcher._named = site.leader.identity.sender
-    place = site.cluster.voter(searcher._named)
+async def test_the_clients_of_a_leader_spread_over_its_followers(trio):
+    searcher = trio.client.driver._dispatcher
+    searcher._named = trio.leader_id
+    place = trio.config.voter(searcher._named)
     chosen = Counter(searcher._after(place).id for _ in range(200))
-    assert set(chosen) == {each.identity.sender for each in site.followers}
+    assert set(chosen) == {each.identity.sender for each in trio.followers}
 
 
-async def test_a_relayed_client_tries_the_direct_way_ever_more_rarely(site, monkeypatch):
+async def test_a_relayed_client_tries_the_direct_way_ever_more_rarely(trio, monkeypatch):
     pauses = []
 
     async def sleep_about(pause_s):
@@ -116,7 +99,22 @@ async def test_a_relayed_client_tries_the_direct_way_ever_more_rarely(site, monk
             await asyncio.Event().wait()
 
     monkeypatch.setattr(renewal, "sleep_about", sleep_about)
-    await close_client_port(site.leader)
-    await site.client.put("a", "1")
+    await close_client_port(trio.leader)
+    await trio.client.put("a", "1")
     await until_async(lambda: len(pauses) == 6)
     assert pauses == [1, 2, 4, 8, 16, 16]
+
+
+async def test_a_listener_fetches_the_stream_key_and_a_member_joins(trio):
+    company = authority("company")
+    rule = trio.rule("*.web.example.com", company)
+    await close_client_port(trio.leader)
+    await trio.client.put(RULE_PREFIX + "fleet", rule_text(rule))
+    await until_async(lambda: all(each._clients.gate.rules.rules for each in trio.voters.values()))
+    machine = trio.folder(company.issue("web-1.web.example.com"))  # it has no key
+    async with open_listener(trio.config, machine, name="web-1") as listener:
+        await asyncio.wait_for(replica_of(listener).source.keys.has_stream_key.wait(), SOON_S)
+    fresh = await trio.cluster.client(deadline_s=SOON_S)
+    assert (await fresh.driver.find_leader()).relayed_by
+    await fresh.join("web-1", address="127.0.0.1:80")
+    assert await fresh.member("web-1")
