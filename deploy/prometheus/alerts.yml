@@ -150,6 +150,14 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} cannot write a snapshot
           description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
+      - alert: TrexClientsRelayed
+        expr: trex_relayed_clients > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Clients reach voter {{ $labels.instance }} only through other voters
+          description: Their requests still succeed. Check the firewall and the route from the clients' machines to this voter's client_port.
       - alert: TrexLeasesLate
         expr: increase(trex_leases_late_total[5m]) > 0
         labels:

@@ -302,6 +302,23 @@ tests:
             exp_annotations:
               summary: Voter v1 cannot write a snapshot
               description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
+  - name: clients are relayed for a while
+    interval: 1m
+    input_series:
+      - series: trex_relayed_clients{instance="v1"}
+        values: 0 3x7 0x5
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TrexClientsRelayed
+      - eval_time: 7m
+        alertname: TrexClientsRelayed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: v1}
+            exp_annotations:
+              summary: Clients reach voter v1 only through other voters
+              description: Their requests still succeed. Check the firewall and the route from the clients' machines to this voter's client_port.
+      - eval_time: 11m
+        alertname: TrexClientsRelayed
   - name: leases end late for a while
     interval: 1m
     input_series:

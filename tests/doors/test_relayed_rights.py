@@ -112,7 +112,7 @@ async def test_the_leader_ends_a_relayed_connection_with_its_rights(trio, event)
         assert isinstance(await link.ask(m.StatusRequest(1)), m.Status)
         await (revoke(trio, folder) if is_own else trio.client.delete(RULE_PREFIX + "fleet"))
         with pytest.raises(_LinkLost):  # noqa: PT012 - the reason may come before the end
-            while await link.receive(SOON_S) is not None:
+            while await link.receive(SOON_S / 2) is not None:
                 pass
 
 

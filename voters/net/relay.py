@@ -26,9 +26,9 @@ from trex_paxos.voters.net.clients import HANDSHAKES_MAX, ClientConnection, Clie
 from trex_paxos.voters.net.frame_server import FrameConnection
 from trex_paxos.voters.net.links import Address
 
-OPENINGS_MAX: Final = 7
+OPENINGS_MAX: Final = 8
 """Maximum number of connections that a follower is opening to the leader. Until its first frame,
-each takes a place among the links between voters. Those of eight followers leave enough places."""
+each takes a place among the links between voters. Those of six followers leave enough places."""
 READY: Final = b"\0"
 """The leader's sign that the client's handshake may begin."""
 

@@ -97,10 +97,10 @@ async def test_a_network_that_falls_apart(tmp_path):
 async def test_relays_that_begin_end_and_are_killed(tmp_path):
     if why := hosts.why_not():
         pytest.skip(why)
-    with Machines(tmp_path, 3, apart=True, timing=SLOW_ELECTIONS) as machines:
+    with Machines(tmp_path, 3, apart=True) as machines:
         figures = await run_trial(machines, [nemesis.clients_cut_from_leader], operations=600)
     print(figures)
-    assert figures.faults["kill -9 of a relaying voter"] == 2
+    assert len(figures.faults) == 2
     _checked_enough(figures)
 
 

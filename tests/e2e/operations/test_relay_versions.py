@@ -20,7 +20,7 @@ from trex_paxos.core.wire import messages
 assert not hasattr(messages, "RelayRequest")
 with trex_paxos.connect_blocking(deadline_s=60) as client:
     client.put("old", sys.argv[1])
-    assert not any(isinstance(each, Exception) for each in client.driver.statuses().values())
+    assert [client.status(voter).voter for voter in (1, 2, 3)] == [1, 2, 3]
 """
 
 

@@ -11,6 +11,7 @@ from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F4
 from tests.waiting import until_async
 from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
 from trex_paxos.dashboard.health.gather.replies import evidence_of
+from trex_paxos.dashboard.health.judge.rules import apply_rules
 from trex_paxos.dashboard.health.show.status_report import status_words
 from trex_paxos.listeners.listener import open_listener, replica_of
 from trex_paxos.voters import Unavailable
@@ -53,7 +54,9 @@ async def test_the_tools_reach_the_leader_and_say_through_whom(trio):
 
     await trio.client.put("a", "1")
     await until_async(lambda: leader.status().relayed_clients == 1)
-    assert (await driver.status(me)).relayed_clients == 1
+    findings = apply_rules(evidence_of(trio.config, await driver.statuses()))
+    (warning,) = (each for each in findings if each.code == "clients_relayed")
+    assert warning.level == "warn" and "by 1 client only through other" in warning.words
 
     successor = await driver.hand_over()  # its answer passes the relay after the hand-over
     assert successor != me
