@@ -88,7 +88,7 @@ class Dispatcher:
         self._why_lost: dict[int, str] = {}
         """Why the driver last gave up on each voter, since a leader was last found."""
         self._named = 0
-        """The leader according to the last status of a search."""
+        """The leader according to the last status of a search, until that leader is lost."""
         self._knock_at = self._knock_pause_s = 0.0
         """When to consider a relay again, after the leader has turned out to be only busy."""
         self._pause_s = pacing.pause_s_min
@@ -188,11 +188,13 @@ class Dispatcher:
             await dialer.pause(self._pacing.silence_s)  # each other voter would cost a handshake
 
     def _after(self, place: VoterEntry) -> VoterEntry:
-        """The place to try after ``place``. After the leader it is a random one, so that the
-        clients of a leader that is cut off spread over its followers."""
+        """The place to try after ``place``. When the leader has just been lost, it is a random
+        one, so that the clients of a leader that is cut off spread over its followers. From there
+        the search goes round, so that it misses no voter."""
         others = [each for each in self._topology.places if each.id != place.id]
         is_leader = place.id == self._named and len(self._topology.places_of(place.id)) == 1
         if is_leader and others:
+            self._named = 0
             return self._pacing.random.choice(others)
         return self._topology.after(place)
 
@@ -235,7 +237,8 @@ class Dispatcher:
             place, voter, hint = attempt.place, attempt.place.id, 0
             try:
                 with attempt as (link, status):
-                    self._named = status.leader
+                    if status.role == "leader" or status.leader not in self._why_lost:
+                        self._named = status.leader
                     if status.role == "leader":
                         self._knock_at = self._knock_pause_s = 0.0
                         dialer.cancel()

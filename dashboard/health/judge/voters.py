@@ -53,7 +53,7 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
         where = reply.address
         subject = f"voter {reply.voter}"
         if reply.status is not None:
-            if reply.took_ms > TCP_MS_MAX:
+            if reply.took_ms > TCP_MS_MAX and not reply.status.relayed_by:  # it waited first
                 yield Finding(
                     "voters", "warn", subject,
                     f"it takes {age(reply.took_ms)} to answer at {where}",
@@ -242,13 +242,13 @@ def relays(evidence: Evidence) -> Iterator[Finding]:
         if status.relayed_by:
             yield Finding(
                 "voters", "warn", subject,
-                f"it is reached from this machine only through voter {status.relayed_by}",
+                f"is reached from this machine only through voter {status.relayed_by}",
                 f"{advice} from here.", "voter_relayed", "reached through another",
             )  # fmt: skip
         if status.relayed_clients:
             yield Finding(
                 "voters", "warn", subject,
-                f"it is reached by {plural(status.relayed_clients, 'client')} only through other "
+                f"is reached by {plural(status.relayed_clients, 'client')} only through other "
                 "voters",
                 f"{advice} from the clients' machines.", "clients_relayed", "relayed clients",
             )  # fmt: skip

@@ -2,7 +2,6 @@
 
 # ruff: noqa: F811 - fixtures are imported
 import asyncio
-from collections import Counter
 
 import pytest
 
@@ -87,10 +86,13 @@ async def test_a_leader_that_is_only_busy_attracts_no_relay(trio, monkeypatch):
 
 async def test_the_clients_of_a_leader_spread_over_its_followers(trio):
     searcher = trio.client.driver._dispatcher
-    searcher._named = trio.leader_id
-    place = trio.config.voter(searcher._named)
-    chosen = Counter(searcher._after(place).id for _ in range(200))
-    assert set(chosen) == {each.identity.sender for each in trio.followers}
+    place, first, later = trio.config.voter(trio.leader_id), set(), set()
+    for _ in range(200):
+        searcher._named = trio.leader_id
+        first.add(searcher._after(place).id)
+        later.add(searcher._after(place))
+    assert first == {trio.follower_id, trio.other_id}
+    assert later == {searcher._topology.after(place)}, "or a dead voter could be drawn for ever"
 
 
 async def test_a_relayed_client_tries_the_direct_way_ever_more_rarely(trio, monkeypatch):
