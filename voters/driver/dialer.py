@@ -112,20 +112,19 @@ class Dialer:
             with anyio.move_on_after(pause_s):
                 await self._wake.wait()
 
-    def relay(self, place: VoterEntry, greet: Greet) -> bool:
+    def relay(self, place: VoterEntry, greet: Greet) -> None:
         """Begin an attempt through a follower beside the direct ones, unless a recent one is still
-        running. Returns True if it has begun. If ``greet`` raises :class:`NoRelay`, the attempt
-        only ends a pause."""
-        return self._begin(place, greet)
+        running. If ``greet`` raises :class:`NoRelay`, the attempt only ends a pause."""
+        self._begin(place, greet)
 
-    def _begin(self, place: VoterEntry, relay: Greet | None = None) -> bool:
+    def _begin(self, place: VoterEntry, relay: Greet | None = None) -> None:
         untried, is_relayed = _LinkLost("it was not tried"), relay is not None
         attempt = Attempt(place, untried, began=loop_time(), is_relayed=is_relayed)
         running = [
             each for each in self._running if each.place == place and each.is_relayed == is_relayed
         ]
         if running and attempt.began < running[-1].again_at:
-            return False
+            return
         # The oldest attempt may only be slow. A new attempt succeeds at once if the network was
         # repaired.
         for surplus in running[1:]:
@@ -136,7 +135,6 @@ class Dialer:
         attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
         self._running.append(attempt)
         self._group.start_soon(self._run, attempt, relay or self._greet)
-        return True
 
     def cancel(self) -> None:
         """End all attempts that were not returned."""

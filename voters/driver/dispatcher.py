@@ -89,6 +89,8 @@ class Dispatcher:
         """Why the driver last gave up on each voter, since a leader was last found."""
         self._named = 0
         """The leader according to the last status of a search, until that leader is lost."""
+        self._carrier = 0
+        """The follower that has relayed the last connection to a leader. It may have died."""
         self._knock_at = self._knock_pause_s = 0.0
         """When to consider a relay again, after the leader has turned out to be only busy."""
         self._pause_s = pacing.pause_s_min
@@ -182,16 +184,17 @@ class Dispatcher:
         """Begin an attempt through ``follower``, if it hears a leader that this client has lost."""
         places = self._topology.places_of(status.leader)
         is_due = status.leader in self._why_lost and loop_time() >= self._knock_at
-        if not (status.offers_relay and is_due and places):
-            return
-        if dialer.relay(places[0], partial(self._greet_through, follower)):
+        if status.offers_relay and is_due and places:
+            dialer.relay(places[0], partial(self._greet_through, follower))
             await dialer.pause(self._pacing.silence_s)  # each other voter would cost a handshake
 
     def _after(self, place: VoterEntry) -> VoterEntry:
         """The place to try after ``place``. When the leader has just been lost, it is a random
         one, so that the clients of a leader that is cut off spread over its followers. From there
         the search goes round, so that it misses no voter."""
-        others = [each for each in self._topology.places if each.id != place.id]
+        others = [
+            each for each in self._topology.places if each.id not in (place.id, self._carrier)
+        ]
         is_leader = place.id == self._named and len(self._topology.places_of(place.id)) == 1
         if is_leader and others:
             self._named = 0
@@ -244,7 +247,7 @@ class Dispatcher:
                         dialer.cancel()
                         self._end_search()
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
-                        self.leader = voter
+                        self.leader, self._carrier = voter, status.relayed_by
                         self.connections += 1
                         if wanted:
                             hint = await self._serve(link, place, topology.mismatch(status))

@@ -93,6 +93,9 @@ async def test_the_clients_of_a_leader_spread_over_its_followers(trio):
         later.add(searcher._after(place))
     assert first == {trio.follower_id, trio.other_id}
     assert later == {searcher._topology.after(place)}, "or a dead voter could be drawn for ever"
+    for _ in range(50):
+        searcher._named, searcher._carrier = trio.leader_id, trio.follower_id
+        assert searcher._after(place).id == trio.other_id
 
 
 async def test_a_relayed_client_tries_the_direct_way_ever_more_rarely(trio, monkeypatch):
