@@ -17,6 +17,7 @@ import msgspec
 from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.monitoring.vitals import VoterVitals, decode_vitals
+from trex_paxos.runtime.aio.disk_calls import DiskPoll
 from trex_paxos.runtime.http.auth import Guarded
 from trex_paxos.runtime.http.binding import Site, proofs
 from trex_paxos.runtime.http.credentials import Tls
@@ -24,7 +25,6 @@ from trex_paxos.runtime.http.guard import Guard
 from trex_paxos.runtime.http.monitor import Monitor, open_to_all
 from trex_paxos.runtime.http.server import serving
 from trex_paxos.voters.config import VoterPaths
-from trex_paxos.voters.storage.errands import Errands
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 
@@ -47,7 +47,7 @@ class Monitoring:
         self._snapshots = paths.snapshots
         self._monitor = Monitor()
         self._tls: Tls | None = None
-        self._errands = Errands("trex-figures")
+        self._poll: DiskPoll[os.stat_result | None] = DiskPoll(paths.snapshots)
         self._newest: os.stat_result | None = None
         """The status of the newest snapshot's file, when the disk last answered."""
 
@@ -58,7 +58,8 @@ class Monitoring:
         with suppress(ValueError):  # from a still running voter of an older version
             vitals = decode_vitals(line)
             assert isinstance(vitals, VoterVitals)
-            self._errands.run(partial(self._look_at, vitals.status.snapshot_slot))
+            look = partial(self._look_at, vitals.status.snapshot_slot)
+            self._newest = self._poll(look, self._newest)
             if (found := self._newest) is not None:
                 vitals = msgspec.structs.replace(
                     vitals,
@@ -70,11 +71,11 @@ class Monitoring:
                 vitals, port_certificate_until_s=port.until_s, is_port_certificate_due=port.is_due
             )
 
-    def _look_at(self, slot: int) -> None:
+    def _look_at(self, slot: int) -> os.stat_result | None:
         try:
-            self._newest = (self._snapshots / snapshot_name(slot)).stat()
+            return (self._snapshots / snapshot_name(slot)).stat()
         except OSError:
-            self._newest = None
+            return None
 
     async def serve_health(self) -> None:
         """Serve the port of ``--health``, until cancelled."""

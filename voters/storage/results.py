@@ -26,10 +26,10 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
+from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.disk import Disk, write_all
-from trex_paxos.voters.storage.errands import Errands
 
 RESULTS_FOLDER: Final = "results"
 MEANING_FILE: Final = "meaning"
@@ -40,8 +40,6 @@ FILE_SLOTS: Final = 1 << 14
 ENTRY_BYTES: Final = 16
 FLUSHES_MAX: Final = 4096
 """Maximum number of flushes that wait for a stalled disk. The oldest are dropped."""
-CLOSE_S: Final = 5.0
-"""Seconds for which a voter that stops waits for a write."""
 _BODY: Final = struct.Struct(">8sI")
 
 
@@ -67,7 +65,7 @@ class ResultFiles:
         self._pending = bytearray()
         self._pending_first = 0
         self._flushed: deque[tuple[int, bytes]] = deque(maxlen=FLUSHES_MAX)
-        self._errands = Errands("trex-results")
+        self._poll: DiskPoll[None] = DiskPoll(self._folder)
         found = self.copy() if copy is None else copy
         self._earlier = {int(name): data for name, data in found.items() if name.isdecimal()}
         """The files as earlier runs left them, by first slot."""
@@ -120,7 +118,7 @@ class ResultFiles:
             self._flushed.append((self._pending_first, bytes(self._pending)))
             self._pending.clear()
         if self._flushed:
-            self._errands.run(self._write_flushed)
+            self._poll(self._write_flushed, None)
 
     def _write_flushed(self) -> None:
         while self._flushed:
@@ -159,10 +157,12 @@ class ResultFiles:
 
     def close(self) -> None:
         """Close the open file. Entries that were not flushed are lost."""
-        if self._errands.wait(CLOSE_S):  # else the write could go on with a reused descriptor
-            self._write_flushed()
-            self._close_file()
-        self._errands.close()
+        with suppress(StalledError):  # the file stays open, since a write may still use it
+            ask_disk(self._folder, self._finish)
+
+    def _finish(self) -> None:
+        self._write_flushed()
+        self._close_file()
 
     def _close_file(self) -> None:
         fd, self._fd, self._fd_first = self._fd, -1, -1

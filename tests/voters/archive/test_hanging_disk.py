@@ -102,6 +102,7 @@ async def test_barriers_share_only_a_read_that_begins_after_them():
 
 
 async def test_health_gets_its_figures_while_the_snapshots_hang(tmp_path, monkeypatch):
+    monkeypatch.setattr("trex_paxos.runtime.aio.disk_calls.BRIEF_S", 0.05)
     paths = VoterPaths(tmp_path, tmp_path, tmp_path)
     monitoring = Monitoring(CONFIG, tmp_path, Site(), frozenset, paths)
     with Hang(monkeypatch, Path, "stat", lambda path: path.parent == tmp_path) as hang:
@@ -110,4 +111,3 @@ async def test_health_gets_its_figures_while_the_snapshots_hang(tmp_path, monkey
             assert monitoring._monitor.vitals.pid == pid
         await hang.begun()
         assert hang.calls == 1
-    monitoring._errands.close()

@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import pytest
 
 from tests.voters.hanging import Hang
-from tests.voters.here import SOON_S
 from tests.voters.storage.journals import pieces
 from tests.voters.storage.test_results import INCARNATION, chain, known
 from trex_paxos.core.access import revoked_serials
@@ -21,7 +20,6 @@ from trex_paxos.runtime import durable
 from trex_paxos.voters.net.catchup import VoterCatchup
 from trex_paxos.voters.server import checks
 from trex_paxos.voters.server.admin import revocations
-from trex_paxos.voters.storage import errands
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.snapshots import Snapshots
@@ -30,6 +28,7 @@ pytestmark = pytest.mark.anyio
 
 
 async def test_results_wait_in_memory_for_a_disk_that_hangs(tmp_path, monkeypatch):
+    monkeypatch.setattr("trex_paxos.runtime.aio.disk_calls.BRIEF_S", 0.05)
     files = ResultFiles(tmp_path, INCARNATION)
     with Hang(monkeypatch, Disk, "pwrite") as hang:
         for slot in (1, 2, 9):
@@ -37,18 +36,8 @@ async def test_results_wait_in_memory_for_a_disk_that_hangs(tmp_path, monkeypatc
             files.flush()
         await hang.begun()
         assert known(tmp_path, range(10)) == []
-    monkeypatch.setattr("trex_paxos.voters.storage.results.CLOSE_S", SOON_S)
     files.close()
     assert known(tmp_path, range(10)) == [1, 2, 9]
-
-
-def test_the_error_of_an_errand_reaches_the_caller_once(monkeypatch):
-    monkeypatch.setattr(errands, "WAIT_S", SOON_S)
-    jobs = errands.Errands("test")
-    with pytest.raises(OSError, match="lost"):
-        jobs.run(Mock(side_effect=OSError(errno.EIO, "lost")))
-    jobs.run(int)
-    jobs.close()
 
 
 async def test_a_revocation_waits_for_its_file_and_nothing_else_does(tmp_path, monkeypatch):

@@ -6,18 +6,10 @@ import errno
 from hashlib import blake2b
 from unittest.mock import Mock
 
-import pytest
-
-from trex_paxos.voters.storage import errands, results
+from trex_paxos.voters.storage import results
 from trex_paxos.voters.storage.results import ENTRY_BYTES, FILE_SLOTS, RESULTS_FOLDER, ResultFiles
 
 INCARNATION = 7
-
-
-@pytest.fixture(autouse=True)
-def patience(monkeypatch):
-    """A busy machine is no disk that hangs."""
-    monkeypatch.setattr(errands, "WAIT_S", 50)
 
 
 def chain(slot):
