@@ -10,7 +10,7 @@
   still. Answers to heartbeats prove nothing here, because small messages take another path.
 - RS4. Slowness is no reason. Each finished sync, and each byte that arrives, begins the time again.
 - RS5. Each reason has its own back-off, because a successor may have the same problem. The voters
-  are offered leadership in turn.
+  are offered leadership in turn, beginning after this one, so two sick ones do not swap it.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class _Attempts:
         if tick > self._next_tick + (self._patience_ticks << DOUBLINGS_MAX):
             self._tried.clear()  # that was another fault
         tried = self._tried
-        best = min(able, key=lambda ack: (tried.count(ack.voter), -ack.fixed, ack.voter))
+        best = min(able, key=lambda ack: (tried.count(ack.voter), -ack.fixed))
         self._next_tick = tick + (self._patience_ticks << min(len(tried), DOUBLINGS_MAX))
         tried.append(best.voter)
         return best.voter
@@ -104,6 +104,7 @@ class Resigning:
         reason = self._reason(has_committed, symptoms.has_backlog)
         if reason is None or role.handover is not None:
             return None
+        able.sort(key=lambda ack: ack.voter < self._config.voter)  # RS5
         successor = self._attempts[reason].successor(able, state.tick)
         if not successor:
             return None

@@ -28,6 +28,7 @@ class Scene:
         self.resigning = Resigning(CONFIG)
         self.tick = self.fixed = 0
         self.leads = True
+        self.others = OTHERS
         self.commits = False
         self.flights = (Flight(1, 1, (), 50_000),)
         self.handover = None
@@ -49,7 +50,7 @@ class Scene:
         return found
 
     def _state(self):
-        acks = tuple(map(self._ack, OTHERS))
+        acks = tuple(map(self._ack, self.others))
         role = Leader(Ballot(0, 1, 1), 1, 2, 1, self.flights, 0, (), acks, 0, 0, 0, 0)
         role = replace(role, handover=self.handover) if self.leads else Follower()
         return replace(first_state(bytes(16)), role=role, tick=self.tick, fixed=self.fixed)
@@ -146,6 +147,12 @@ def test_each_reason_backs_off_and_tries_the_voters_in_turn():
     assert list(found.values()) == [links(to) for to in (2, 3, 4, 5, 2, 3)]
     vars(scene).update(still=(), commits=True, stalled_since=scene.tick)
     assert scene.run(PATIENCE) == {5_200: disk(2)}
+
+
+def test_the_turn_begins_after_the_leader():
+    scene = Scene(**LINKS, resigning=Resigning(replace(CONFIG, voter=3)), others=(1, 2, 4, 5))
+    scene.still = scene.others
+    assert list(scene.run(1_600).values()) == [links(to) for to in (4, 5, 1, 2)]
 
 
 def test_a_much_later_fault_begins_a_new_back_off():
