@@ -6,9 +6,10 @@ leader, and a follower has just heard that leader. So a leader that is only busy
 
 from __future__ import annotations
 
+import asyncio
 import random
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 import anyio
 
@@ -46,7 +47,8 @@ async def link_through(
     try:
         is_open = isinstance(await follower.ask(RelayRequest(1, leader.id)), Answer)
         if is_open:
-            inner = InnerTls(follower.transport, link, credentials.client, leader.host)
+            protocol = cast("asyncio.Protocol", link)  # it has data_received too
+            inner = InnerTls(follower.transport, protocol, credentials.client, leader.host)
             if error := await inner.greeted:
                 raise _LinkLost(tls_trouble(error) or str(error)) from error
             if why := _why_not_of(link, leader, credentials):

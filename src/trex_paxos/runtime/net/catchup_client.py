@@ -141,8 +141,8 @@ class CatchupLink:
             if error := await inner.greeted:
                 raise error
         holder = other_end(inner.get_extra_info("ssl_object"), credentials)
-        if why := check(holder):
-            raise ConfigError(why)
+        if refusal := check(holder):
+            raise ConfigError(refusal)
         writer = asyncio.StreamWriter(inner, protocol, reader, asyncio.get_running_loop())
         return CatchupLink(reader, writer, holder, self._identity, self._channel)
 
