@@ -107,6 +107,8 @@ class CatchupLink:
         self._buffer = FrameBuffer(identity.cluster_id, channel)
         self.has_answered = False
         self._aborted = False
+        self._outer: CatchupLink | None = None
+        """The link that carries this one. A writer that is dropped closes its connection."""
 
     @classmethod
     async def open(
@@ -144,7 +146,9 @@ class CatchupLink:
         if refusal := check(holder):
             raise ConfigError(refusal)
         writer = asyncio.StreamWriter(inner, protocol, reader, asyncio.get_running_loop())
-        return CatchupLink(reader, writer, holder, self._identity, self._channel)
+        link = CatchupLink(reader, writer, holder, self._identity, self._channel)
+        link._outer = self
+        return link
 
     async def ask(
         self,
