@@ -184,6 +184,11 @@ class _Link(asyncio.BufferedProtocol):
             self._reader.set_result(something)
 
     @property
+    def has_ended(self) -> bool:
+        """True if the connection is closed. A mere silence leaves it open."""
+        return bool(self._lost)
+
+    @property
     def transport(self) -> asyncio.Transport:
         """The connection's transport."""
         return self._transport

@@ -338,6 +338,8 @@ class Dispatcher:
             except _LinkLost as lost:
                 self._lost(place, str(lost))
                 hint = 0
+                if link.has_ended and not link.is_relayed:
+                    self._named = 0  # its process has probably ended, so the next voter leads (R11)
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
         self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from contextlib import AsyncExitStack
 
 import anyio
 import pytest
@@ -30,6 +31,20 @@ async def test_a_search_of_any_length_costs_each_voter_one_handshake(monkeypatch
         await write
         assert fake.connections == 3
         await fake.until(lambda: not (fake._writers[1] or fake._writers[3]))
+
+
+async def test_after_the_end_of_the_leader_its_successor_is_tried_first():
+    async with FakeCluster(5, patient=True) as fake, AsyncExitStack() as opened:
+        fake.leader = 2
+        connecting = (connect(fake.config, folder(fake.config)) for _ in range(4))
+        clients = [await opened.enter_async_context(each) for each in connecting]
+        for client in clients:
+            await client.put("a", "1", deadline_s=NEVER_S)
+        before, fake.leader = fake.connections, 3
+        await fake.stop(2)
+        for client in clients:
+            await client.put("a", "2", deadline_s=NEVER_S)
+        assert fake.connections - before == len(clients)
 
 
 def test_pauses_stay_short_for_an_election_and_grow_in_an_outage():
