@@ -151,7 +151,7 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
         reported_ms = leader.digest.waits.commit_ms if leader.digest else 0
         # The stall may have begun before the dashboard started.
         stuck_ms = max(view.now_ms - leader.stuck_ms, reported_ms)
-        if stuck_ms > STUCK_MS:
+        if stuck_ms > STUCK_MS and judged.state != "disks stalled":  # `quorum` names that cause
             yield Finding(
                 "leader", "bad", "cluster",
                 f"no slot has been committed for {fmt.age(stuck_ms)}, although some are proposed",

@@ -18,7 +18,7 @@ def still(evidence: Evidence) -> Iterator[Finding]:
         others = listed(peers)
         yield Finding(
             "voters", "warn", f"voter {voter}",
-            f"its TCP to {others} carries nothing, although UDP passes. "
+            f"does not reach {others} by TCP, although UDP passes. "
             "So it cannot send them large values",
             "Check the firewalls between these voters (peer_port, TCP), and the MTU of the path. "
             "A leader whose values reach no majority hands over, if the others are one.",
