@@ -80,6 +80,8 @@ _batch: Final = msgspec.msgpack.Decoder(tuple[Record | Halt, ...])
 
 def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:
     """A caller's ``ids``, sorted. Raises ``ValueError`` unless they are distinct ids of voters."""
+    if not isinstance(ids, Iterable):
+        raise TypeError(f"Give the voters' ids as a list, such as [4], not as {ids!r}")
     given = tuple(ids)
     for each in given:
         if type(each) is not int or not 0 < each <= VOTER_ID_MAX:

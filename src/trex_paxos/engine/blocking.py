@@ -11,7 +11,7 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import OutcomeUnknown
 from trex_paxos.engine.network import EngineNetwork
 from trex_paxos.engine.storage import EngineStorage
-from trex_paxos.engine.voter import EngineVoter, open_engine
+from trex_paxos.engine.voter import EngineVoter, check_deadline, open_engine
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import Closable, LoopStuckError, LoopThread
 
@@ -77,8 +77,9 @@ class BlockingEngineVoter(Closable):
             raise EngineFailedError(f"{_HANGS}. End this process before the storage is used again")
 
     def _call(self, work: Callable[[], Awaitable[_T]], deadline_s: float) -> _T:
+        check_deadline(deadline_s)
         try:
-            return self._thread.run(work, max(deadline_s, 0) + STUCK_S)
+            return self._thread.run(work, deadline_s + STUCK_S)
         except LoopStuckError:
             raise OutcomeUnknown(
                 f"The request may have run, or may run later. {_HANGS}", None

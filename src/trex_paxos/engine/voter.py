@@ -46,6 +46,18 @@ passed twice."""
 _T = TypeVar("_T")
 
 
+def check_deadline(deadline_s: float) -> None:
+    """Raise unless ``deadline_s`` is a number of seconds."""
+    try:
+        is_valid = deadline_s >= 0
+    except TypeError:
+        raise TypeError(
+            f"deadline_s must be a number of seconds, not {deadline_s!r}. For the default, omit it"
+        ) from None
+    if not is_valid:
+        raise ValueError(f"deadline_s must be 0 or more, not {deadline_s!r}")
+
+
 class _Waiter(msgspec.Struct):
     answer: asyncio.Future[bytes]
     until_s: float
@@ -97,8 +109,7 @@ class _Runner:
         return self._engine
 
     async def ask(self, make: Callable[[Engine, _T], int], what: _T, deadline_s: float) -> bytes:
-        if not deadline_s >= 0:
-            raise ValueError(f"deadline_s must be 0 or more, not {deadline_s!r}")
+        check_deadline(deadline_s)
         request = make(self.engine, what)
         answer = self._loop.create_future()
         self._waiters[request] = _Waiter(answer, self._loop.time() + deadline_s)
@@ -270,6 +281,7 @@ class EngineVoter:
     async def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
         """Have every machine apply ``command``, at most once, and return the result. Raises
         :class:`Failed` if ``apply`` has raised."""
+        check_deadline(deadline_s)
         ticks = deadline_s * self._runner.ticks_per_s
         return await self._runner.ask(
             lambda engine, what: engine.submit(what, ticks), command, deadline_s

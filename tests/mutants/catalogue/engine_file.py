@@ -197,7 +197,7 @@ MUTANTS = (
         "engine-blocking-call-waits-for-ever",
         "a call ends although the engine's thread hangs",
         BLOCKING,
-        "work, max(deadline_s, 0) + STUCK_S",
+        "work, deadline_s + STUCK_S",
         "work",
         "engine/test_blocking.py::test_a_call_and_a_close_end_although_the_thread_hangs",
     ),
