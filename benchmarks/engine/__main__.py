@@ -1,15 +1,16 @@
-"""The engine beside PySyncObj and the engine of 0.7.0, as JSON lines.
+"""The engine beside PySyncObj and the engines of earlier releases, as JSON lines.
 
     just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
     just bench-engine --only engine --callers 64     # one system at one load
+    just bench-engine --only default 0.8.0 blocking 0.8.0-blocking    # the default settings
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
     just bench-engine --only arrivals                # independent callers, at half of the capacity
     just bench-engine --only growth [--commands 1000000]
     just bench-engine --only catch-up [--state-mib 100]
 
 `engine` has TcpNetwork, FileStorage and append_in_loop, and `default` lacks the last. `0.7.0` has
-SqliteStorage and plain TCP. The files go to the temporary directory. Set TMPDIR if that is not on a
-real disk.
+SqliteStorage and plain TCP. `blocking` is open_engine_blocking with its defaults. The files go to
+the temporary directory. Set TMPDIR if that is not on a real disk.
 """
 
 from __future__ import annotations
@@ -28,9 +29,14 @@ from benchmarks.engine import size, syncobj, voter
 from benchmarks.engine.group import Program
 from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
 from benchmarks.engine.work import CALLERS
-from tests.releases import EIGHTH, check_out
+from tests.releases import EIGHTH, NINTH, check_out
 
-SYSTEMS = (*voter.SETTINGS, "pysyncobj")
+ENGINES = ("engine", "default", "0.7.0")
+SYSTEMS = (*ENGINES, "pysyncobj")
+"""What runs unless ``--only`` is given."""
+RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH, "0.8.0-blocking": NINTH}
+BEFORE = {"default": "0.8.0", "blocking": "0.8.0-blocking"}
+"""The same settings in the last release."""
 Turn = Callable[[Program], Figures]
 
 
@@ -41,7 +47,12 @@ def report(what: str, found: Mapping[str, object]) -> None:
 
 def turn_of_engine(setting: str, turn: Turn, old_code: Path) -> Figures:
     """A turn of an engine. Its processes take their search path from this one."""
-    path = [str(old_code / "src")] if setting == "0.7.0" else []
+    path = []
+    if setting in RELEASES:
+        folder = old_code / RELEASES[setting]
+        if not folder.exists():
+            check_out(RELEASES[setting], folder)
+        path = [str(folder / "src")]
     with patch.object(sys, "path", path + sys.path):
         return turn(partial(voter.run, setting=setting))
 
@@ -61,14 +72,15 @@ def best_setting(settings: list[str], callers: int, seconds: float) -> str:
 def take_turns(
     turns: dict[str, Callable[[], Figures]], load: Figures, rounds: int, figure: str
 ) -> None:
-    """Report each turn, the medians, and the ratios of ``figure`` to that of the last system."""
+    """Report each turn, the medians, and the ratios of ``figure`` to that of the same settings
+    in the last release, if that takes part, and else to that of the last system."""
     found: dict[str, list[Figures]] = {name: [] for name in turns}
     for _ in range(rounds):
         for name, turn in turns.items():
             found[name].append(turn())
             report(name, load | found[name][-1])
-    last = list(turns)[-1]
     for name, each in found.items():
+        last = BEFORE[name] if BEFORE.get(name) in turns else list(turns)[-1]
         medians = {key: median(figures[key] for figures in each) for key in each[0]}
         pairs = zip(each, found[last], strict=True)
         ratios = [round(ours[figure] / theirs[figure], 2) for ours, theirs in pairs]
@@ -93,7 +105,7 @@ def compare_arrivals(asked: argparse.Namespace, old_code: Path) -> None:
     full = partial(turn_of_library, callers=CALLERS, seconds=asked.seconds)
     per_s = round(turn_of_engine("0.7.0", full, old_code)["commits_per_s"] / 2)
     turn = partial(turn_of_arrivals, per_s=per_s, seconds=asked.seconds)
-    turns = {name: partial(turn_of_engine, name, turn, old_code) for name in voter.SETTINGS}
+    turns = {name: partial(turn_of_engine, name, turn, old_code) for name in ENGINES}
     take_turns(turns, {"arrivals_per_s": per_s}, asked.rounds, "p99_ms")
 
 
@@ -102,7 +114,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parts = [*SYSTEMS, "arrivals", "growth", "catch-up"]
+    parts = [*voter.SETTINGS, "pysyncobj", "arrivals", "growth", "catch-up"]
     settings = list(syncobj.SETTINGS)
     parser.add_argument("--only", nargs="+", choices=parts, default=SYSTEMS)
     parser.add_argument("--callers", nargs="+", type=int, default=[1, CALLERS, 512])
@@ -115,8 +127,6 @@ def main() -> None:
     if min(asked.seconds, asked.rounds, asked.commands, asked.state_mib, *asked.callers) <= 0:
         parser.error("All numbers must be greater than 0")
     with TemporaryDirectory() as old_code:
-        if {"0.7.0", "arrivals"} & {*asked.only}:
-            check_out(EIGHTH, Path(old_code))
         for callers in asked.callers:
             compare(asked, callers, Path(old_code))
         if "arrivals" in asked.only:

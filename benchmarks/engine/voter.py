@@ -7,8 +7,9 @@ import logging
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from functools import partial
 from multiprocessing.connection import Connection
 
@@ -134,20 +135,71 @@ class Controls:
         await asyncio.gather(*(call() for _ in range(CALLERS // len(VOTERS))))
 
 
+class BlockingControls:
+    """The controls for full load on a blocking voter, with a thread for each caller."""
+
+    def __init__(self, voter: engine.BlockingEngineVoter) -> None:
+        self._voter = voter
+        self._calling = False
+        self._callers: list[Future[list[Commit]]] = []
+
+    async def leader(self) -> int | None:
+        """The leader that this voter knows."""
+        return self._voter.leader
+
+    async def state_bytes(self) -> int:
+        """The size of the state."""
+        return int(self._voter.query(b"size", deadline_s=DEADLINE_S))
+
+    async def start_callers(self, callers: range) -> None:
+        """Start callers that each submit one command after another."""
+        self._calling = True
+        threads = ThreadPoolExecutor(max(1, len(callers)))
+        self._callers = [threads.submit(self._call, caller) for caller in callers]
+        threads.shutdown(wait=False)
+
+    def _call(self, caller: int) -> list[Commit]:
+        commits: list[Commit] = []
+        while self._calling or not commits:
+            began_s = time.monotonic()
+            self._voter.submit(command_of(caller, len(commits)), deadline_s=DEADLINE_S)
+            commits.append((began_s, time.monotonic()))
+        return commits
+
+    async def stop_callers(self) -> list[Commit]:
+        """Stop the callers, and return their commits."""
+        self._calling = False
+        callers, self._callers = self._callers, []
+        return [commit for caller in callers for commit in caller.result()]
+
+
 @asynccontextmanager
 async def _open_shipped(
-    number: int, layout: Layout, *, append_in_loop: bool
-) -> AsyncIterator[EngineVoter]:
-    addresses = {voter: f"{HOST}:{port}" for voter, port in layout.ports.items()}
-    network = engine.TcpNetwork(number, addresses, layout.cluster_id.hex)
+    number: int, layout: Layout, *, append_in_loop: bool = False
+) -> AsyncIterator[Controls]:
+    network = _tcp_network(number, layout)
     with engine.FileStorage(layout.folder(number) / "engine") as storage:
         _format_if_new(storage, number, layout)
         async with open_engine(Values(), storage, network, append_in_loop=append_in_loop) as voter:
-            yield voter
+            yield Controls(voter)
 
 
 @asynccontextmanager
-async def _open_old(number: int, layout: Layout) -> AsyncIterator[EngineVoter]:
+async def _open_blocking(number: int, layout: Layout) -> AsyncIterator[BlockingControls]:
+    network = _tcp_network(number, layout)
+    with engine.FileStorage(layout.folder(number) / "engine") as storage:
+        _format_if_new(storage, number, layout)
+        with engine.open_engine_blocking(Values(), storage, network) as voter:
+            yield BlockingControls(voter)
+
+
+def _tcp_network(number: int, layout: Layout) -> engine.TcpNetwork:
+    addresses = {voter: f"{HOST}:{port}" for voter, port in layout.ports.items()}
+    return engine.TcpNetwork(number, addresses, layout.cluster_id.hex)
+
+
+@asynccontextmanager
+async def _open_old(number: int, layout: Layout) -> AsyncIterator[Controls]:
     network = PlainNetwork(layout.ports)
     server = await asyncio.start_server(  # noqa: TID251 - it closes only as the process ends
         network.accept, HOST, layout.ports[number]
@@ -155,15 +207,19 @@ async def _open_old(number: int, layout: Layout) -> AsyncIterator[EngineVoter]:
     with closing(server), engine.SqliteStorage(layout.folder(number) / "engine") as storage:
         _format_if_new(storage, number, layout)
         async with open_engine(Values(), storage, network) as voter:
-            yield voter
+            yield Controls(voter)
 
 
-SETTINGS = {
+SETTINGS: dict[str, Callable[[int, Layout], AbstractAsyncContextManager[object]]] = {
     "engine": partial(_open_shipped, append_in_loop=True),
-    "default": partial(_open_shipped, append_in_loop=False),
+    "default": _open_shipped,
+    "0.8.0": _open_shipped,
+    "blocking": _open_blocking,
+    "0.8.0-blocking": _open_blocking,
     "0.7.0": _open_old,
 }
-"""The last one runs with that release's code, which has neither a network nor ``FileStorage``."""
+"""One that is named after a release runs with its code. 0.7.0 has neither a network nor
+``FileStorage``."""
 
 
 def _format_if_new(storage: EngineStorage, number: int, layout: Layout) -> None:
@@ -172,8 +228,7 @@ def _format_if_new(storage: EngineStorage, number: int, layout: Layout) -> None:
 
 
 async def _serve(setting: str, number: int, layout: Layout, pipe: Connection) -> None:
-    async with SETTINGS[setting](number, layout) as voter:
-        controls = Controls(voter)
+    async with SETTINGS[setting](number, layout) as controls:
         called = asyncio.Queue[tuple[str, tuple[object, ...]] | None]()
 
         def read_call() -> None:
