@@ -111,6 +111,43 @@ def test_a_storage_that_raises_ends_the_voter_and_all_calls_say_why(append_in_lo
     assert storage.failures == 1
 
 
+def ends(caplog):
+    return [message for message in caplog.messages if message.startswith("engine.voter.")]
+
+
+def test_a_voter_that_nobody_calls_logs_once_why_it_has_ended(caplog):
+    caplog.set_level("INFO", "trex.engine")
+    memory, storages = MemoryNetwork(), {voter: Storage(voter, (1, 2)) for voter in (1, 2)}
+    one, two = (
+        open_engine_blocking(Tape(), storage, memory.endpoint(voter), tick_s=0.005)
+        for voter, storage in storages.items()
+    )
+    with ThreadPoolExecutor(1) as threads, one:
+        one.submit(b"a", SOON_S)
+        storages[2].error = OSError("No space left on device")
+        threads.submit(one.submit, b"b", SOON_S)
+        until(lambda: ends(caplog))
+        with pytest.raises(EngineFailedError):
+            two.close()
+    failed, closed = ends(caplog)
+    assert failed.startswith("engine.voter.failed voter=2")
+    assert "No space left" in failed
+    assert closed == "engine.voter.closed voter=1"
+
+
+def test_an_exit_in_the_machine_is_logged_as_the_cause(caplog):
+    class Exiting(Tape):
+        def apply(self, _slot, _command):
+            sys.exit("enough")
+
+    caplog.set_level("INFO", "trex.engine")
+    with pytest.raises(SystemExit), alone(Storage(), Exiting()) as voter:
+        voter.submit(b"a", SOON_S)
+    (failed,) = ends(caplog)
+    assert failed.startswith("engine.voter.failed")
+    assert "enough" in failed
+
+
 def test_a_close_ends_the_calls_of_other_threads():
     with ThreadPoolExecutor(2) as threads, alone(Storage(1, (1, 2))) as voter:
         request = threads.submit(voter.submit, b"a", SOON_S)

@@ -3,7 +3,9 @@
 import asyncio
 import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -73,6 +75,27 @@ async def test_by_default_a_sync_that_hangs_does_not_stop_the_event_loop(tmp_pat
             assert await request == b"2"
 
 
+def test_by_default_a_blocking_engine_answers_while_its_disk_hangs(storage):
+    hangs, may_go_on = threading.Event(), threading.Event()
+
+    def hang(_records):
+        hangs.set()
+        may_go_on.wait(SOON_S)
+
+    network = MemoryNetwork().endpoint(1)
+    with open_engine_blocking(Tape(), storage, network, tick_s=TICK_S) as voter:
+        voter.submit(b"a", SOON_S)
+        storage.append = hang
+        with ThreadPoolExecutor(1) as threads:
+            request = threads.submit(voter.submit, b"b", SOON_S)
+            try:
+                assert hangs.wait(SOON_S)
+                assert voter.status().waiting
+            finally:
+                may_go_on.set()
+        assert request.result() == b"2"
+
+
 async def test_appends_run_in_the_loop_only_while_they_are_quick(storage):
     async with alone(storage, append_in_loop=True) as voter:
         for append_s, is_in_loop in ((0.001, True), (0.006, False), (0.001, True)):
@@ -86,8 +109,8 @@ async def test_appends_run_in_the_loop_only_while_they_are_quick(storage):
     assert {thread is here for thread in storage.threads["replace"]} == {False}
 
 
-@pytest.mark.parametrize(("options", "is_shared"), [({}, True), ({"append_in_loop": False}, False)])
-def test_a_blocking_engine_appends_in_its_own_loop_by_default(storage, options, is_shared):
+@pytest.mark.parametrize(("options", "is_shared"), [({}, False), ({"append_in_loop": True}, True)])
+def test_a_blocking_engine_appends_in_its_own_loop_only_if_asked(storage, options, is_shared):
     class Asking(Tape):
         def query(self, _query):
             return b"%d" % (threading.current_thread() in storage.threads["append"])
@@ -103,14 +126,17 @@ async def test_no_append_runs_during_a_check_of_the_lock(storage):
     overlaps = []
 
     def check_lock():
+        if not is_armed:
+            return
         before = len(storage.threads["append"])
         checks.set()
         assert may_go_on.wait(SOON_S)
         overlaps.append(len(storage.threads["append"]) - before)
 
+    storage.check_lock, is_armed = check_lock, False
     async with alone(storage, append_in_loop=True) as voter:
         await voter.submit(b"a", SOON_S)
-        storage.check_lock = check_lock
+        is_armed = True
         await until_async(checks.is_set)
         request = asyncio.create_task(voter.submit(b"b", SOON_S))
         for _ in range(20):  # enough turns for an append in the loop
@@ -248,6 +274,50 @@ async def test_a_network_of_a_user_needs_two_methods_and_is_never_entered():
 
     async with pair(lambda voter, _: Own(memory.endpoint(voter))) as (voter, _):
         assert await voter.submit(b"a", SOON_S) == b"1"
+
+
+async def coroutine(*_):
+    pytest.fail("the engine awaits no optional method")
+
+
+def ignored(caplog):
+    return [message for message in caplog.messages if "engine.method.ignored" in message]
+
+
+@pytest.mark.parametrize("name", ["send_now", "deliver_to"])
+@pytest.mark.parametrize("own", [coroutine, lambda _a, _b, _c: True, "no method"])
+async def test_a_networks_own_method_of_an_optional_name_is_logged_and_ignored(name, own, caplog):
+    memory = MemoryNetwork()
+    networks = {voter: Network(memory.endpoint(voter)) for voter in (1, 2)}
+    setattr(networks[1], name, own)
+    async with pair(lambda voter, _: networks[voter]) as (voter, _):
+        assert await voter.submit(b"a", SOON_S) == b"1"
+    (logged,) = ignored(caplog)
+    assert f"Network.{name}" in logged
+
+
+async def test_a_send_now_that_returns_an_awaitable_has_sent_nothing():
+    async with pair(quick) as (voter, network):
+        network.pass_on = partial(pass_on_once_awaited, network)
+        network.is_ready = asyncio.get_running_loop().create_future
+        assert await voter.submit(b"a", SOON_S) == b"1"
+
+
+def pass_on_once_awaited(network, voter, data):
+    if asyncio.current_task():
+        Quick.pass_on(network, voter, data)
+
+
+@pytest.mark.parametrize("own", [coroutine, lambda _name: True, True])
+async def test_a_storages_own_check_lock_is_logged_and_ignored(storage, own, caplog, monkeypatch):
+    monkeypatch.setattr("trex_paxos.engine.voter.REPORT_TICKS", 1)
+    storage.check_lock = own
+    async with alone(storage) as voter:
+        with pytest.raises((NoQuorum, OutcomeUnknown)):
+            await voter.change_voters(add=[2], deadline_s=5 * TICK_S)  # so that ticks pass
+        assert await voter.submit(b"a", SOON_S) == b"1"
+    (logged,) = ignored(caplog)
+    assert "Watched.check_lock" in logged
 
 
 async def test_by_default_one_other_thread_makes_all_calls_of_a_storage(storage):

@@ -93,7 +93,7 @@ def open_engine_blocking(
     *,
     voter: int | None = None,
     tick_s: float = 0.02,
-    append_in_loop: bool = True,
+    append_in_loop: bool = False,
 ) -> BlockingEngineVoter:
     """As :func:`open_engine`, for a ``with`` block in a program with threads.
 

@@ -33,6 +33,7 @@ class EngineNetwork(Protocol):
     Two optional methods save a task and a queue for each message. ``send_now(voter, data)`` sends
     without waiting, or returns False to leave the message to ``send``. ``deliver_to(deliver)`` is
     called at the start, and the network may then call ``deliver(data)`` in the event loop.
+    A coroutine function of either name, or one with other parameters, is logged and ignored.
     """
 
     async def send(self, voter: int, data: bytes) -> None:

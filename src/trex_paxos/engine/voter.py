@@ -26,6 +26,7 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.engine.logs import LOG
 from trex_paxos.engine.network import EngineNetwork, Mailbox, ManagedNetwork, receive_all, send_all
+from trex_paxos.engine.optional import optional_method
 from trex_paxos.engine.storage import EngineStorage, require_blocking, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
@@ -83,7 +84,8 @@ class _Runner:
         self._storage = storage
         self._thread = thread
         self._network = network
-        self._send_now = getattr(network, "send_now", lambda _voter, _data: False)
+        self._send_now = optional_method(network, "send_now", "voter", "data")
+        self._lock_check = optional_method(storage, "check_lock")
         self._append_in_loop = append_in_loop
         self._append_s = 0.0
         """How long the last append has taken."""
@@ -94,6 +96,7 @@ class _Runner:
         self._waiters: dict[int, _Waiter] = {}
         self._is_scheduled = False
         self._is_running = True
+        self._is_end_logged = False
         self._reported = msgspec.structs.replace(engine.status(), warnings=())
         self._is_checking_lock = False
 
@@ -133,12 +136,13 @@ class _Runner:
                 self._input(self._tick)
                 await asyncio.sleep(tick_s)
             self.ticks_per_s = REPORT_TICKS / max(tick_s, self._loop.time() - began_s)
-            if hasattr(self._storage, "check_lock") and not self._is_checking_lock:
+            if self._lock_check and not self._is_checking_lock:
                 self._is_checking_lock = True
-                self._thread.submit(partial(self._check_lock, self._storage.check_lock))
+                self._thread.submit(partial(self._check_lock, self._lock_check))
 
     def stop(self) -> None:
         self._is_running = False
+        self._log_end(self.failure)
         self._tasks.cancel_scope.cancel()
         reason = self.failure or "The voter has stopped"
         for waiter in self._waiters.values():
@@ -177,6 +181,17 @@ class _Runner:
                 fields = {"voter": now.voter, "why": reason}
                 log_event(LOG, logging.WARNING, "engine.mistake.found", fields)
 
+    def _log_end(self, error: BaseException | None) -> None:
+        """Log why the voter ends, since a web server may never call it again, or wait for it."""
+        if self._is_end_logged:
+            return
+        self._is_end_logged = True
+        fields: dict[str, object] = {"voter": self._reported.voter}
+        if error is None:
+            log_event(LOG, logging.INFO, "engine.voter.closed", fields)
+        else:
+            log_event(LOG, logging.ERROR, "engine.voter.failed", fields | {"why": repr(error)})
+
     def _input(self, call: Callable[..., None], *args: object) -> None:
         self._guarded(call, *args)
         self._schedule()
@@ -187,6 +202,9 @@ class _Runner:
                 call(*args)
             except Exception as error:  # noqa: BLE001 - raised at the end of the block
                 self._fail("The voter has stopped after", error)
+            except BaseException as error:  # such as sys.exit() in the machine, which ends the loop
+                self._log_end(error)
+                raise
 
     def _fail(self, what: str, error: BaseException) -> None:
         if isinstance(error, EngineFailedError):
@@ -228,8 +246,10 @@ class _Runner:
     def _send(self, voter: int, data: bytes) -> None:
         mailbox = self._mailboxes.get(voter) or self._new_mailbox(voter)
         with suppress(Exception):  # ``send`` tries it too, and its failure is logged
-            if mailbox.is_idle and not mailbox.failure and self._send_now(voter, data):
-                return
+            if self._send_now and mailbox.is_idle and not mailbox.failure:
+                sent = self._send_now(voter, data)
+                if sent and isinstance(sent, int):  # a decorator can hide a coroutine function
+                    return
         mailbox.put(data)
 
     def _new_mailbox(self, voter: int) -> Mailbox:
@@ -335,14 +355,14 @@ async def open_engine(
 
     Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged, in use, or not that
     of ``voter``. If the storage or the engine fails later, the block is cancelled and raises
-    :class:`EngineFailedError`. The caller closes the storage, and any network but a
-    :class:`TcpNetwork`.
+    :class:`EngineFailedError`, which is also logged. The caller closes the storage, and any network
+    but a :class:`TcpNetwork`.
 
     A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
     trip, a sync or a call of the machine can take 20 ticks.
 
     With ``append_in_loop``, the event loop itself waits for each append, as long as those take
-    under 5 ms. That is much faster on a local disk, but a disk that hangs then stops the loop.
+    under 5 ms. That saves a switch of threads, but a disk that hangs then stops the loop.
     """
     if not tick_s > 0:
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
@@ -360,8 +380,8 @@ async def open_engine(
             await opened.enter_async_context(network)
         async with anyio.create_task_group() as tasks:
             runner = _Runner(engine, storage, thread, network, tasks, append_in_loop=append_in_loop)
-            if hasattr(network, "deliver_to"):
-                network.deliver_to(runner.receive)
+            if deliver_to := optional_method(network, "deliver_to", "deliver"):
+                deliver_to(runner.receive)
             tasks.start_soon(runner.run_ticks, tick_s)
             tasks.start_soon(receive_all, network, runner.receive)
             try:

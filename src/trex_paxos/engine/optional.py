@@ -1,0 +1,35 @@
+"""The optional methods of a network or a storage, whose names a user may have given to others."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from trex_paxos.engine.logs import LOG
+from trex_paxos.runtime.logs import log_event
+
+
+def optional_method(owner: object, name: str, *parameters: str) -> Callable[..., Any] | None:
+    """The method ``name`` of ``owner``, or None. Logs one that the engine cannot call."""
+    method: Callable[..., Any] | None = getattr(owner, name, None)
+    if method is None or _fits(method, parameters):
+        return method
+    reason = (
+        f"The engine calls only a plain `def {name}({', '.join(('self', *parameters))})`. "
+        "If yours is meant for the engine, change it. Otherwise rename it"
+    )
+    fields: dict[str, object] = {"method": f"{type(owner).__name__}.{name}", "why": reason}
+    log_event(LOG, logging.WARNING, "engine.method.ignored", fields)
+    return None
+
+
+def _fits(method: Callable[..., Any], parameters: tuple[str, ...]) -> bool:
+    try:
+        inspect.signature(method).bind(*parameters)
+    except TypeError:  # also if it is not callable
+        return False
+    except ValueError:  # a built-in function need not have a signature
+        pass
+    return not (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
