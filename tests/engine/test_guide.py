@@ -55,16 +55,16 @@ async def test_a_voter_runs(tmp_path):
     with SqliteStorage(tmp_path / "voter") as storage:
         format_storage(storage, uuid4(), voter=1, voters=[1])
         given = {"machine": Tape(), "storage": storage, "network": MemoryNetwork().endpoint(1)}
-        code = snippet("append_in_loop").replace("deadline_s=5", "deadline_s=60")
+        code = snippet('b"a command"').replace("deadline_s=5", "deadline_s=60")
         assert (await run(code, open_engine=open_engine, **given))["result"] == b"9"
 
 
 @pytest.mark.e2e
 def test_the_first_program_is_the_example_and_prints_what_the_guide_says(tmp_path):
     program = (EXAMPLES / "counter.py").read_text()
-    assert program.strip().endswith(snippet("TcpNetwork"))
-    assert len([line for line in snippet("TcpNetwork").splitlines() if line]) <= 30
-    (script,) = blocks("sh", GUIDE)
+    assert program.strip().endswith(snippet("class Counter"))
+    assert len([line for line in snippet("class Counter").splitlines() if line]) <= 30
+    script, _ = blocks("sh", GUIDE)
     script = f"""
         exec 3< <(trap 'kill $(jobs -p)' EXIT; {script}
         read -r <stop)
