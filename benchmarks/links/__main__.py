@@ -67,6 +67,7 @@ SETTINGS = {
     "mb": "of a burst, an import or a catch-up",
     "seconds": "of the trouble or the measurement",
     "deadline": "of a write, in seconds",
+    "rate": "writes a second",
     "callers": "that share a client",
     "loss": "percent of the packets between servers",
     "holders": "clients with a lease each",
@@ -88,7 +89,7 @@ SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20], "deadline": [5, 10]}),
     "slow-voter": (overloads.slow_voter, LARGE | {"servers": [5], "mbit": [2], "seconds": [20]}),
     "slow-syncs": (overloads.slow_syncs, LARGE | {"seconds": [20]}),
-    "sites": (overloads.sites, LARGE | {"seconds": [20]}),
+    "sites": (overloads.sites, LARGE | {"seconds": [20], "rate": [4], "loss": [1]}),
     "commits": (
         ordinary.commits,
         {"bytes": [256], "callers": [1, 64], "loss": [0], "seconds": [5]},

@@ -177,15 +177,15 @@ async def slow_syncs(stage: Stage) -> None:
 
 
 async def sites(stage: Stage) -> None:
-    """The servers are 80 ms apart. For ``--seconds``, 1 % of the packets between them are lost."""
+    """The servers are 80 ms apart. For ``--seconds``, ``--loss`` % of their packets are lost."""
     size, hosts = stage.asked.bytes, stage.system.hosts.values()
     for host in hosts:
         delay(host, ROUND_TRIP_MS / 4)  # a round trip passes the links of two hosts, twice each
     await asyncio.sleep(2)
     write = await stage.connect()
     with counting(stage) as samples:
-        async with steadily(write, size, 4) as usual, stage.watched():
-            with losing(hosts, 1):
+        async with steadily(write, size, stage.asked.rate) as usual, stage.watched():
+            with losing(hosts, stage.asked.loss):
                 await asyncio.sleep(stage.asked.seconds)
         samples.extend(usual)
     stage.figures |= latency_ms([each.took_s for each in samples])
