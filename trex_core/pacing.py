@@ -57,10 +57,8 @@ class Window:
     such as a heartbeat, waits for about HORIZON_TICKS or behind one value.
     """
 
-    def __init__(self, hops: int = 1) -> None:
-        """``hops`` counts the windows that data passes before its answer can come."""
-        self._horizon_ticks = hops * HORIZON_TICKS
-        self._bytes_min = hops * WINDOW_BYTES_MIN
+    def __init__(self, bytes_min: int = WINDOW_BYTES_MIN) -> None:
+        self._bytes_min = bytes_min
         self.flying = 0
         """The bytes that were sent, and have neither arrived nor been given up."""
         self._arrivals: deque[list[int]] = deque()
@@ -102,6 +100,6 @@ class Window:
         return 2 * self.flying <= WINDOW_BYTES_MIN or size <= self.room(tick)
 
     def _forget(self, tick: int) -> None:
-        oldest = tick - self._horizon_ticks - min(self._round_trip or 0, HORIZON_TICKS)
+        oldest = tick - HORIZON_TICKS - min(self._round_trip or 0, HORIZON_TICKS)
         while self._arrivals and self._arrivals[0][0] < oldest:
             self._arrived -= self._arrivals.popleft()[1]

@@ -49,6 +49,11 @@ def test_engines_vote_on_the_first_accepts_while_later_ones_are_on_their_way(see
     assert not try_engines(draw(seed)).failures
 
 
+@pytest.mark.parametrize("seed", [25, 54], ids=["forwarded values", "small commands"])
+def test_engines_between_sites_use_the_link_and_come_back(seed):
+    assert not try_engines(draw(seed)).failures
+
+
 @both
 def test_the_judge_of_progress_notices_a_deaf_leader_that_stays(play, monkeypatch):
     def deafen_leader(trial):

@@ -131,10 +131,10 @@ class Commands:
             (value.session, value.sequence) == (self.session, self._unanswered) for value in held
         )
 
-    def on_probed(self, sender: int, reply: Probed) -> None:
+    def on_probed(self, state: State, sender: int, reply: Probed) -> None:
         """Take the reply to a probe."""
         if sender == self._ballot.voter:
-            self._forwarding.on_probed(self._tick, reply)
+            self._forwarding.on_probed(self._tick, reply, state.last_accepted)
 
     def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""

@@ -10,9 +10,11 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from trex_paxos.core.engine.messages import RETRY_TICKS, Probed
-from trex_paxos.core.pacing import Backoff, Window
+from trex_paxos.core.pacing import WINDOW_BYTES_MIN, Backoff, Window
 
 WAIT_TICKS_MAX: Final = 20 * RETRY_TICKS
+FORWARDED_BYTES_MIN: Final = 2 * WINDOW_BYTES_MIN
+"""Results wait behind the leader's window. With less, the leader's link would idle meanwhile."""
 
 
 class _Batch(NamedTuple):
@@ -27,7 +29,7 @@ class Forwarding:
     """The commands in flight to one leader, and the wait for their results."""
 
     def __init__(self, tick: int) -> None:
-        self.window: Final = Window(hops=2)
+        self.window: Final = Window(FORWARDED_BYTES_MIN)
         self._batches: deque[_Batch] = deque()
         self._backoff = Backoff(RETRY_TICKS, WAIT_TICKS_MAX)
         self._repeats = 0
@@ -54,10 +56,13 @@ class Forwarding:
             self._backoff.measure(tick - sent_tick)
             self.begin_wait(tick)
 
-    def on_probed(self, tick: int, reply: Probed) -> None:
+    def on_probed(self, tick: int, reply: Probed, last_accepted: int) -> None:
         """Take the leader's reply to a probe. Commands sent before that probe have arrived, or are
         lost. The reply to the next probe follows the Accepts of those that did arrive."""
-        while self._batches and self._batches[0].tick < reply.tick:
+        # The leader holds back Accepts from a voter whose votes are late. More commands would delay
+        # the votes further, so only results open the window of a voter that lacks committed slots.
+        is_behind = last_accepted < reply.fixed
+        while not is_behind and self._batches and self._batches[0].tick < reply.tick:
             self._arrive(tick)
         if reply.tick <= self._probe_after or self._leader_fixed is not None:
             return

@@ -29,10 +29,12 @@ from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.sessions import Sessions
 from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Era, Kind, Value, encode_value
 
-PROPOSALS_MAX: Final = 1
-"""Maximum number of uncommitted proposals. Each costs every voter a sync, whatever its size, so
-further commands wait and share one. The exception is a proposal that has filled the followers'
-windows: batches cannot get larger, so the next one does not wait for its commit."""
+FAR_TICKS: Final = 2
+"""A quorum is far away if it has lately answered no heartbeat sooner. Those answers wait for no
+disk, and a busy machine is quick now and then. One tick may be rounding."""
+LATELY_TICKS: Final = 50
+FAR_PROPOSALS_MAX: Final = 4
+"""The proposals of one tick for a quorum that is far away. Further commands share the next."""
 STALL_TICKS: Final = 400
 """A leader steps down if it can commit nothing for this long. Its heartbeats may still arrive, as
 on a path that loses only large messages."""
@@ -79,14 +81,22 @@ class Leading:
         """The last slot of each proposal whose commit a follower is waiting for."""
         self._fixed = self._stalled_ticks = 0
         self._was_full = self._may_have_values = False
+        self._answer_ages = deque([0], maxlen=LATELY_TICKS)
+        """At each recent tick, the age of the newest heartbeat that a quorum had answered."""
+        self._round_trip_ticks = 0
+        self._proposals = 0
+        """Since the last tick."""
 
     @property
     def is_stalled(self) -> bool:
         """True if this leader should step down."""
         return self._stalled_ticks >= STALL_TICKS
 
-    def tick(self, state: State) -> None:
-        """Count the time in which proposed values wait, and none is committed."""
+    def tick(self, state: State, role: Leader) -> None:
+        """Measure the round trip, and the time in which values wait and none is committed."""
+        self._answer_ages.append(state.tick - role.quorum_tick)
+        self._round_trip_ticks = min(self._answer_ages) - 1  # an answer shows at the next tick
+        self._proposals = 0
         is_waiting = state.accepted and state.fixed == self._fixed
         self._stalled_ticks = self._stalled_ticks + 1 if is_waiting else 0
         self._fixed = state.fixed
@@ -152,13 +162,24 @@ class Leading:
         while self._awaited and self._awaited[0] <= state.fixed:
             has_news = self._awaited.popleft() > role.announced
         if proposal := self._proposal(state, role):
+            self._proposals += 1
             return proposal  # its Accept announces the commits too
         if has_news or (self._reads and self._reads[-1][0].needs_round(role)):
             return Beat()
         return None
 
+    def _may_overlap(self) -> bool:
+        """True if a proposal need not wait for the commit of earlier ones. Each costs every voter a
+        sync, whatever its size, so commands usually wait and share one."""
+        if self._was_full:  # it has filled the followers' windows, so batches cannot get larger
+            return True
+        is_far = self._round_trip_ticks >= FAR_TICKS
+        # A commit that takes much longer than a round trip waits for something else, such as disks.
+        waits_for_network = is_far and self._stalled_ticks <= 2 * self._round_trip_ticks
+        return waits_for_network and self._proposals < FAR_PROPOSALS_MAX
+
     def _proposal(self, state: State, role: Leader) -> Propose | None:
-        if state.eras is None or (len(role.flights) >= PROPOSALS_MAX and not self._was_full):
+        if state.eras is None or (role.flights and not self._may_overlap()):
             return None
         is_first = role.next_slot == state.eras.now.first
         if not (self._may_have_values or self._others or is_first):

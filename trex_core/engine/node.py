@@ -192,8 +192,8 @@ class Node:
         self.store.work_on_snapshot(self._replica)
         state = self._gate.state
         self._peers.tick(state, has_leader=self.leader() != NO_BALLOT)
-        if self._leading is not None:
-            self._leading.tick(state)
+        if self._leading is not None and isinstance(state.role, Leader):
+            self._leading.tick(state, state.role)
         if state.tick % RETRY_TICKS == 0:
             for request, change in list(self._changes.items()):
                 change.advance(state, self.leader(), self.requests, self._outbox)
@@ -307,7 +307,7 @@ class Node:
             if self._commands.start_slot is None:
                 self._commands.start_slot = reply.slot
             return
-        self._commands.on_probed(sender[0], reply)
+        self._commands.on_probed(self._gate.state, sender[0], reply)
         self._catching_up.on_probed(sender[0], reply)
         for change in self._changes.values():
             if isinstance(change, VoterChange):

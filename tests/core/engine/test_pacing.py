@@ -1,5 +1,7 @@
 """What an engine sends at once, and when it sends it again."""
 
+from collections import deque
+
 import pytest
 
 from tests.core.engine.group import MIB, serving
@@ -33,6 +35,90 @@ def test_full_proposals_do_not_wait_for_slow_disks():
         group[1].submit(LARGE)
     group.tick(20)
     assert sum(len(accept.values) for _, to, accept in group.sent[Accept] if to == 2) == 20
+
+
+class Sites:
+    """A group whose messages take ``ticks`` each way, as its leader has had time to find out."""
+
+    def __init__(self, ticks):
+        self.group = serving()
+        self.group.hold(object)
+        self._flying = deque([] for _ in range(ticks))
+        for _ in range(60):
+            self.tick()
+
+    def tick(self, commands=0):
+        """Let a tick pass, in which the leader gets ``commands`` one by one."""
+        group = self.group
+        group.tick()
+        for _ in range(commands):
+            group[1].submit(b"a")
+            group.settle()
+        self._flying.append(group.held)
+        group.held = self._flying.popleft()
+        group.release()
+        self._flying[-1] += group.held
+        group.held = []
+
+
+def batches(group):
+    """The number of values in each proposal."""
+    sizes = {accept.first: len(accept.values) for _, _, accept in group.sent[Accept]}
+    return list(sizes.values())
+
+
+def test_between_sites_a_command_at_the_leader_takes_one_round_trip():
+    sites = Sites(2)
+    for sent in range(1, 21):
+        sites.tick(commands=1)
+        assert len(sites.group.machines[1].data) == max(0, sent - 4)
+
+
+def test_between_sites_many_commands_still_share_proposals():
+    sites = Sites(2)
+    for _ in range(3):
+        sites.tick(commands=10)
+    assert batches(sites.group) == [1, 1, 1, 1, 6, 1, 1, 1, 7, 1, 1, 1]
+
+
+def test_between_sites_commands_share_a_proposal_once_the_disks_are_what_they_wait_for():
+    sites = Sites(2)
+    sites.group.slow = {1, 2, 3}
+    for _ in range(30):
+        sites.tick(commands=1)
+    sites.group.slow.clear()
+    for _ in range(4):
+        sites.tick()
+    assert batches(sites.group) == [1] * 9 + [21]
+
+
+@pytest.mark.parametrize("trouble", ["slow disks", "busy machines"])
+def test_on_a_lan_commands_share_a_proposal_however_long_a_commit_takes(trouble):
+    group = serving()
+    group.tick(60)
+    for _ in range(4):
+        if trouble == "slow disks":
+            group.slow = {1, 2, 3}
+        else:
+            group.hold(object)
+        for _ in range(20):
+            group[1].submit(b"a")
+            group.tick()
+        group.slow.clear()
+        group.hold()
+        group.release()
+    assert batches(group) == [1, 19] * 4
+
+
+def test_a_follower_that_lacks_committed_slots_forwards_no_more_until_it_has_them():
+    group = serving()
+    group.hold(Accept, Entries, to=2)
+    requests = [group[2].submit(LARGE) for _ in range(20)]
+    group.tick(40)
+    assert forwarded(group) == 2
+    group.hold()
+    group.release()
+    assert group.result(2, requests[-1]) == b"20"
 
 
 def test_a_burst_is_forwarded_a_window_at_a_time_and_at_most_4_mib():
