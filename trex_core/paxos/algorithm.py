@@ -27,7 +27,7 @@ R8  A value learned from a peer is committed. Such a value never counts as accep
 R9  A voter that has lost its leader first asks whether the others have too (pre-vote). A leader
     that has had no reply from an accept quorum for an election timeout steps down (check-quorum).
     For a while, a commit counts as such a reply, because heartbeats may wait behind values. It
-    confirms no read.
+    confirms no read. A voter whose own leader asks for a pre-vote answers that it has no leader.
 R10 A message is ignored if its boot number is below the highest seen from that sender.
 R11 When the leader's process has ended, followers do not wait for an election timeout. They start
     pre-votes (R9) one after another, in id order from the leader. If the leader is in fact alive,
@@ -423,15 +423,7 @@ class _Turn:
             case HeartbeatAck():
                 self.on_heartbeat_ack(sender, message)
             case Poll():
-                self.send(
-                    sender,
-                    PollAnswer(
-                        message.attempt,
-                        self.has_live_leader(),
-                        self.state.promised,
-                        self.state.fixed,
-                    ),
-                )
+                self.on_poll(sender, message)
             case PollAnswer():
                 self.on_poll_answer(sender, message)
             case Prepare():
@@ -588,6 +580,12 @@ class _Turn:
         )
         self.send_to_peers(Poll(state.tick, state.fixed))
         self.count_poll()
+
+    def on_poll(self, sender: int, message: Poll) -> None:
+        """R9: say whether this voter has a leader. One that asks has stepped down."""
+        state = self.state
+        hears = self.has_live_leader() and sender != state.leader.voter
+        self.send(sender, PollAnswer(message.attempt, hears, state.promised, state.fixed))
 
     def on_poll_answer(self, sender: int, message: PollAnswer) -> None:
         role = self.state.role

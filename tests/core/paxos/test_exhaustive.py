@@ -423,6 +423,14 @@ def test_poll():
     product.report("Poll", 1_300, "PollAnswer")
 
 
+def test_poll_of_the_leader():
+    product = Product()
+    for leads, sender in itertools.product((1, 3), repeat=2):
+        before = state(FOLLOWERS[0], BEFORE, leader=Ballot(1, 5, leads), heard_tick=TICK)
+        _, effects = product.receive(before, sender, m.Poll(90, FIXED))
+        assert [send.message.hears for send in effects.sends] == [sender != leads]
+
+
 def test_poll_answer():
     product = Product()
     for quorum in QUORUMS:

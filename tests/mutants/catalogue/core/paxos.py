@@ -172,6 +172,14 @@ MUTANTS = (
         "core/paxos/test_exhaustive.py::test_poll_answer",
     ),
     one(
+        "polling-leader-is-heard",
+        "a leader that asks for a pre-vote is no leader",
+        ALGORITHM,
+        "self.has_live_leader() and sender != state.leader.voter\n",
+        "self.has_live_leader()\n",
+        "core/paxos/test_exhaustive.py::test_poll_of_the_leader",
+    ),
+    one(
         "heartbeat-without-a-quorum-counts",
         "who hears a leader that lost its quorum hears no leader",
         ALGORITHM,
