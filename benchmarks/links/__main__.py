@@ -87,6 +87,7 @@ SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "import": (overloads.bulk_import, LARGE | {"mbit": [100], "mb": [20]}),
     "catch-up": (overloads.catch_up, {"bytes": [10_000], "mbit": [2], "mb": [4]}),
     "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20], "deadline": [5, 10]}),
+    "large-command": (overloads.large_command, {"bytes": [1_000_000], "mbit": [7]}),
     "slow-voter": (overloads.slow_voter, LARGE | {"servers": [5], "mbit": [2], "seconds": [20]}),
     "slow-syncs": (overloads.slow_syncs, LARGE | {"seconds": [20]}),
     "sites": (overloads.sites, LARGE | {"seconds": [20], "rate": [4], "loss": [1]}),

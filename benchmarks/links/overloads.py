@@ -10,9 +10,17 @@ from time import monotonic
 
 from benchmarks.fleet.machines import wait_until
 from benchmarks.latency import latency_ms
-from benchmarks.links.load import Sample, failed, in_turn, steadily
+from benchmarks.links.load import (
+    SMALL_BYTES,
+    Sample,
+    failed,
+    in_turn,
+    longest_pause_s,
+    steadily,
+    timed,
+)
 from benchmarks.links.network import bytes_s, delay, limit_both_ways, losing, sent_bytes
-from benchmarks.links.stage import Figures, Stage
+from benchmarks.links.stage import SMALL_WRITES_PER_S, Figures, Stage
 from benchmarks.links.systems import Engines, Etcd
 
 USUAL_SHARE = 0.3
@@ -25,6 +33,8 @@ CATCH_UP_PATIENCE = 4
 """Times the least time."""
 SYNC_MS = 300
 ROUND_TRIP_MS = 80
+RETRIES = 3
+AFTER_LARGE_S = 20
 
 
 @contextmanager
@@ -104,6 +114,25 @@ async def twice(stage: Stage) -> None:
             await asyncio.sleep(stage.asked.seconds)
         samples.extend(usual + await overloading)
     stage.figures |= useful(stage, samples, began_s, began_s + stage.asked.seconds)
+
+
+async def large_command(stage: Stage) -> None:
+    """One write of ``--bytes`` is retried three times. Small ones must then commit within 20 s."""
+    stage.limit_uplinks()
+    write, elections = await stage.connect(), await stage.system.elections()
+    large = [await timed(write, "large", stage.asked.bytes) for _ in range(1 + RETRIES)]
+    ended_s = large[-1].ended_s
+    async with steadily(write, SMALL_BYTES, SMALL_WRITES_PER_S) as small:
+        await asyncio.sleep(AFTER_LARGE_S)
+    limit_s = ended_s + AFTER_LARGE_S
+    if not any(each.is_done and each.ended_s <= limit_s for each in small):
+        raise TimeoutError(f"No small write was answered within {AFTER_LARGE_S} s")
+    stage.figures |= {
+        "failed": failed(large),
+        "pause_s": longest_pause_s(small, ended_s, limit_s),
+        "small_failed": failed(small),
+        "elections": await stage.system.elections() - elections,
+    }
 
 
 async def caught_up_s(stage: Stage, voter: int, patience_s: float) -> float | None:
