@@ -32,6 +32,7 @@ from trex_paxos.core.engine.messages import (
     ToLeader,
     open_envelope,
 )
+from trex_paxos.core.engine.patience import Patience
 from trex_paxos.core.engine.queries import Queries
 from trex_paxos.core.engine.records import Stored
 from trex_paxos.core.engine.replays import ReplayFilter
@@ -114,6 +115,7 @@ class Node:
             election_ticks_max=ELECTION_TICKS_MAX,
         )
         self._gate = VoteGate(config, state, unsynced_bytes_max=None)  # see `pauses_voter`
+        self._patience = Patience(self._gate)
         self.store: Final = Store(me, stored.founding, self._gate, log)
         self.requests: Final = Requests()
         self._outbox = Outbox(me)
@@ -186,6 +188,7 @@ class Node:
         """Let one tick pass."""
         if self.store.pauses_voter:
             return
+        self._patience.tick()
         self._step(Tick())
         self._step(self._catching_up.tick(self._gate.state))
         self._commands.tick(self._gate.state)

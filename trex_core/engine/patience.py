@@ -1,0 +1,51 @@
+"""An engine's election timeout, which backs off while large values wait for their commit.
+
+A new leader must send the accepted values again (R3). On a network that keeps the order, its
+heartbeats wait behind them. With a fixed timeout, each leader would be given up before they arrive.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from trex_paxos.core.paxos.algorithm import backoff_ticks
+from trex_paxos.core.paxos.vote_gate import VoteGate
+from trex_paxos.core.wire.messages import NO_BALLOT
+
+LARGE_BYTES: Final = 8 << 10
+"""Values of this size allow one doubling, and each doubling of their size one more."""
+DOUBLINGS_MAX: Final = 6
+
+
+class Patience:
+    """Doubles the timeout of ``gate`` with each election, until the next commit."""
+
+    def __init__(self, gate: VoteGate) -> None:
+        self._gate = gate
+        self._usual = gate.config
+        self._fixed, self._promised = gate.state.fixed, gate.state.promised
+        self._elections = 0
+
+    def tick(self) -> None:
+        """Set the timeout for the next tick."""
+        gate, state = self._gate, self._gate.state
+        is_idle = state.leader != NO_BALLOT and not state.accepted
+        if is_idle or state.fixed != self._fixed:
+            self._elections = 0
+        elif state.promised != self._promised:
+            self._elections += 1
+        self._fixed, self._promised = state.fixed, state.promised
+        doublings = min(self._elections, DOUBLINGS_MAX)
+        if doublings:
+            size = sum(len(value) for run in state.accepted for value in run.values)
+            doublings = min(doublings, (size // LARGE_BYTES).bit_length())
+        shortest = self._usual.election_ticks_min << doublings
+        if shortest != gate.config.election_ticks_min:
+            longest = shortest + self._usual.election_ticks_max - self._usual.election_ticks_min
+            gate.config = replace(
+                self._usual, election_ticks_min=shortest, election_ticks_max=longest
+            )
+            # The wait that is running was drawn from the old timeout.
+            gate.state = replace(state, deadline=state.tick + backoff_ticks(gate.config, 0))
