@@ -148,3 +148,9 @@ async def say_until_closed(port, data):
     with closing(writer), suppress(ConnectionError):
         writer.write(data)
         await reader.read()
+
+
+def link_of(network, voter):
+    """The only connection that the messages to ``voter`` take."""
+    (link,) = network._links[voter].values()
+    return link

@@ -14,6 +14,7 @@ from tests.engine.tcp_site import (
     KEY,
     OTHER_KEY,
     VOTERS,
+    link_of,
     on_both_loops,
     open_sockets,
     passes,
@@ -59,7 +60,7 @@ async def test_voters_that_dial_each_other_lose_nothing_and_agree_on_one_connect
     )
     await passes(networks[1], networks[2])
     await passes(networks[2], networks[1])
-    assert networks[1]._links[2].is_dialled != networks[2]._links[1].is_dialled
+    assert link_of(networks[1], 2).is_dialled != link_of(networks[2], 1).is_dialled
 
 
 async def test_ipv6(site):
@@ -135,7 +136,7 @@ async def test_a_reader_that_stalls_takes_bounded_memory_and_delays_no_other(sit
     sent = await fill(one, 2)
     waiting = asyncio.create_task(one.send(2, b"waits"))
     await passes(one, three)
-    buffered = one._links[2]._transport.get_write_buffer_size()
+    buffered = link_of(one, 2)._transport.get_write_buffer_size()
     assert buffered < connection.BUFFERED_BYTES_MAX + 2 * MESSAGE_BYTES_MAX
     relay.flows.set()
     for number in range(sent):
@@ -160,7 +161,7 @@ async def test_a_send_to_a_voter_that_has_just_gone_raises_connection_error(site
     one = await site.network(1)
     async with site.new_network(2) as two:
         await passes(one, two)
-        one._links[2]._transport.pause_reading()  # so that a write is the first to notice
+        link_of(one, 2)._transport.pause_reading()  # so that a write is the first to notice
     await let_pass(3)
     with pytest.raises(ConnectionError):  # noqa: PT012
         for number in range(1000):

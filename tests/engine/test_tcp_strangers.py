@@ -15,6 +15,7 @@ from tests.engine.tcp_site import (
     KEY,
     OTHER_KEY,
     VOTERS,
+    link_of,
     on_both_loops,
     open_sockets,
     passes,
@@ -114,7 +115,7 @@ async def test_an_authority_of_the_system_admits_no_server(site, of_system):
 async def test_a_silent_connection_is_closed_and_a_proved_one_is_not(site, monkeypatch):
     one, two = await site.network(1), await site.network(2)
     await passes(one, two)
-    assert two._links[1]._timer.cancelled()
+    assert link_of(two, 1)._timer.cancelled()
     monkeypatch.setattr(connection, "GREETING_S", 0.05)
     await asyncio.wait_for(say_until_closed(site.ports[2], b""), 20)
 
@@ -124,7 +125,7 @@ async def test_the_oldest_unproved_connection_gives_way_and_never_a_voter(site, 
     monkeypatch.setattr(tcp, "UNAUTHENTICATED_MAX", 3)
     one, two, three = [await site.network(voter) for voter in VOTERS]
     await passes(one, two)
-    link, readers = two._links[1], []
+    link, readers = link_of(two, 1), []
     for _ in range(5):
         reader, writer = await asyncio.open_connection("127.0.0.1", site.ports[2])
         site.opened.callback(writer.close)
@@ -149,7 +150,7 @@ async def test_a_thousand_connections_without_the_key_cost_no_commit(site):
     for voter in site.voters.values():
         await voter.submit(b"", SOON_S)
     port, network = site.ports[leader], site.networks[leader]
-    links, rng = list(network._links.values()), random.Random(0)
+    links, rng = [link_of(network, each) for each in network._links], random.Random(0)
     wrong = trusting_all(contexts([OTHER_KEY])[0])
     kinds = {
         "silent": lambda: say_until_closed(port, b""),
@@ -203,7 +204,7 @@ async def test_a_connection_ends_at_a_record_that_its_voter_has_not_sent(site, f
     relay = await site.relay(2)
     one, two = await site.network(1), await site.network(2)
     await passes(one, two)
-    (there, back), link = relay.streams[0], two._links[1]
+    (there, back), link = relay.streams[0], link_of(two, 1)
     sent, returned = len(there), len(back)
     await passes(one, two, b"recorded")
     await passes(two, one, b"returned")
@@ -224,7 +225,7 @@ async def test_a_replayed_connection_delivers_nothing_and_displaces_no_voter(sit
     one, two = await site.network(1), await site.network(2)
     await passes(one, two, b"recorded")
     await passes(two, one, b"returned")
-    link = two._links[1]
+    link = link_of(two, 1)
     for stream in relay.streams[0]:
         for voter in (1, 2):
             await say_until_closed(site.ports[voter], bytes(stream))

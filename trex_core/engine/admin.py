@@ -41,7 +41,7 @@ class VoterChange:
         self.waits_for = ""
         """Why the leader has not been asked yet."""
         self._request = request
-        self._add = add
+        self.add: Final = add
         self._remove = remove
         self._since_tick = state.tick
         self._goal_slot = max(1, state.fixed)
@@ -68,7 +68,7 @@ class VoterChange:
         eras = state.eras
         if eras is None:
             return
-        for voter in sorted({*eras.now.voters, *self._add}):
+        for voter in sorted({*eras.now.voters, *self.add}):
             outbox.send(voter, Probe(state.tick))
         fresh = {
             voter: probed
@@ -101,7 +101,7 @@ class VoterChange:
         disks = {seat.id: seat.incarnation for seat in eras.now.seats}
         for voter in self._remove:
             disks.pop(voter, None)  # perhaps gone: a caller retries after OutcomeUnknown
-        for voter in self._add:
+        for voter in self.add:
             disks[voter] = fresh[voter].incarnation if voter in fresh else 0
         change = EraChange(eras.now.slot, tuple(Seat(*disk) for disk in sorted(disks.items())))
         if reason := why_no_effect(eras, change):
@@ -112,7 +112,7 @@ class VoterChange:
             for voter, probed in fresh.items()
             if probed.incarnation == disks.get(voter) and probed.reply.fixed >= self._goal_slot
         }
-        if ready.issuperset(self._add) and 2 * len(ready) > len(disks):
+        if ready.issuperset(self.add) and 2 * len(ready) > len(disks):
             return change
         self.waits_for = (
             "Each added voter, and a majority of the new voters, must run and have the log. "

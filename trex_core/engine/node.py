@@ -37,6 +37,7 @@ from trex_paxos.core.engine.queries import Queries
 from trex_paxos.core.engine.records import Stored
 from trex_paxos.core.engine.replays import ReplayFilter
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.engine.rivals import Rivals
 from trex_paxos.core.engine.status import Peers
 from trex_paxos.core.engine.storage_checks import StorageChecks
 from trex_paxos.core.engine.store import Store, recover
@@ -120,6 +121,7 @@ class Node:
         self.requests: Final = Requests()
         self._outbox = Outbox(me)
         self._peers = Peers(config, stored.founding)
+        self._rivals = Rivals()
         self._catching_up = CatchingUp(self._outbox, lacks_first_state=stored.founding.is_joining)
         self._has_copied_state = False
         self._storage_checks = StorageChecks(me, stored.position, self.store, self._outbox)
@@ -209,6 +211,8 @@ class Node:
         others = self._peers.others(state)
         for voter in sorted({*others, *self._storage_checks.foreign(state)}):
             self._storage_checks.send_info(voter)
+        for voter in self._rivals.to_probe(state):
+            self._outbox.send(voter, Probe(state.tick))
         if state.eras is None:
             return
         state_bytes = sum(map(len, self.store.log.snapshot.parts))
@@ -230,6 +234,7 @@ class Node:
         if self.store.pauses_voter or not self._storage_checks.admits(state, header, notice):
             return
         self._peers.on_envelope(state, header)
+        self._rivals.on_envelope(state, header)
         is_founded = header.salt == FOUNDED
         is_unknown = header.sender not in voters_now(self._gate.config, state)
         if is_founded and is_unknown and self.leader() == NO_BALLOT:
@@ -310,10 +315,13 @@ class Node:
             if self._commands.start_slot is None:
                 self._commands.start_slot = reply.slot
             return
-        self._commands.on_probed(self._gate.state, sender[0], reply)
-        self._catching_up.on_probed(sender[0], reply)
+        self._rivals.on_probed(sender[:2], reply.tick)
+        gives_way = partial(self._rivals.gives_way, self._gate.state, sender[:2])
+        if not gives_way(is_added=False):
+            self._commands.on_probed(self._gate.state, sender[0], reply)
+            self._catching_up.on_probed(sender[0], reply)
         for change in self._changes.values():
-            if isinstance(change, VoterChange):
+            if isinstance(change, VoterChange) and not gives_way(is_added=sender[0] in change.add):
                 change.on_probed(*sender[:2], reply)
 
     # --- the algorithm and its effects ------------------------------------------------------
@@ -433,5 +441,9 @@ class Node:
             differs_from=self._comparing.differs_from,
             snapshot_error=self.store.snapshot_error,
             dropped=dict(self._dropped),
-            warnings=(*self._warnings, *self._storage_checks.warnings(state)),
+            warnings=(
+                *self._warnings,
+                *self._storage_checks.warnings(state),
+                *self._rivals.warnings(state),
+            ),
         )

@@ -75,6 +75,7 @@ NONCE_BYTES: Final = 12
 _TAG_AT: Final = HEADER_BYTES - TAG_BYTES
 _CLUSTER: Final = slice(4, 20)
 _SENDER: Final = slice(20, 22)
+_INCARNATION: Final = slice(24, 32)
 
 Cipher: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
 """An AES-GCM function from ``crypto``, which encrypts or decrypts.
@@ -94,6 +95,11 @@ def is_from_voter(data: bytes) -> bool:
 def cluster_of(data: bytes) -> bytes:
     """The cluster id that the header of a frame names. Nothing is verified."""
     return data[_CLUSTER]
+
+
+def incarnation_of(data: bytes) -> int:
+    """The sender's incarnation, as the header of a frame names it. Nothing is verified."""
+    return int.from_bytes(data[_INCARNATION])
 
 
 class Channel:

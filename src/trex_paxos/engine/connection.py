@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Final, cast
 
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX
+from trex_paxos.core.wire.frames import incarnation_of
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.net.keepalive import keep_alive
 
@@ -60,7 +61,8 @@ class Connection(asyncio.Protocol):
     """A connection of the voter ``me``: to ``peer``, or from any voter if ``peer`` is 0.
 
     The other end must show one of the ``trusted`` certificates (DER).
-    ``on_change`` is called when the connection is made, when it is ready, and when it has ended.
+    ``on_change`` is called when the connection is made, when it is ready or writable again, when
+    its first message has named the sender's storage, and when it has ended.
     """
 
     def __init__(
@@ -73,11 +75,13 @@ class Connection(asyncio.Protocol):
         on_message: Callable[[Connection, bytes], None],
     ) -> None:
         self.peer = peer
+        self.incarnation: int | None = None
+        """That of the storage at the other end. None before the first message."""
         self.is_dialled: Final = peer != 0
         self.is_ready = self.is_writable = False
         self.close_reason = ""
-        self.changed: Final = asyncio.Event()
-        """Set whenever the connection becomes writable, is replaced, or ends."""
+        self.settled: Final = asyncio.Event()
+        """Set once the connection is ready, or has ended."""
         self._trusted = trusted
         self._me = me
         self._on_change = on_change
@@ -101,7 +105,7 @@ class Connection(asyncio.Protocol):
             self.close_reason, self.is_ready, self.is_writable = reason, False, False
             self._timer.cancel()
             self._transport.abort()
-            self.changed.set()
+            self.settled.set()
             self._on_change(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -132,8 +136,9 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         """Resume sending."""
-        self.is_writable = self.is_ready
-        self.changed.set()
+        if self.is_ready:
+            self.is_writable = True
+            self._on_change(self)
 
     def data_received(self, data: bytes) -> None:
         """Decrypt, and pass on the messages."""
@@ -148,13 +153,19 @@ class Connection(asyncio.Protocol):
                     self.connection_lost(None)
                 for frame in self._frames.feed(plain):
                     if self.is_ready:
-                        self._on_message(self, frame)
+                        self._on_frame(frame)
                     elif not self.close_reason:
                         self._on_greeting(frame)
         except ssl.SSLWantReadError:
             pass
         except OSError as error:
             self.close(_cause(error))
+
+    def _on_frame(self, frame: bytes) -> None:
+        if self.incarnation is None:
+            self.incarnation = incarnation_of(frame)
+            self._on_change(self)
+        self._on_message(self, frame)
 
     def _shake_hands(self) -> None:
         try:
@@ -176,7 +187,7 @@ class Connection(asyncio.Protocol):
             raise ConnectionError(f"voter {sender} has this address. Correct the addresses")
         self.peer, self.is_ready, self.is_writable = sender, True, True
         self._timer.cancel()
-        self.changed.set()
+        self.settled.set()
         self._on_change(self)
 
 

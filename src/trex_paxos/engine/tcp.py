@@ -3,6 +3,10 @@
 Two voters use one connection for both directions, so TCP's acknowledgements travel with the
 replies. A voter dials when it has something to send and no connection. If there are two, the voter
 with the lower id uses the newer one, and the other voter follows.
+
+Two machines may run under one id: a replaced one that has booted again, or a successor that is not
+added yet. Only the engine knows which of them votes. So each storage has a link of its own, a
+connection replaces only those of the same storage, and a message takes all links of its voter.
 """
 
 from __future__ import annotations
@@ -82,8 +86,8 @@ class TcpNetwork(ManagedNetwork):
         self._acceptor: Acceptor | None = None
         self._connections: dict[Connection, None] = {}
         """The oldest first."""
-        self._links: dict[int, Connection] = {}
-        """The connection that each voter's messages take."""
+        self._links: dict[int, dict[int | None, Connection]] = {}
+        """The connections that each voter's messages take, by their incarnation. Never empty."""
         self._failures: dict[int, tuple[str, float, float]] = {}
         """By voter: why dialling has failed, the pause after that, and the pause's end."""
         self._entered = 0
@@ -105,6 +109,7 @@ class TcpNetwork(ManagedNetwork):
                 )
                 raise (OSError(error.errno, reason) if error.errno else OSError(reason)) from None
             self._mailbox = Mailbox()
+            self._links_changed = asyncio.Event()
             self._deliver: Callable[[bytes], None] = self._mailbox.put
             self._acceptor = _Acceptor(listening, partial(self._connection, 0))
         self._entered += 1
@@ -131,11 +136,12 @@ class TcpNetwork(ManagedNetwork):
         """Send a message if that needs no wait, and else return False."""
         if len(data) > MESSAGE_BYTES_MAX:
             raise ValueError(f"A message has at most {MESSAGE_BYTES_MAX:,} bytes")
-        link = self._links.get(voter)
-        if link is None or not link.is_writable:
-            return False
-        link.send(data)
-        return True
+        is_sent = False
+        for link in tuple(self._links.get(voter, {}).values()):  # a send may end its link
+            if link.is_writable:
+                link.send(data)
+                is_sent = True
+        return is_sent
 
     async def send(self, voter: int, data: bytes) -> None:
         """Send a message. Raises ``ConnectionError``, with the cause, if that fails."""
@@ -143,10 +149,10 @@ class TcpNetwork(ManagedNetwork):
         if voter not in self._links:
             await self._dial(voter)
         while not self.send_now(voter, data):
-            if (link := self._links.get(voter)) is None:
+            if voter not in self._links:
                 raise ConnectionError(f"The connection to voter {voter} has ended")
-            link.changed.clear()
-            await link.changed.wait()
+            self._links_changed.clear()
+            await self._links_changed.wait()
 
     def _check_open(self) -> None:
         if self._acceptor is None:
@@ -182,7 +188,7 @@ class TcpNetwork(ManagedNetwork):
             return str(unknown_name(host) or "nothing answers. Check the address and the firewall")
         except OSError as error:
             return str(error)
-        await connection.changed.wait()
+        await connection.settled.wait()
         return connection.close_reason
 
     def _connection(self, peer: int) -> Connection:
@@ -193,24 +199,42 @@ class TcpNetwork(ManagedNetwork):
 
     def _on_message(self, connection: Connection, data: bytes) -> None:
         if connection.peer < self.voter:
-            self._links[connection.peer] = connection
+            self._use(connection)
         self._deliver(data)
+
+    def _use(self, connection: Connection) -> None:
+        """Make ``connection`` the link to its storage. One whose storage is unknown serves only
+        while there is no other link, since most often it leads to the same machine."""
+        links = self._links.setdefault(connection.peer, {})
+        if links.get(connection.incarnation) is not connection:
+            links.pop(None, None)
+            if connection.incarnation is not None or not links:
+                links[connection.incarnation] = connection
+            self._links_changed.set()  # a send that waits for a dead connection takes this one
+
+    def _drop(self, connection: Connection, others: list[Connection]) -> None:
+        links = self._links.get(connection.peer, {})
+        if links.get(connection.incarnation) is connection:
+            del links[connection.incarnation]
+            for other in others:
+                if other.is_ready and other.incarnation not in links:
+                    self._use(other)
+            if not links:
+                del self._links[connection.peer]
 
     def _on_change(self, connection: Connection) -> None:
         peer, connections = connection.peer, self._connections
         others = [it for it in connections if it.peer == peer and it is not connection]
+        self._links_changed.set()
         if connection.close_reason:
             connections.pop(connection, None)
-            if self._links.get(peer) is connection:
-                del self._links[peer]
-                if other := next((it for it in others if it.is_ready), None):
-                    self._links[peer] = other
+            self._drop(connection, others)
         elif connection.is_ready:
-            self._links[peer] = connection
+            self._use(connection)
             self._failures.pop(peer, None)
             for other in others:
-                other.changed.set()  # a send that waits for a dead connection takes this one
-                if other.is_dialled == connection.is_dialled:
+                is_same_storage = other.incarnation == connection.incarnation
+                if is_same_storage and other.is_dialled == connection.is_dialled:
                     other.close("a newer connection has replaced it")
         elif self._acceptor is None:
             connection.close("the network is closed")

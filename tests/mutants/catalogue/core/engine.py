@@ -167,7 +167,7 @@ MUTANTS = (
         "engine-adds-a-silent-voter",
         "P6: an added voter runs and has the log",
         ADMIN,
-        "ready.issuperset(self._add) and ",
+        "ready.issuperset(self.add) and ",
         "",
         "core/engine/test_voters.py::test_no_change_leads_to_voters_that_cannot_serve",
     ),

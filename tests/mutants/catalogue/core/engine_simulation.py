@@ -171,7 +171,7 @@ MUTANTS = (
         "engine-seeds-change-without-probe",
         "P6: the voters never change to ones that cannot serve",
         ENGINE + "admin.py",
-        "if ready.issuperset(self._add) and 2 * len(ready) > len(disks):",
+        "if ready.issuperset(self.add) and 2 * len(ready) > len(disks):",
         "if True:",
         SEEDS,
     ),
