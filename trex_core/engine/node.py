@@ -12,6 +12,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_start, genesis_of
 from trex_paxos.core.engine.admin import LeaderChange, VoterChange
+from trex_paxos.core.engine.ahead import Ahead
 from trex_paxos.core.engine.catchup import CatchingUp
 from trex_paxos.core.engine.commands import Commands
 from trex_paxos.core.engine.comparing import Comparing
@@ -61,7 +62,6 @@ from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.core.wire.frames import FrameError
 from trex_paxos.core.wire.messages import (
     NO_BALLOT,
-    WINDOW_SLOTS_MAX,
     Accept,
     Ballot,
     Heartbeat,
@@ -77,8 +77,6 @@ thread."""
 ELECTION_TICKS_MAX: Final = 75
 PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
-AHEAD_SLOTS_MAX: Final = 2 * WINDOW_SLOTS_MAX
-"""A voter that is further behind catches up first. Else it would collect values without a bound."""
 NO_LEVELS: Final = (
     "The machine has levels, but an engine never raises them, and TooOld does not stop such a "
     "machine: an old voter would skip a new command. Remove level_command, and see the guide's "
@@ -123,6 +121,7 @@ class Node:
         self._peers = Peers(config, stored.founding)
         self._rivals = Rivals()
         self._catching_up = CatchingUp(self._outbox, lacks_first_state=stored.founding.is_joining)
+        self._ahead = Ahead()
         self._has_copied_state = False
         self._storage_checks = StorageChecks(me, stored.position, self.store, self._outbox)
         self._replay_filters: defaultdict[tuple[int, int], ReplayFilter] = defaultdict(ReplayFilter)
@@ -286,7 +285,7 @@ class Node:
             return self._replay_filters[sender[:2]].is_old(state, message)
         return type(message) is Accept and (
             self._replay_filters[sender[:2]].is_old(state, message)
-            or message.first > state.fixed + AHEAD_SLOTS_MAX
+            or not self._ahead.admits(state, message)
             or self._needs_first_state(message.values)
         )
 

@@ -61,7 +61,9 @@ class Group:
     """All work is done at once, but for the disks in ``slow`` and the messages that ``hold`` names.
     The engines in ``paused`` get neither ticks nor messages."""
 
-    def __init__(self, count=3, machine=Tape, cluster=CLUSTER):
+    def __init__(self, count=3, machine=Tape, cluster=CLUSTER, classes=()):
+        self.classes = dict(classes)
+        """By voter: the ``Engine`` of another release."""
         self.cluster = cluster
         self.founders = tuple(range(1, count + 1))
         self.machine = machine
@@ -91,7 +93,8 @@ class Group:
 
     def start(self, voter, machine=None):
         self.machines[voter] = machine or self.machine()
-        self.engines[voter] = Engine(self.machines[voter], self.disks[voter])
+        engine = self.classes.get(voter, Engine)
+        self.engines[voter] = engine(self.machines[voter], self.disks[voter])
         self.writes[voter], self.answers[voter] = [], {}
 
     def hold(self, *kinds, to=None):
@@ -195,9 +198,9 @@ class Group:
         self.tick(6)
 
 
-def serving(count=3, machine=Tape):
+def serving(count=3, machine=Tape, classes=()):
     """A group in which voter 1 leads, and each voter has a session."""
-    group = Group(count, machine)
+    group = Group(count, machine, classes=classes)
     group.submit(1, b"")
     group.result(1, group[1].hand_over(1))
     for voter in group.founders:

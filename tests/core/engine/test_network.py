@@ -73,14 +73,19 @@ def leave_behind(group):
     group.paused.clear()
 
 
+def pieces(group):
+    """Where each piece of a snapshot that was sent begins: the part, and KiB within it."""
+    return [(part.index, part.offset >> 10) for _, _, part in group.sent[SnapshotPart]]
+
+
 def downloading():
-    """Voter 3 has the first part, and the second is held."""
+    """Voter 3 has the first piece, and the second is held."""
     group = serving()
     leave_behind(group)
     group.hold(SnapshotPart)
     group.until(lambda: group.held)
     group.release()
-    assert [part.index for _, _, part in group.sent[SnapshotPart]] == [0, 1]
+    assert pieces(group) == [(0, 0), (0, 64)]
     return group
 
 
@@ -103,7 +108,8 @@ def test_a_download_survives_lost_and_repeated_parts_and_is_stored():
     assert len(group.held) == 2
     group.hold()
     group.release()
-    assert [part.index for _, _, part in group.sent[SnapshotPart]] == [0, 1, 1, 2]
+    assert pieces(group)[:3] == [(0, 0), (0, 64), (0, 64)]
+    assert len(set(pieces(group))) == len(pieces(group)) - 1
     assert max(len(data) for _, data in group.wire) <= MESSAGE_BYTES_MAX
     group.submit(3, b"b")
     for sender, _, part in group.sent[SnapshotPart]:
@@ -122,6 +128,16 @@ def test_a_download_puts_off_the_next_snapshot_but_not_for_ever(rounds, snapshot
     group.hold()
     assert group.answer(3, group[3].query(b""), 50).result[MIB - 1 :] == b"ab"
     assert len({part.slot for _, _, part in group.sent[SnapshotPart]}) == snapshots
+
+
+def test_a_whole_part_replaces_its_pieces():
+    group = downloading()
+    _, source, asked = group.sent[AskLog][-1]
+    group.hold()
+    group[source].receive(envelope(3, source, AskLog(asked.first, asked.digest, asked.parts)))
+    group.settle()
+    assert pieces(group)[2:4] == [(0, 0), (1, 0)]
+    assert group.machines[3].data == group.machines[1].data
 
 
 def test_a_late_reply_begins_no_second_download():

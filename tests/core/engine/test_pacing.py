@@ -5,7 +5,7 @@ from collections import deque
 import pytest
 
 from tests.core.engine.group import MIB, serving
-from tests.core.engine.test_network import downloading
+from tests.core.engine.test_network import downloading, pieces
 from trex_paxos.core.engine.messages import AskLog, Entries, Forward, Probe, Probed, SnapshotPart
 from trex_paxos.core.wire.messages import Accept, Accepted
 
@@ -264,7 +264,7 @@ def test_a_download_that_was_overdue_goes_on_if_its_part_comes_first():
     group.hold()
     group.release()
     assert len(group.machines[3].data) == MIB
-    assert sorted(part.index for _, _, part in group.sent[SnapshotPart]) == [0, 0, 1, 2]
+    assert [sender for sender, _, _ in group.sent[SnapshotPart]].count(2) == 1
 
 
 def test_slow_parts_make_a_download_patient():
@@ -280,8 +280,22 @@ def test_slow_parts_make_a_download_patient():
     for _ in range(7):
         group.tick(100)
         group.release()
+    assert pieces(group) == [(0, 0), *((0, kib) for kib in range(0, 512, 64))]
+    group.hold()
+    group.release()
     assert len(group.machines[3].data) == 3 * MIB
-    assert [part.index for _, _, part in group.sent[SnapshotPart]] == [0, 0, 1, 2, 3, 4, 5, 6]
+
+
+@pytest.mark.parametrize(("ticks", "kib"), [(0, 512), (30, 64)])
+def test_pieces_of_a_snapshot_grow_and_start_over_after_a_slow_one(ticks, kib):
+    group = downloading()
+    group.hold(SnapshotPart, Probed)
+    group.release()
+    group.release()
+    group.tick(ticks)
+    group.release()
+    sizes = [len(part.data) >> 10 for _, _, part in group.sent[SnapshotPart]]
+    assert sizes == [64, 64, 128, 256, kib]
 
 
 def test_a_large_command_waits_until_it_fits_the_window():

@@ -24,10 +24,10 @@ def _take_modules() -> dict[str, ModuleType]:
 
 
 @cache
-def old_modules() -> dict[str, ModuleType]:
-    """The engine of 0.7.0 and all that it imports. Skips the test if the clone lacks them."""
+def old_modules(release: str = EIGHTH) -> dict[str, ModuleType]:
+    """The engine of a release and all that it imports. Skips the test if the clone lacks them."""
     with TemporaryDirectory() as folder:
-        source = check_out(EIGHTH, Path(folder)) / "src"
+        source = check_out(release, Path(folder)) / "src"
         todays = _take_modules()
         try:
             with patch("sys.path", [str(source), *sys.path]):

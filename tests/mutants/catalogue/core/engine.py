@@ -132,6 +132,23 @@ MUTANTS = (
         "core/engine/test_network.py::test_a_lost_catch_up_is_repeated_and_then_another_voter_is_asked",
     ),
     one(
+        "engine-forgets-what-it-accepted-far-ahead",
+        "P2: a replacement keeps all accepted values, also those far above the snapshot",
+        STORE,
+        "run.first, run.values) for run in state.accepted]",
+        "run.first, run.values) for run in state.accepted if run.first <= state.fixed + 2048]",
+        "core/engine/test_behind.py::test_what_was_accepted_far_ahead_survives_a_restart_and_the_leader",
+    ),
+    one(
+        "engine-joins-pieces-that-overlap",
+        "P4: a whole part replaces the pieces that have come of it",
+        CATCHUP,
+        "download.begun[: part.offset] + part.data",
+        "download.begun + part.data",
+        "core/engine/test_network.py::test_a_whole_part_replaces_its_pieces",
+        dies_of="EngineFailedError",
+    ),
+    one(
         "engine-sent-command-did-not-run",
         "P5: a command that was sent may run",
         NODE,

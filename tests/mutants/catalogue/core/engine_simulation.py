@@ -43,8 +43,8 @@ MUTANTS = (
         "engine-seeds-no-snapshots",
         "P2: the storage is bounded",
         ENGINE + "store.py",
-        "self.log.new_bytes) > limit",
-        "self.log.new_bytes) > 1000 * limit",
+        "grown > limit",
+        "grown > 1000 * limit",
         SEEDS,
     ),
     one(
