@@ -47,7 +47,7 @@ from typing import NoReturn
 
 import uvloop
 
-from benchmarks.links import ordinary, overloads, sick
+from benchmarks.links import download, ordinary, overloads, sick
 from benchmarks.links.disks import make_disks
 from benchmarks.links.network import make_hosts
 from benchmarks.links.stage import Figures, Stage
@@ -86,6 +86,7 @@ SCENES: dict[str, tuple[Scene, dict[str, list[float]]]] = {
     "burst": (overloads.burst, LARGE | {"mbit": [25, 100], "mb": [4]}),
     "import": (overloads.bulk_import, LARGE | {"mbit": [100], "mb": [20]}),
     "catch-up": (overloads.catch_up, {"bytes": [10_000], "mbit": [2], "mb": [4]}),
+    "download": (download.needed, LARGE | {"mbit": [10], "mb": [20], "deadline": [5]}),
     "twice": (overloads.twice, LARGE | {"mbit": [25], "seconds": [20], "deadline": [5, 10]}),
     "large-command": (overloads.large_command, {"bytes": [1_000_000], "mbit": [7]}),
     "slow-voter": (overloads.slow_voter, LARGE | {"servers": [5], "mbit": [2], "seconds": [20]}),
