@@ -41,6 +41,9 @@ def test_three_processes_count_with_only_the_engine_installed(tmp_path, monkeypa
     venv.create("small", with_pip=True)
     run_block(f". small/bin/activate\n{install_line()}", tmp_path, URL=ROOT.as_uri())
     assert "duckdb" not in run_block("small/bin/pip list", tmp_path)
+    again = "small/bin/pip install --force-reinstall --no-warn-conflicts msgspec 2>&1"
+    assert "ERROR" in run_block(again.replace("--no-warn-conflicts", ""), tmp_path)
+    assert "ERROR" not in run_block(again, tmp_path)
 
     python = tmp_path / "small" / "bin" / "python"
     environment = {"CLUSTER_ID": str(uuid4()), "CLUSTER_KEY": secrets.token_hex(32)}

@@ -14,7 +14,7 @@ from tests.engine.tcp_site import KEY, on_both_loops, passes, received
 from tests.stream_server import StreamServer
 from trex_paxos.engine import MESSAGE_BYTES_MAX
 from trex_paxos.engine.connection import Frames
-from trex_paxos.engine.shared_key import _derived, contexts
+from trex_paxos.engine.shared_key import _derived, _forms, contexts
 
 SAMPLE = json.loads((ROOT / "tests/core/engine/samples/tcp.json").read_text())
 """Voters of different versions must understand each other. Never change this file."""
@@ -147,5 +147,5 @@ async def test_nothing_is_delivered_after_a_bad_opening(site, opening):
 
 @pytest.mark.parametrize("form", [str, str.encode, " {}\n".format])
 def test_a_key_gives_the_certificate_of_the_sample(form):
-    _, certificate = _derived(form(SAMPLE["key"]))
+    _, certificate = _derived(_forms(form(SAMPLE["key"]))[0])
     assert ssl.PEM_cert_to_DER_cert(certificate).hex() == SAMPLE["certificate"]

@@ -15,7 +15,7 @@ from typing import Final, Self
 from trex_paxos.core.engine.records import REPLACE_IT
 from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine import file_format
-from trex_paxos.engine.lock_file import LockFile, advice_for, shortened_error
+from trex_paxos.engine.lock_file import LockFile, advice_for, other_owner, shortened_error
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.portable import sync_data
 
@@ -128,7 +128,8 @@ class FileStorage:
             self.load()  # never write over damage, or over an unrelated file
         pieces = chain(file_format.new_file(self._id, self._writes + 1, records), [_PAGE])
         try:
-            self._size = write_whole(self._path, pieces, only_writer=True)
+            owner = other_owner(self._path)
+            self._size = write_whole(self._path, pieces, like=owner, only_writer=True)
             self._opened.close()
             self._descriptor = os.open(self._path, os.O_WRONLY)
         except OSError as error:

@@ -32,6 +32,7 @@ class LockFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._process = os.getpid()
+        _create_for_owner(path)
         self._descriptor = os.open(f"{path}-lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -65,6 +66,21 @@ class LockFile:
         return max(0, noted_writes - writes) if noted_id == storage_id else 0
 
 
+def other_owner(path: Path) -> os.stat_result | None:
+    """If root runs another user's storage, the file's status. New files must be that user's too,
+    who could otherwise not start again."""
+    found = path.stat() if os.geteuid() == 0 and path.exists() else None
+    return found if found and found.st_uid else None
+
+
+def _create_for_owner(path: Path) -> None:
+    if owner := other_owner(path):
+        # Only a new file is given away: an existing name may be a link to any file of root's.
+        with suppress(FileExistsError), Path(f"{path}-lock").open("xb") as file:
+            os.fchmod(file.fileno(), 0o600)
+            os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+
+
 def shortened_error(reason: str, records: list[bytes]) -> ShortenedError:
     """The error for a storage of which only ``records`` are left."""
     error = ShortenedError(f"{reason}. {REPLACE_IT}")
@@ -80,4 +96,8 @@ def advice_for(error: Exception) -> str:
         return FULL
     if getattr(error, "errno", None) == errno.EIO:
         return "The disk has failed. Check it, and start again"
+    if isinstance(error, PermissionError):
+        return (
+            "This user must own the storage and its -lock file, and their folder must be writable"
+        )
     return "The storage must be open, and its folder must exist and be writable"

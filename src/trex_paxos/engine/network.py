@@ -49,6 +49,8 @@ class ManagedNetwork(AbstractAsyncContextManager[object]):
     since its owner may do that."""
 
     voter: int
+    warnings: tuple[str, ...] = ()
+    """Mistakes in its addresses, for the voter's status. Known once it is open."""
 
 
 class Mailbox:

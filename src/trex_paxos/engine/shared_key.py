@@ -4,11 +4,15 @@ and both ends of a connection must prove that they have its private key."""
 from __future__ import annotations
 
 import hashlib
+import os
 import secrets
 import ssl
 import tempfile
-from collections.abc import Sequence
+from codecs import BOM_UTF8
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final
 
 from cryptography import x509
@@ -24,7 +28,7 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
     """The contexts for dialling and for accepting. They use the first key, and trust all."""
     if not keys:
         raise ValueError("Give at least one key")
-    derived = [_derived(key) for key in keys]
+    derived = [_derived(form) for key in keys for form in _forms(key)]
     private, certificate = derived[0]
     password = secrets.token_hex().encode()  # ssl reads only files, so the file is encrypted
     pem = private.private_bytes(
@@ -33,13 +37,12 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
         serialization.BestAvailableEncryption(password),
     )
     client, server = map(ssl.SSLContext, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-    with tempfile.NamedTemporaryFile(buffering=0) as file:
-        file.write(pem + certificate.encode())
+    with _file_with(pem + certificate.encode()) as path:
         for context in (client, server):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
             context.check_hostname = False
             context.verify_mode = ssl.CERT_REQUIRED
-            context.load_cert_chain(file.name, password=password)
+            context.load_cert_chain(path, password=password)
             context.load_verify_locations(cadata="".join(each for _, each in derived))
     server.num_tickets = 0
     return client, server
@@ -49,11 +52,28 @@ def certificates(keys: Sequence[str | bytes]) -> frozenset[bytes]:
     """The certificates of ``keys``, as DER. A peer must show one of them. A handshake alone does
     not prove that: after ``truststore.inject_into_ssl()``, every context of the process also trusts
     the system's authorities."""
-    return frozenset(ssl.PEM_cert_to_DER_cert(_derived(key)[1]) for key in keys)
+    forms = [form for key in keys for form in _forms(key)]
+    return frozenset(ssl.PEM_cert_to_DER_cert(_derived(form)[1]) for form in forms)
 
 
-def _derived(key: object) -> tuple[Ed25519PrivateKey, str]:
-    """The private key and the certificate of ``key``."""
+@contextmanager
+def _file_with(data: bytes) -> Iterator[str]:
+    """The path of a file with ``data``: in memory if possible, since no folder may be writable."""
+    with ExitStack() as stack:
+        path = ""
+        with suppress(AttributeError, OSError):  # not Linux, or a sandbox forbids the call
+            descriptor = os.memfd_create("trex-key")
+            stack.callback(os.close, descriptor)
+            path = f"/proc/self/fd/{descriptor}"
+        if not os.access(path, os.R_OK):
+            path = stack.enter_context(tempfile.NamedTemporaryFile()).name
+        Path(path).write_bytes(data)
+        yield path
+
+
+def _forms(key: object) -> list[bytes]:
+    """``key`` as given, and then with or without a byte order mark. A voter shows the certificate
+    of the first, because one of 0.8.0 with the same file trusts no other."""
     data = key.strip().encode() if isinstance(key, str) else key
     if not isinstance(data, bytes):
         raise TypeError(f"A key must be str or bytes, not {type(key).__name__}")
@@ -63,7 +83,13 @@ def _derived(key: object) -> tuple[Ed25519PrivateKey, str]:
             f"{len(data)}. Make one with secrets.token_hex()"
         )
     # A key that is read from a file is the same as text and as bytes, with or without its newline.
-    seed = hashlib.blake2b(data.strip(), digest_size=32, person=b"trex engine tls").digest()
+    plain = data.strip().removeprefix(BOM_UTF8).strip()
+    return list(dict.fromkeys([data.strip(), plain, BOM_UTF8 + plain]))
+
+
+def _derived(data: bytes) -> tuple[Ed25519PrivateKey, str]:
+    """The private key and the certificate of a key."""
+    seed = hashlib.blake2b(data, digest_size=32, person=b"trex engine tls").digest()
     private = Ed25519PrivateKey.from_private_bytes(seed)
     public = private.public_key()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, public.public_bytes_raw().hex())])

@@ -25,6 +25,7 @@ from trex_paxos.engine.network import Mailbox, ManagedNetwork
 from trex_paxos.engine.shared_key import certificates, contexts
 from trex_paxos.runtime.net.acceptor import Acceptor
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
+from trex_paxos.runtime.net.own_network import means_loopback
 from trex_paxos.runtime.net.resolver import address_to_bind, resolved
 from trex_paxos.runtime.net.sockets import server_socket
 
@@ -79,6 +80,7 @@ class TcpNetwork(ManagedNetwork):
             self.set_address(each, address)
         if listen is None and voter not in addresses:
             raise ValueError(f"The addresses lack that of voter {voter} itself")
+        self._has_listen = listen is not None
         self._listen = self._addresses[voter] if listen is None else _address(listen)
         keys = [key] if isinstance(key, str | bytes) else key
         self._client, self._server = contexts(keys)
@@ -100,20 +102,35 @@ class TcpNetwork(ManagedNetwork):
         if not self._entered:
             host, port = self._listen
             try:
-                listening = server_socket(address_to_bind(await resolved(host)), port, BACKLOG)
+                address = address_to_bind(await resolved(host))
+                listening = server_socket(address, port, BACKLOG)
             except OSError as error:
                 reason = (
                     f"Voter {self.voter} cannot listen at {with_port(host, port)}: "
                     f"{error.strerror or error}. The address must be this machine's, and no other "
-                    "program may use the port"
+                    f'program may use the port. Behind NAT, also pass listen="0.0.0.0:{port}"'
                 )
                 raise (OSError(error.errno, reason) if error.errno else OSError(reason)) from None
+            self.warnings = self._loopback_warnings(address)
             self._mailbox = Mailbox()
             self._links_changed = asyncio.Event()
             self._deliver: Callable[[bytes], None] = self._mailbox.put
             self._acceptor = _Acceptor(listening, partial(self._connection, 0))
         self._entered += 1
         return self
+
+    def _loopback_warnings(self, address: str) -> tuple[str, ...]:
+        """Debian gives a machine's own name 127.0.1.1. Only the user may choose to listen wider."""
+        host, port = self._listen
+        hosts = [host] if self._has_listen else [each for each, _ in list(self._addresses.values())]
+        if not means_loopback(address) or all(map(means_loopback, hosts)):
+            return ()
+        warning = (
+            f"Voter {self.voter} cannot be reached from other machines: its host {host} is the "
+            f"loopback address {address} on this machine. Give it the address of its network, or "
+            f'pass listen="0.0.0.0:{port}"'
+        )
+        return (warning,)
 
     async def __aexit__(self, *_: object) -> None:
         self._entered -= 1
@@ -183,7 +200,7 @@ class TcpNetwork(ManagedNetwork):
             async with asyncio.timeout(GREETING_S):
                 connection = await connect_to_any(host, connect, lambda each: each.close("unused"))
         except ConnectionRefusedError:
-            return "nothing listens there. Start that voter, or correct the address"
+            return "nothing listens there. Start that voter, or check the address and its warnings"
         except TimeoutError:
             return str(unknown_name(host) or "nothing answers. Check the address and the firewall")
         except OSError as error:

@@ -159,6 +159,11 @@ class _Runner:
             f"Sending to {voter} fails: {reason}" for voter, reason in failures.items() if reason
         )
 
+    def with_warnings(self, status: EngineStatus) -> EngineStatus:
+        """``status`` with the warnings of a shipped network."""
+        more = self._network.warnings if isinstance(self._network, ManagedNetwork) else ()
+        return msgspec.structs.replace(status, warnings=(*status.warnings, *more))
+
     def _tick(self) -> None:
         self._engine.tick()
         now_s = self._loop.time()
@@ -168,7 +173,7 @@ class _Runner:
 
     def _report(self) -> None:
         """Log the faults that need a person, since the program may never ask for the status."""
-        before, now = self._reported, self._engine.status()
+        before, now = self._reported, self.with_warnings(self._engine.status())
         self._reported = now
         if now.differs_from and now.differs_from != before.differs_from:
             fields: dict[str, object] = {"voter": now.voter, "differs_from": now.differs_from}
@@ -334,7 +339,7 @@ class EngineVoter:
 
     def status(self) -> EngineStatus:
         """As :meth:`Engine.status`. ``why_no_leader`` also has the network's errors."""
-        status = self._runner.engine.status()
+        status = self._runner.with_warnings(self._runner.engine.status())
         if status.why_no_leader and (failures := self._runner.send_failures()):
             reason = f"{status.why_no_leader}. {failures}"
             return msgspec.structs.replace(status, why_no_leader=reason)

@@ -39,7 +39,7 @@ MUTANTS = (
         "tcp-part-of-the-key",
         "a key always gives the same certificate, which depends on all of it",
         KEYS,
-        "blake2b(data.strip(),",
+        "blake2b(data,",
         "blake2b(data[:8],",
         "engine/test_tcp_format.py::test_a_key_gives_the_certificate_of_the_sample",
     ),

@@ -44,12 +44,12 @@ def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
         address = address_of(entry.host)
     except AddressError:
         return ""
-    all_local = all(_means_loopback(each.host) for each in cluster.voters)
-    if entry.listen_host or all_local or not _means_loopback(address):
+    all_local = all(means_loopback(each.host) for each in cluster.voters)
+    if entry.listen_host or all_local or not means_loopback(address):
         return ""
     remedy = (
         "Correct `host` in the cluster file"
-        if _means_loopback(entry.host)
+        if means_loopback(entry.host)
         else f"Give {entry.host} the address of its network in /etc/hosts on this machine"
     )
     return (
@@ -59,7 +59,8 @@ def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
     )
 
 
-def _means_loopback(host: str) -> bool:
+def means_loopback(host: str) -> bool:
+    """True if whoever has written ``host`` has meant this machine only."""
     return host == "localhost" or is_loopback(host)
 
 
@@ -125,7 +126,7 @@ def way_to_voters(cluster: ClusterConfig, wait_s: float | None = None) -> str:
         except OSError as error:
             trouble = trouble or f"{host}: {error.strerror or error}"
             continue
-        if not _means_loopback(address):
+        if not means_loopback(address):
             return address
         local = address
     if trouble or not local:
