@@ -9,6 +9,7 @@ NODE = "trex_core/engine/node.py"
 RECORDS = "trex_core/engine/records.py"
 RECOVERY = "src/trex_paxos/engine/recovery.py"
 REPLAYS = "trex_core/engine/replays.py"
+RIVALS = "trex_core/engine/rivals.py"
 SQLITE = "src/trex_paxos/engine/sqlite.py"
 STORAGE_CHECKS = "trex_core/engine/storage_checks.py"
 STORAGE = "src/trex_paxos/engine/storage.py"
@@ -334,5 +335,21 @@ MUTANTS = (
         "False",
         "engine/test_mistakes.py::test_an_idle_voter_ends_when_its_lock_does",
         dies_of="TimeoutError",
+    ),
+    one(
+        "engine-data-old-machine-answers-for-its-successor",
+        "P6: to add an id means its successor",
+        RIVALS,
+        "return disk not in successors",
+        "return False",
+        "core/engine/test_rivals.py::test_a_successor_is_added_beside_the_old_machine_and_a_repeat_keeps_it",
+    ),
+    one(
+        "engine-data-repeat-adds-the-replaced-machine",
+        "P6: a repeated change keeps the successor",
+        RIVALS,
+        "if not self._is_replaced(state, disk):",
+        "if True:",
+        "core/engine/test_rivals.py::test_a_successor_is_added_beside_the_old_machine_and_a_repeat_keeps_it",
     ),
 )
