@@ -133,8 +133,13 @@ class Commands:
 
     def on_probed(self, state: State, sender: int, reply: Probed) -> None:
         """Take the reply to a probe."""
+        # The leader holds back Accepts from a voter whose votes are late, and more commands would
+        # delay the votes further.
+        is_behind = state.last_accepted < reply.fixed
+        # A leader's probe to itself passes no link, so it would undo the window of an overload.
+        is_overloaded_leader = sender == self._me[0] and self._tick < self._overload.until
         if sender == self._ballot.voter:
-            self._forwarding.on_probed(self._tick, reply, state.last_accepted)
+            self._forwarding.on_probed(self._tick, reply, not (is_behind or is_overloaded_leader))
 
     def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""

@@ -56,13 +56,10 @@ class Forwarding:
             self._backoff.measure(tick - sent_tick)
             self.begin_wait(tick)
 
-    def on_probed(self, tick: int, reply: Probed, last_accepted: int) -> None:
+    def on_probed(self, tick: int, reply: Probed, opens_window: bool) -> None:
         """Take the leader's reply to a probe. Commands sent before that probe have arrived, or are
         lost. The reply to the next probe follows the Accepts of those that did arrive."""
-        # The leader holds back Accepts from a voter whose votes are late. More commands would delay
-        # the votes further, so only results open the window of a voter that lacks committed slots.
-        is_behind = last_accepted < reply.fixed
-        while not is_behind and self._batches and self._batches[0].tick < reply.tick:
+        while opens_window and self._batches and self._batches[0].tick < reply.tick:
             self._arrive(tick)
         if reply.tick <= self._probe_after or self._leader_fixed is not None:
             return

@@ -241,8 +241,8 @@ MUTANTS = (
     one(
         "pacing-engine-forwards-ahead-of-its-votes",
         "a follower that is behind waits for results",
-        "trex_core/engine/forwarding.py",
-        "last_accepted < reply.fixed",
+        COMMANDS,
+        "state.last_accepted < reply.fixed",
         "False",
         _ENGINE + "a_follower_that_lacks_committed_slots_forwards_no_more_until_it_has_them",
     ),
