@@ -22,7 +22,7 @@ class Rivals(Group):
 
     @property
     def running(self):
-        return sorted(super().running, key=lambda voter: voter != OTHER)
+        return sorted(super().running, key=[1, 2, OTHER, 3].index)
 
     def _send(self, voter, to, data):
         super()._send(voter, to, data)
