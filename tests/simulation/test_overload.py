@@ -92,8 +92,9 @@ def test_engines_answer_in_time_during_a_lasting_overload(seed):
     assert not overload_engines(busy_links(seed)).failures
 
 
-def test_probes_let_no_commands_queue_up_at_the_leader_during_a_lasting_overload():
-    assert not overload_engines(draw(54)).failures
+@pytest.mark.parametrize("seed", [54, 52], ids=["small values", "large values"])
+def test_probes_let_no_commands_queue_up_at_the_leader_during_a_lasting_overload(seed):
+    assert not overload_engines(draw(seed)).failures
 
 
 def test_the_judge_of_answers_in_time_notices_a_queue_that_sends_its_oldest(monkeypatch):

@@ -55,6 +55,8 @@ OWNER: Final = struct.Struct(">HQQ")
 SENT_MAX: Final = SESSION_RESULTS_MAX
 """Maximum number of commands that are sent and not applied yet."""
 SENT_BYTES_MAX: Final = 4 << 20
+BUSY_COMMANDS: Final = 3
+"""This many keep a link busy, even if each is larger than the window."""
 BRIEF_TICKS: Final = 50
 """A wait of up to this length is no sign of an overload."""
 _USED_BEFORE: Final = f"{WENT_BACK}. The log has commands of a start that it has forgotten"
@@ -138,8 +140,9 @@ class Commands:
         is_behind = state.last_accepted < reply.fixed
         # A leader's probe to itself passes no link, so it would undo the window of an overload.
         is_overloaded_leader = sender == self._me[0] and self._tick < self._overload.until
+        has_enough = is_overloaded_leader and len(self._sent) >= BUSY_COMMANDS
         if sender == self._ballot.voter:
-            self._forwarding.on_probed(self._tick, reply, not (is_behind or is_overloaded_leader))
+            self._forwarding.on_probed(self._tick, reply, not (is_behind or has_enough))
 
     def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""
