@@ -49,7 +49,9 @@ def test_engines_vote_on_the_first_accepts_while_later_ones_are_on_their_way(see
     assert not try_engines(draw(seed)).failures
 
 
-@pytest.mark.parametrize("seed", [25, 54], ids=["forwarded values", "small commands"])
+@pytest.mark.parametrize(
+    "seed", [25, 54, 84], ids=["forwarded values", "small commands", "slow candidate"]
+)
 def test_engines_between_sites_use_the_link_and_come_back(seed):
     assert not try_engines(draw(seed)).failures
 

@@ -374,6 +374,8 @@ class Node:
         self.store.install(encoded, snapshot)
         self._commands.use_sessions(snapshot.sessions)
         self._step(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
+        if not is_first_state:
+            self._patience.hold_back()
 
     # --- output -----------------------------------------------------------------------------
 

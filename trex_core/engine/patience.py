@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from trex_paxos.core.paxos.algorithm import backoff_ticks
+from trex_paxos.core.paxos.algorithm import RESIGNED_TIMEOUTS, backoff_ticks
 from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.wire.messages import NO_BALLOT
 
@@ -27,6 +27,14 @@ class Patience:
         self._usual = gate.config
         self._fixed, self._promised = gate.state.fixed, gate.state.promised
         self._elections = 0
+
+    def hold_back(self) -> None:
+        """R13: let the others stand first for a while, after this engine has needed a snapshot.
+        Its link is probably slow. As the leader, it would have to fetch the uncommitted values over
+        that link, and send them back."""
+        state = self._gate.state
+        until = state.tick + RESIGNED_TIMEOUTS * self._usual.election_ticks_max
+        self._gate.state = replace(state, resigned_until=until)
 
     def tick(self) -> None:
         """Set the timeout for the next tick."""
