@@ -44,7 +44,7 @@ class Disk:
 
     def cut_power(self) -> None:
         last = self.unsynced
-        kept = self._random.choice((0, self._random.randint(0, last)))
+        kept = self._random.choice((last // 2, self._random.randint(0, last)))
         self._seen["readable records lost"] += kept < last
         self._seen["write partly kept"] += 0 < kept < last
         self._versions = [self._versions[kept]]
