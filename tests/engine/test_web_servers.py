@@ -24,7 +24,8 @@ from trex_paxos.engine import FileStorage, format_storage
 
 pytestmark = pytest.mark.e2e
 
-COMMANDS = {line.split()[0]: line for line in blocks("sh", GUIDE)[-1].splitlines()}
+PAGE = GUIDE.with_name("engine-web.md")
+COMMANDS = {line.split()[0]: line for line in blocks("sh", PAGE)[-1].splitlines()}
 UWSGI = shutil.which("uwsgi_python3") or shutil.which("uwsgi")
 FILES = {"disk.py": "def open_storage", "wsgi.py": "start_response", "asgi.py": "FastAPI"}
 MINE = """
@@ -40,7 +41,8 @@ class Server:
         self.folder, self.port = folder, ports[0]
         self.process, self.reader, self.lines = None, None, []
         for name, word in FILES.items():
-            (folder / name).write_text(snippet(word))
+            (code,) = (each for each in blocks("python", PAGE) if word in each)
+            (folder / name).write_text(code)
         machine = snippet("class Counter").partition("me = ")[0]
         (folder / "mine.py").write_text(machine + MINE.format(port=ports[1]))
         with FileStorage(folder / "voter-1") as storage:
