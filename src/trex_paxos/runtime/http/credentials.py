@@ -10,7 +10,7 @@ import ssl
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from trex_paxos.core.access.issuers import valid_at
 from trex_paxos.core.access.outside import OutsideRules
@@ -21,12 +21,14 @@ from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
 from trex_paxos.runtime.credentials import Credentials, date, read_folder, trust_also
 from trex_paxos.runtime.files import read_ahead
 from trex_paxos.runtime.http.authorities import LOG, Authorities
-from trex_paxos.runtime.http.certificates import Ceiling
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.http.ruled_callers import RuledCallers
 from trex_paxos.runtime.http.validity import Validity
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import KeptChains
+
+if TYPE_CHECKING:  # it loads Starlette, which an agent without a port does not need
+    from trex_paxos.runtime.http.certificates import Ceiling
 
 TOKEN_CHARS_MIN: Final = 16
 TLS12_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
