@@ -84,7 +84,7 @@ QUICK_OF_FEATURES = {
     "unicast": "runtime/test_fanout.py",
     "listeners that help listeners": "listeners/source/test_relay.py",
     "the age of a ring": "listeners/test_pick.py",
-    "a listener of 0.5.0": "core/metadata/test_released.py",
+    "a listener of 0.5.0": "core/metadata/test_released.py::test_older_levels_do_what_they_did",
     "IPv6": "runtime/test_sockets.py",
     "HTTP": "listeners/http/test_http.py",
     "health and metrics": "listeners/http/test_service.py",

@@ -7,9 +7,9 @@ for one slot. The voter, the engine and the simulator all run the algorithm thro
 What waits for the disk is bounded. Above the bound, the voter has a *backlog*, and takes no new
 values until the disk has caught up. It drops no record, and still answers heartbeats:
 
-BL1  An Accept is dropped before the step. This is safe: any network may lose a message.
-BL2  A catch-up begins only when the backlog has ended.
-BL3  The shell of a leader proposes no commands.
+- BL1. An Accept is dropped before the step. This is safe: any network may lose a message.
+- BL2. A catch-up begins only when the backlog has ended.
+- BL3. The shell of a leader proposes no commands.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from trex_paxos.listeners.store import budget
 
 MIB = 1 << 20
 DEADLINE_S = 120
-V1, V2 = "sys/fs/cgroup/memory/", "sys/fs/cgroup/"
+OLD_TOP, TOP = "sys/fs/cgroup/memory/", "sys/fs/cgroup/"
 LISTENER = """
 import functools, pathlib
 from trex_paxos.listeners.sql import memory
@@ -34,11 +34,11 @@ def lay(root, groups, files):
 @pytest.mark.parametrize(
     ("groups", "files", "limit"),
     [
-        ("0::/", {V2 + "memory.max": 7}, 7),
-        ("0::/", {V2 + "memory.max": "max"}, None),
-        ("0::/pod/one", {V2 + "pod/one/memory.max": 9, V2 + "pod/memory.max": 7}, 7),
-        ("5:cpu:/\n4:memory:/docker/hidden", {V1 + "memory.limit_in_bytes": 7}, 7),
-        ("4:memory:/", {V1 + "memory.limit_in_bytes": (1 << 63) - 4096}, None),
+        ("0::/", {TOP + "memory.max": 7}, 7),
+        ("0::/", {TOP + "memory.max": "max"}, None),
+        ("0::/pod/one", {TOP + "pod/one/memory.max": 9, TOP + "pod/memory.max": 7}, 7),
+        ("5:cpu:/\n4:memory:/docker/hidden", {OLD_TOP + "memory.limit_in_bytes": 7}, 7),
+        ("4:memory:/", {OLD_TOP + "memory.limit_in_bytes": (1 << 63) - 4096}, None),
         ("0::/", {}, None),
     ],
 )
@@ -56,7 +56,7 @@ def test_duckdb_s_cache_leaves_memory_for_the_rest(limit_mib, mib, monkeypatch):
 @pytest.mark.e2e
 @pytest.mark.parametrize(("limit_mib", "warns"), [(512, False), (256, True)])
 def test_a_query_that_would_get_the_listener_killed_fails(limit_mib, warns, tmp_path):
-    lay(tmp_path / "root", "0::/", {V2 + "memory.max": limit_mib * MIB})
+    lay(tmp_path / "root", "0::/", {TOP + "memory.max": limit_mib * MIB})
     command = [sys.executable, "-c", LISTENER.format(root=str(tmp_path / "root"))]
     command += ["run", "--name", "one", "--dir", str(tmp_path / "one")]
 
