@@ -17,7 +17,7 @@ pytestmark = pytest.mark.computes
 
 SEEDS = 40
 EVENTS = 3_000
-SLICES = 4
+SLICES = 2
 """Tests the seeds are cut into, so that all workers have a share of them."""
 AT_LEAST = {
     "claims_held": 120,
