@@ -90,15 +90,15 @@ async def answers_withheld(monkeypatch):
     """During the block no driver hears of its commands. Yields an event: one was applied."""
     receive, held, applied = Pipeline.receive, [], asyncio.Event()
 
-    def withhold(pipeline, reply):
+    def withhold(pipeline, reply, now_s):
         if reply.id == pipeline._open_id:
-            return receive(pipeline, reply)
-        held.append((pipeline, reply))
+            return receive(pipeline, reply, now_s)
+        held.append((pipeline, reply, now_s))
         applied.set()
         return True
 
     with monkeypatch.context() as patch:
         patch.setattr(Pipeline, "receive", withhold)
         yield applied
-    for pipeline, reply in held:
-        receive(pipeline, reply)
+    for arguments in held:
+        receive(*arguments)

@@ -311,10 +311,10 @@ async def test_a_new_leader_answers_a_read_when_what_it_recovered_is_applied(her
     def gated(voter):
         real = voter._transport.send
 
-        def send(to, message):
+        def send(to, message, **how):
             mute = is_cut[0] if voter is old else is_held[0] and isinstance(message, VOTED)
             if not mute:
-                real(to, message)
+                real(to, message, **how)
 
         monkeypatch.setattr(voter._transport, "send", send)
 
@@ -360,9 +360,9 @@ async def test_who_asks_a_voter_that_stands_waits_for_the_end_of_the_election(
             heir = next(voter for voter in here.running.values() if voter is not leader)
             send, is_held = heir._transport.send, [True]
 
-            def held_back(to, message):
+            def held_back(to, message, **how):
                 if not (is_held[0] and isinstance(message, Prepare)):
-                    send(to, message)
+                    send(to, message, **how)
 
             monkeypatch.setattr(heir._transport, "send", held_back)
             async with (
@@ -425,7 +425,7 @@ async def test_a_vote_waits_for_its_own_batch(here, monkeypatch):
     votes = [Accepted(Ballot(0, 9, other), slot, slot) for slot in (5, 6, 7)]
     sent = []
     monkeypatch.setattr(voter._gate, "_held", deque())
-    monkeypatch.setattr(voter._transport, "send", lambda _, message: sent.append(message))
+    monkeypatch.setattr(voter._transport, "send", lambda _, message, **_how: sent.append(message))
     voter._gate._held.extend(
         (batch, [Send(other, vote)], 0) for batch, vote in zip((3, 4, 9), votes, strict=True)
     )
@@ -513,7 +513,9 @@ async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, m
     async with Asker(here.cluster, leader.config.voter) as client:
         await put_by_eights(client)
         silent = next(each for each in leader._batcher._needed if each != leader.config.voter)
-        monkeypatch.setattr(here.running[silent]._transport, "send", lambda _to, _vote: None)
+        monkeypatch.setattr(
+            here.running[silent]._transport, "send", lambda _to, _vote, **_how: None
+        )
         await put_by_eights(client)
     assert silent not in leader._batcher._needed
     voters = here.running.values()
@@ -769,11 +771,11 @@ async def test_a_leader_from_whom_nobody_takes_over_goes_on_leading(here, monkey
     leader = await here.leader()
     send, offered = leader._transport.send, set()
 
-    def lossy(to, message):
+    def lossy(to, message, **how):
         if isinstance(message, HandOver):
             offered.add(to)
         else:
-            send(to, message)
+            send(to, message, **how)
 
     monkeypatch.setattr(leader._transport, "send", lossy)
     leader._clients.too_early = checks.TOO_EARLY_MAX
@@ -961,11 +963,11 @@ async def test_a_renewal_tells_what_is_alive_when_it_is_answered(here, monkeypat
     held, beats = [True], []
     real = leader._transport.send
 
-    def send(to, message):
+    def send(to, message, **how):
         if held[0] and isinstance(message, Heartbeat):
             beats.append((to, message))
         else:
-            real(to, message)
+            real(to, message, **how)
 
     async with Asker(here.cluster, leader.config.voter) as client:
         session = await client.open_session()
@@ -1032,9 +1034,9 @@ async def test_an_expiry_of_an_earlier_leader_does_not_end_a_renewed_lease(here,
     mute, cut = set(), set()
     for voter in here.running.values():
 
-        def send(to, message, voter=voter, real=voter._transport.send):
+        def send(to, message, voter=voter, real=voter._transport.send, **how):
             if voter not in cut and not (voter in mute and isinstance(message, Accept)):
-                real(to, message)
+                real(to, message, **how)
 
         def drain(most, voter=voter, real=voter._transport.drain):
             return [event for event in real(most) if voter not in cut]
@@ -1083,9 +1085,9 @@ async def test_a_renewal_waits_until_the_expiries_of_earlier_leaders_are_void(he
     held, opening = [], [True]
     real = leader._transport.send
 
-    def send(to, message):
+    def send(to, message, **how):
         if not (opening[0] and isinstance(message, Accept) and LEADER in message.values[-1]):
-            real(to, message)
+            real(to, message, **how)
         else:
             held.append((to, message))
 
@@ -1113,12 +1115,12 @@ async def test_a_leader_whose_session_was_not_fixed_after_all_opens_another(here
     held = []
     real = leader._transport.send
 
-    def send(to, message):
+    def send(to, message, **how):
         opens = isinstance(message, Accept) and any(LEADER in each for each in message.values)
         if opens and message.first == leader._leadership.lease_session and not held:
             held.append(message.first)
         if not opens or message.first not in held:
-            real(to, message)
+            real(to, message, **how)
 
     monkeypatch.setattr(leader._transport, "send", send)
     async with Asker(here.cluster, leader.config.voter) as client:
@@ -1483,7 +1485,7 @@ async def test_a_broken_invariant_ends_the_voter_before_anything_leaves(here, mo
 
     leader._batcher.flush()  # of steps that were sound
     monkeypatch.setattr(vote_gate, "check_step", broken)
-    monkeypatch.setattr(leader._transport, "send", lambda _, message: sent.append(message))
+    monkeypatch.setattr(leader._transport, "send", lambda _, message, **_how: sent.append(message))
     tick = leader.state.tick
     with pytest.raises(VoterFailedError, match="I99: planted"):
         await leader.until(lambda: leader.state.tick > tick + 9, SOON_S)
