@@ -64,7 +64,7 @@ def test_the_first_program_is_the_example_and_prints_what_the_guide_says(tmp_pat
     program = (EXAMPLES / "counter.py").read_text()
     assert program.strip().endswith(snippet("class Counter"))
     assert len([line for line in snippet("class Counter").splitlines() if line]) <= 30
-    script, _ = blocks("sh", GUIDE)
+    (script,) = blocks("sh", GUIDE)
     script = f"""
         exec 3< <(trap 'kill $(jobs -p)' EXIT; {script}
         read -r <stop)

@@ -11,6 +11,7 @@ FOLDER = README.parent / "benchmarks"
 PAGE = FOLDER / "README.md"
 STARTED_BY_OTHERS = {
     "fleet.plain_server",
+    "links.disks",
     "peers.followers",
     "peers.load",
     "voters.probed",
