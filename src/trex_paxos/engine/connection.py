@@ -76,7 +76,7 @@ class Connection(asyncio.Protocol):
     ) -> None:
         self.peer = peer
         self.incarnation: int | None = None
-        """That of the storage at the other end. None before the first message."""
+        """The incarnation of the storage at the other end. None before the first message."""
         self.is_dialled: Final = peer != 0
         self.is_ready = self.is_writable = False
         self.close_reason = ""
