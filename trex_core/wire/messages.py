@@ -77,6 +77,8 @@ SESSION_RESULTS_MAX: Final = 1024
 """Maximum number of results kept for the unacknowledged commands of one session."""
 RENEW_LEASES_MAX: Final = 1024
 """Maximum number of leases in one :class:`Renew`. The client splits larger sets."""
+FLEET: Final = 256
+"""This many clients of one voter are a fleet (``voters.driver.fleet``)."""
 APPLIED_NAMES_MAX: Final = 4096
 """Maximum number of names in one :class:`AppliedWait`."""
 TCP_BODY_BYTES_MAX: Final = 8 << 20
@@ -1030,6 +1032,8 @@ class VoterDigest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     late_leases: Number = 0
     overload: Overload | None = None
     """Both as in :class:`Status`. Older versions report neither."""
+    is_crowded: bool = False
+    """As in :class:`Status`, so that the dashboard gives the same advice on a restart."""
 
 
 class StreamTip(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
@@ -1730,6 +1734,10 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=103):
     """The voter that carries the connection on which this status was asked for; 0 if none does."""
     relayed_clients: Number = 0
     """How many other clients are connected to this voter through a relay."""
+    clients: Number = 0
+    """How many clients are connected, or wait for their handshake."""
+    is_crowded: bool = False
+    """True if a fleet is connecting to this voter, or was a moment ago."""
 
 
 ClientReply: TypeAlias = Outcome | Answer | Refusal | Status

@@ -35,6 +35,7 @@ from trex_paxos.core.machine import METADATA, OWN_MACHINE
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
+    FLEET,
     Answer,
     ClientReply,
     ClientRequest,
@@ -58,6 +59,7 @@ from trex_paxos.runtime.net.acceptor import HandshakeLimits, QueueingAcceptor
 from trex_paxos.runtime.net.gate import Gate
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.machines import command_bytes_max, is_command_of_metadata, why_not_for
+from trex_paxos.voters.net.crowds import Crowds
 from trex_paxos.voters.net.frame_server import GREETINGS_BURST, Count, FrameConnection, FrameServer
 from trex_paxos.voters.net.machine_check import MachineCheck
 from trex_paxos.voters.net.overload import OverloadRecord
@@ -80,10 +82,9 @@ time.
 HANDSHAKES_MAX: Final = 256
 """Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
 one pass of the loop, which must not take as long as an election timeout."""
-CROWDED_S: Final = 10.0
-"""Seconds after a crowd of connections during which the last clients may still be on their way to a
-first renewal. A client whose attempt has failed pauses for up to 8 s.
-"""
+BEHIND: Final = 64
+"""While this many renewals and status requests could be answered and are not, at most 50 handshakes
+begin in a second (FL6)."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
 """Maximum size of a request: a larger request closes the connection. A smaller request that exceeds
 the limit for its kind gets a refusal.
@@ -429,6 +430,8 @@ class VoterHooks(NamedTuple):
     divert: Callable[[ClientConnection, ClientRequest], bool | None] | None
     """May keep a request back, to ``enqueue`` the request later. Returns None if the request is
     not kept, and False if too many requests are waiting."""
+    ready_renewals: Callable[[], int] = int
+    """Returns how many renewals wait only for their answer to be written."""
 
 
 class ClientServer(FrameServer):
@@ -451,6 +454,8 @@ class ClientServer(FrameServer):
         their certificate is not valid yet."""
         files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         connections_max, self._waiting_max = connection_limits(files_max)
+        # With few files, the rest of a fleet waits in the kernel, where it cannot be counted.
+        self.crowds: Final = Crowds(min(FLEET, self._waiting_max))
         self.gate: Final = Gate(credentials)
         super().__init__(
             "client",
@@ -523,11 +528,19 @@ class ClientServer(FrameServer):
             self.refused,
             self._waiting_max,
         )
+        self._queue.note_waiting = self.crowds.note
+        self._queue.is_behind = self._is_behind
         return self._queue
 
-    def is_crowded(self) -> bool:
-        """True if many clients wait to connect, or have just connected."""
-        return self._queue is not None and self.loop.time() < self._queue.crowded_s + CROWDED_S
+    def _is_behind(self) -> bool:
+        unanswered = len(self.urgent) + self.hooks.ready_renewals()
+        return unanswered >= BEHIND and self.clients >= FLEET
+
+    @property
+    def clients(self) -> int:
+        """How many clients are connected, or wait for their handshake."""
+        arriving = self._queue.arriving if self._queue else 0
+        return len(self.connections) + len(self.guests) + arriving
 
     def refused(self, error: ssl.SSLError, address: str) -> None:
         """Count clients whose certificate is not valid yet, and note the reason for the log."""

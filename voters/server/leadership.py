@@ -37,6 +37,7 @@ from trex_paxos.core.replica import name_of
 from trex_paxos.core.sessions import LEADER, Delivered
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
+    FLEET,
     QUERY_RAISED,
     Answer,
     Await,
@@ -57,6 +58,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import command_id
 from trex_paxos.voters.logs import LOG, log
+from trex_paxos.voters.net.crowds import RECONNECT_S_MAX, Crowds
 from trex_paxos.voters.server.admission import KeyGiver
 from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.lease_clock import LeaseClock
@@ -70,10 +72,6 @@ from trex_paxos.voters.server.watches import Watches
 
 TOO_MANY_READS: Final = "too many reads are waiting"
 """The detail of the refusal of a read that is shed, or does not fit into the queue."""
-RECONNECT_S_MAX: Final = 60.0
-"""For at most this many seconds, a new leader ends no lease while a crowd waits to connect.
-Reconnecting 4,096 lease holders takes about 22 s of one core.
-"""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
 STEP_BYTES_MAX: Final = 2 * ATTRIBUTE_BYTES_MAX
@@ -340,15 +338,21 @@ class Leadership:
         if not queue.add(QueuedRead(caller, request, read_index(state, role, self.barrier))):
             self._refuse(caller, request.id, RefusalReason.BUSY, TOO_MANY_READS)
 
-    def next_round(self, role: Leader) -> Beat | None:
+    def next_round(self, role: Leader, clients: int = 0) -> Beat | None:
         """The event for a new heartbeat round, if a read needs one, or if the lease clock does: the
-        ticks of a busy leader are late, and so are the rounds. Otherwise None.
+        ticks of a busy leader are late, and so are the rounds. Otherwise None. ``clients`` is the
+        number of this voter's clients.
         """
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
             return Beat()
-        if self.reads.needs_round(role) or self.renewals.needs_round(role):
+        if self.reads.needs_round(role):
             return Beat()
+        if self.renewals.needs_round(role):
+            # FL7: a fleet's renewals would begin one round after the other. They can wait, since
+            # a renewal counts from its arrival (LC3). A LeaseQuery in this queue is a read.
+            is_renewal = type(self.renewals.unconfirmed[-1].request) is Renew
+            return None if is_renewal and clients >= FLEET else Beat()
         return None
 
     def answer_renewals(self, role: Leader, enough: Callable[[], bool]) -> bool:
@@ -489,23 +493,24 @@ class Leadership:
         role: Leader,
         inbox: Iterable[tuple[Caller, ClientRequest]] = (),
         unread: Callable[[float], Collection[Caller]] = lambda _since_s: (),
-        is_crowded: Callable[[], bool] = lambda: False,
+        crowds: Crowds | None = None,
     ) -> tuple[int, ...]:
         """Advance the lease clock and return the leases that are due to expire. Pass the leases
         that are not proposed to :meth:`keep_leases`.
 
         ``inbox`` has the requests that were read, but not yet taken. ``unread`` returns the callers
-        whose requests from before the given time may not all have been read. ``is_crowded``
-        returns whether many clients wait to connect.
+        whose requests from before the given time may not all have been read. ``crowds`` knows
+        whether many clients wait to connect.
         """
         if role.beat_acked != self._lease_round:
             self._advance_leases(role)
         if self.leases is None:
             return ()
-        if self._clock() < self._began_s + RECONNECT_S_MAX and is_crowded():
-            return ()  # the lease holders may be in the crowd
-        read_ms = self._ticks_ms[0]
-        due = self.leases.expire(EXPIRIES_PER_TURN, read_ms)
+        due_ms = read_ms = self._ticks_ms[0]
+        if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
+            # FL8. Each lease has its own limit too, since one crowd can follow another.
+            due_ms -= int(RECONNECT_S_MAX * 1000)
+        due = self.leases.expire(EXPIRIES_PER_TURN, due_ms)
         if not due:
             return ()
         waiting = self._may_be_renewed(set(due), inbox, unread(read_ms / 1000))

@@ -46,6 +46,7 @@ from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.runtime.process import product_version
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.address_book import AddressBook
+from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.net.relay import Relays
 from trex_paxos.voters.server.certificates import CertificateWatch
 from trex_paxos.voters.server.replica import Replica
@@ -151,6 +152,7 @@ class StatusReporter:
     ) -> None:
         self.counters: Final[dict[str, int]] = {}
         self.relays: Relays | None = None
+        self.port: ClientServer | None = None
         self.heard_s: Final[dict[int, float]] = {}
         """The time of the last message from each other voter, by the event loop's clock."""
         self.stalls: Final = StallWatch(cluster.timing.tick_ms, config.voter)
@@ -283,6 +285,9 @@ class StatusReporter:
         seated = eras is None or eras.now.has(config.voter, config.incarnation)
         return role_name(state) if seated else "learner"
 
+    def _is_crowded(self, now_s: float) -> bool:
+        return self.port is not None and self.port.crowds.is_reported(now_s)
+
     def status(self, state: State, now_s: float, request_id: int) -> Status:
         """This voter's view of itself and the cluster, as shown by ``trex status``."""
         config, journal, role = self._config, self._journal, state.role
@@ -367,6 +372,8 @@ class StatusReporter:
             knows_problems=True,
             offers_relay=self.relays is not None and self.relays.is_offered,
             relayed_clients=self.relays.clients if self.relays else 0,
+            clients=self.port.clients if self.port else 0,
+            is_crowded=self._is_crowded(now_s),
             has_rules=True,
             voter_epochs=keys.voter.epochs if keys.voter else (),
             stream_epochs=keys.stream.epochs if keys.stream else (),
@@ -449,6 +456,7 @@ class StatusReporter:
                 msgspec.structs.replace(each, prefix="", names=(), error="")
                 for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]
             ),
+            is_crowded=self._is_crowded(now_s),
             has_room=state.has_room,
             snapshot_slot=self.snapshot_slot,
             fsync_p50_us=sync_us[0],

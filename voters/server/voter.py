@@ -237,7 +237,7 @@ class Voter(OwnClients):
         self._sickness = Sickness(self._gate, tick_ms, journal, self._transport, self._report)
         self._batcher = AcceptBatcher(self._send)
         self._publisher, self._stream = self._make_stream(signer)
-        self._clients = self._make_clients()
+        self._clients = self._report.port = self._make_clients()
         self._revocations, self._rules = self._make_rights(archive)
         self._key_giver = KeyGiver(credentials, self._clients.gate, self._enforce_rights)
         self._relays = self._make_relays()
@@ -291,6 +291,7 @@ class Voter(OwnClients):
             leads=lambda: self._leadership is not None,
             read_rules=lambda: self._rules.run(),  # noqa: PLW0108 - made after the server
             divert=divert,
+            ready_renewals=lambda: self._leadership.renewals.ready if self._leadership else 0,
         )
         return ClientServer(
             self.identity, entry, self._credentials, names, self.count, self._seats.machine, hooks
@@ -855,9 +856,7 @@ class Voter(OwnClients):
             return
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
-        expired = leadership.expired_leases(
-            role, clients.urgent, clients.unread, clients.is_crowded
-        )
+        expired = leadership.expired_leases(role, clients.urgent, clients.unread, clients.crowds)
         if not (clients.submits or expired or leadership.has_member_work):
             return
         slots, size = window_left(self.state)
@@ -924,7 +923,7 @@ class Voter(OwnClients):
         role, leadership = self.state.role, self._leadership
         if leadership is None or not isinstance(role, Leader):
             return
-        if beat := leadership.next_round(role):
+        if beat := leadership.next_round(role, len(self._clients.connections)):
             self._fold(beat)
             self._fold_all()
 

@@ -123,6 +123,7 @@ def _known(view: Heard, leader: VoterView | None, voter: VoterView, digest: Vote
         role=role,
         ballot=ballot_of(voter),
         differs=differs(digest),
+        is_crowded=digest.is_crowded,
         promised=digest.promised,
         quorum_age_ms=quorum_age_ms,
         hears=hears,

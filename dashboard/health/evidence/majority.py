@@ -102,6 +102,7 @@ class Known(msgspec.Struct, frozen=True, kw_only=True):
     learns: bool = False
     knows_eras: bool = False
     differs: bool = False
+    is_crowded: bool = False
     waits: Waits = Waits()
     others: tuple[Cause, ...] = ()
 
@@ -154,6 +155,8 @@ class Health(msgspec.Struct, frozen=True):
     """True if a majority may be running, although too few voters answered this machine."""
     differs: bool = False
     """True if voters have diverged. A restart may then destroy the only correct state."""
+    is_crowded: bool = False
+    """True if a fleet is still connecting to some voter."""
 
     @property
     def majority(self) -> int:
@@ -178,6 +181,11 @@ class Health(msgspec.Struct, frozen=True):
             return ASK_AGAIN
         if not self.has_majority:
             return NO_MAJORITY
+        if self.is_crowded and self.can_lose:
+            return (
+                "Stop none of the voters that run: many clients are still connecting, and could "
+                "lose their leases. Check again in a few seconds."
+            )
         if not self.may_stop:
             return "Stop none of the voters: writes could fail."
         if self.differs:
@@ -479,8 +487,15 @@ class _Judge:
         elif writes is False and not _has_ended(self.known[self.leader]):
             state = "disks stalled" if why.endswith(DISKS_STALLED) else "no quorum"
         goes = self.leader != 0 and writes is not False
+        # FL9: a voter is a good successor only when the holders have their connections to it.
+        is_crowded = any(each.is_crowded for each in self.speaking)
+        needed = {each.voter for each in self.speaking} if is_crowded else set()
         voters = tuple(
-            VoterHealth(each, self.causes[each], goes and self._survives({each}, sure=True))
+            VoterHealth(
+                each,
+                self.causes[each],
+                goes and each not in needed and self._survives({each}, sure=True),
+            )
             for each in self.known
         )
         return Health(
@@ -495,6 +510,7 @@ class _Judge:
             self.has_majority,
             self.knows_eras,
             self.may_run,
+            is_crowded=is_crowded,
         )
 
     def _writes(self) -> tuple[bool | None, str]:
@@ -747,6 +763,7 @@ def from_status(status: Status, newest: int, free_bytes_min: int) -> Known:
         and not status.eras.now.has(status.voter, status.incarnation),
         knows_eras=status.eras is not None,
         differs=differs(status),
+        is_crowded=status.is_crowded,
         waits=status.waits,
     )
 

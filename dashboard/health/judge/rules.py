@@ -45,6 +45,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     voters.archives,
     voters.lag,
     voters.leases,
+    voters.crowds,
     voters.load,
     replicas.voter_alarms,
     replicas.comparison,

@@ -265,6 +265,23 @@ def leases(evidence: Evidence) -> Iterator[Finding]:
             )
 
 
+def crowds(evidence: Evidence) -> Iterator[Finding]:
+    """Report each voter to which a fleet is connecting. At a follower, that is a part of every
+    restart, and delays nothing."""
+    for voter, status in evidence.reports.items():
+        if not status.is_crowded:
+            continue
+        words, leads = "has hundreds of clients that wait to connect", status.role == "leader"
+        if leads:
+            words += ", so a dead holder's lease or lock may end up to 60 s late"
+        yield Finding(
+            "load", "warn" if leads else "note", f"voter {voter}", words,
+            "That is usual after a restart or a break of the network. Stop no voter meanwhile. If "
+            "it lasts, see who connects to its client_port: run `ss -tn` on its machine.",
+            "voter_crowded", "clients connecting",
+        )  # fmt: skip
+
+
 def load(evidence: Evidence) -> Iterator[Finding]:
     """Warn of each voter that refuses or puts off work."""
     for voter, status in {**evidence.reports, **evidence.statuses}.items():

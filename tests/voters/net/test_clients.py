@@ -790,7 +790,7 @@ async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(
         desk.changed.set()
 
     monkeypatch.setattr(held._queue, "_take", take)
-    assert not held.is_crowded()
+    assert not held.crowds.keeps_leases(held.loop.time(), held.loop.time())
     crowd = [  # all are connected before the loop runs again
         desk.stack.enter_context(socket.create_connection((entry.host, entry.client_port)))
         for _ in range(40)
@@ -800,7 +800,7 @@ async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(
         sock.close()
     waiting = [sock.getsockname() for sock in crowd[:5] + crowd[15:]]
     await desk.until(lambda: served)
-    assert held.is_crowded()
+    assert held.crowds.keeps_leases(held.loop.time(), held.loop.time())
     await desk.until(lambda: len(served) + desk.counted["client.tls_unfinished"] == 40)
     assert served[:2] == [waiting[0], waiting[-1]]
     assert sorted(served) == sorted(waiting)

@@ -13,14 +13,17 @@ from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     Ballot,
     Kind,
+    LeaseQuery,
     Query,
     RefusalReason,
     Renew,
+    SessionQuery,
     Submit,
     Value,
     encode_value,
 )
-from trex_paxos.voters.server.leadership import EXPIRIES_PER_TURN, RECONNECT_S_MAX, Leadership
+from trex_paxos.voters.net.crowds import CROWDED_S, RECONNECT_S_MAX, Crowds
+from trex_paxos.voters.server.leadership import EXPIRIES_PER_TURN, Leadership
 from trex_paxos.voters.server.read_queue import READS_MAX
 from trex_paxos.voters.server.replica import Replica
 
@@ -67,7 +70,7 @@ class Timekeeper:
         self.replica = Replica(MetadataMachine(), bytes(32))
         self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
         self.refused = []
-        self.is_crowded = lambda: False
+        self.crowds, self.waiting = Crowds(256), lambda: 0
         self.leadership = Leadership(
             None, self.role, 80, self.replica, self.refuse, lambda: self.now_s
         )
@@ -102,7 +105,8 @@ class Timekeeper:
             self.role.beat_acked += 1
             for _ in range(4):
                 self.leadership.tick()
-            expired += self.leadership.expired_leases(self.role, is_crowded=self.is_crowded)
+            self.crowds.note(self.waiting(), self.now_s)
+            expired += self.leadership.expired_leases(self.role, crowds=self.crowds)
         return expired
 
 
@@ -168,11 +172,49 @@ def test_the_time_left_is_full_until_the_clock_counts_and_never_negative():
 def test_a_new_leader_ends_no_lease_while_a_crowd_connects_but_not_for_ever(crowded_s):
     keeper = Timekeeper(1)
     lease = keeper.apply(LeaseGrant(200))
-    keeper.is_crowded = lambda: keeper.now_s < crowded_s
+    keeper.waiting = lambda: 16 * (keeper.now_s < crowded_s)
     while not (expired := keeper.beat()):
         pass
     assert expired == [lease]
-    assert keeper.now_s == pytest.approx(min(crowded_s, RECONNECT_S_MAX), abs=0.11)
+    assert keeper.now_s == pytest.approx(min(crowded_s + CROWDED_S, RECONNECT_S_MAX), abs=0.11)
+
+
+@pytest.mark.parametrize(
+    ("waiting", "for_s", "ends_s"), [(255, 1000, 5), (256, 20, 30), (256, 1000, 60)]
+)
+def test_an_old_leader_ends_no_lease_while_a_fleet_connects_but_not_for_ever(
+    waiting, for_s, ends_s
+):
+    keeper = Timekeeper(0)
+    keeper.beat(1000)
+    lease, began_s = keeper.apply(LeaseGrant(5000)), keeper.now_s
+    keeper.waiting = lambda: waiting * (keeper.now_s < began_s + for_s)
+    assert keeper.beat(10 * ends_s - 3) == []
+    assert keeper.beat(6) == [lease]
+
+
+def test_one_crowd_after_another_delays_no_lease_by_more_than_a_minute():
+    keeper = Timekeeper(0)
+    lease = keeper.apply(LeaseGrant(1000))
+    keeper.waiting = lambda: 16 if keeper.now_s < 55 else 256
+    assert keeper.beat(607) == []
+    assert keeper.beat(6) == [lease]
+
+
+@pytest.mark.parametrize(
+    ("asked", "clients", "begins"),
+    [
+        (Renew(1, (1,)), 255, True),
+        (Renew(1, (1,)), 256, False),
+        (LeaseQuery(1, 1), 256, True),
+        (SessionQuery(1, 0), 256, True),
+    ],
+)
+def test_only_the_renewals_of_a_fleet_wait_for_the_regular_round(asked, clients, begins):
+    keeper = Timekeeper(1)
+    keeper.role.beat = keeper.role.beat_acked
+    keeper.leadership.take_read(SimpleNamespace(fixed=0), keeper.role, keeper, asked)
+    assert (keeper.leadership.next_round(keeper.role, clients) is not None) == begins
 
 
 def test_a_renewal_is_answered_while_reads_wait():

@@ -250,8 +250,10 @@ class QueueingAcceptor(TlsAcceptor):
         waiting_max: int,
     ) -> None:
         super().__init__(listening, factory, context, limits, count, refused)
-        self.crowded_s = -float("inf")
-        """The loop time at which a crowd was last waiting."""
+        self.note_waiting: Callable[[int, float], None] = lambda _waiting, _now_s: None
+        """Gets the number of waiting connections and the loop's time, before each handshake."""
+        self.is_behind: Callable[[], bool] = lambda: False
+        """Returns True if connected clients wait for the server. Handshakes then give way."""
         self._waiting: deque[socket.socket] = deque()
         self._waiting_max = waiting_max
         self._takes_newest = False
@@ -263,9 +265,15 @@ class QueueingAcceptor(TlsAcceptor):
     async def pause(self) -> None:
         """Wait until the next connection may be accepted, by the limits on the number and the rate
         of TLS handshakes. If too many are in progress, they get more time before one is dropped."""
-        if self._pending_max is not None and len(self.new) > self._pending_max:
+        is_full = self._pending_max is not None and len(self.new) > self._pending_max
+        if is_full or self.is_behind():
             await asyncio.sleep(FULL_PAUSE_S)
         await super().pause()
+
+    @property
+    def arriving(self) -> int:
+        """The number of connections that wait for their handshake, or are in it."""
+        return len(self._waiting) + len(self.new)
 
     async def aclose(self) -> None:
         """Stop accepting, and also close the connections that wait."""
@@ -281,8 +289,7 @@ class QueueingAcceptor(TlsAcceptor):
             if not waiting:
                 waiting.append(await accept(self._listening))
             self._accept_more()
-            if len(waiting) >= CROWD:
-                self.crowded_s = self._loop.time()
+            self.note_waiting(len(waiting), self._loop.time())
             for _ in range(min(len(waiting), ACCEPTS_AT_ONCE)):
                 is_newest = self._takes_newest and len(waiting) >= CROWD
                 sock = waiting.pop() if is_newest else waiting.popleft()

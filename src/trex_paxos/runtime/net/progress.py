@@ -29,6 +29,11 @@ class Outflow:
         self._acknowledged_bytes = 0
         self.look()
 
+    @property
+    def is_reported(self) -> bool:
+        """True if this kernel reports acknowledgements. Otherwise no bytes ever seem to wait."""
+        return self._acknowledged_bytes > 0
+
     def look(self) -> int:
         """Look again. Returns how many of the bytes that waited at the last look have arrived."""
         waiting, before = self.waiting_bytes, self._acknowledged_bytes

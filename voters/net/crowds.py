@@ -1,0 +1,67 @@
+"""Crowds at a voter's client port: connections that wait for their TLS handshake.
+
+The holder of a lease may be among them, and cannot renew while it waits. The module is pure:
+callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's are in
+``voters.driver.fleet``):
+
+- FL6. Handshakes give way to the renewals and status requests of connected clients.
+- FL7. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
+- FL8. No lease ends while a fleet waits to connect.
+- FL9. Meanwhile the status says ``is_crowded``, and `trex status` lets no voter stop.
+
+Anybody can open connections, without a certificate. So FL8 and FL9 each have a time limit.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from trex_paxos.runtime.net.acceptor import CROWD
+
+CROWDED_S: Final = 10.0
+"""Seconds after a crowd of connections during which the last clients may still be on their way to a
+first renewal. A client whose attempt has failed pauses for up to 8 s.
+"""
+RECONNECT_S_MAX: Final = 60.0
+"""For at most this many seconds in a row, a leader ends no lease because of a crowd. Reconnecting
+4,096 lease holders takes about 22 s of one core.
+"""
+REPORT_S_MAX: Final = 120.0
+"""For at most this many seconds in a row, the status reports a fleet that waits."""
+REPORT_LAG_S: Final = 1.0
+"""The report outlasts FL8 by this time, in which the leader ends the overdue leases. A join that
+asked in between would take a dead holder's lease for a living one."""
+
+
+class Crowds:
+    """When many connections have waited. ``fleet`` of them are a fleet."""
+
+    def __init__(self, fleet: int) -> None:
+        self._fleet = fleet
+        self._crowd_until_s = -math.inf
+        self._fleet_since_s = self._fleet_until_s = -math.inf
+        """The latest period in which a fleet has waited, with gaps of less than CROWDED_S."""
+
+    def note(self, waiting: int, now_s: float) -> None:
+        """Record that ``waiting`` connections wait for their handshake."""
+        if waiting >= CROWD:
+            self._crowd_until_s = now_s + CROWDED_S
+        if waiting >= self._fleet:
+            # Only after the report has ended, or a flood in bursts could keep it up for ever.
+            if now_s >= self._fleet_until_s + REPORT_LAG_S:
+                self._fleet_since_s = now_s
+            self._fleet_until_s = now_s + CROWDED_S
+
+    def keeps_leases(self, now_s: float, leads_since_s: float) -> bool:
+        """True if the holders of expired leases may be waiting (FL8).
+
+        All clients must come to a new leader, so there a small crowd counts. Later it does not:
+        twenty workers that start together would delay the end of every dead holder's lock."""
+        if now_s < min(self._crowd_until_s, leads_since_s + RECONNECT_S_MAX):
+            return True
+        return now_s < min(self._fleet_until_s, self._fleet_since_s + RECONNECT_S_MAX)
+
+    def is_reported(self, now_s: float) -> bool:
+        """The value of ``Status.is_crowded`` (FL9)."""
+        return now_s < min(self._fleet_until_s + REPORT_LAG_S, self._fleet_since_s + REPORT_S_MAX)
