@@ -46,7 +46,10 @@ LEFT_OUT = {
         "the program has given it to the voter": "cluster config service_class",
         "the client from connect() does that": "hand_over",
     },
-    "BlockingClient": {ASYNCHRONOUS: "driver", INTERNAL: "registered(_on_event)"},
+    "BlockingClient": {
+        ASYNCHRONOUS: "driver",
+        INTERNAL: "registered(_on_event) registered(_start)",
+    },
     "BlockingDriver": {
         INTERNAL: "behind change_seats lose opened",
         "`driver.client` has this plain value": (

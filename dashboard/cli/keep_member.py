@@ -34,6 +34,7 @@ WARNINGS: Final = {
     "client.member.waiting": "Waiting to join: ",
 }
 """The events that the command prints, each with the beginning of its line."""
+CROWDED: Final = "Waiting to join: the voters are busy with many clients. This may take two minutes"
 
 
 async def _show_joins(call: Call, kept: Registration) -> None:
@@ -54,6 +55,7 @@ async def keep_member(
     member: str,
     ttl_ms: int,
     fields: dict[str, Any],
+    before_join: Callable[[], Awaitable[None]],
     after_join: Callable[[], Awaitable[None]],
 ) -> None:
     """Join ``member`` on a lease, and keep it in the ring until Ctrl-C or SIGTERM. The member joins
@@ -65,7 +67,15 @@ async def keep_member(
     import anyio
 
     from trex_paxos.core.request_errors import Fenced, TrexError, Unauthorized
+    from trex_paxos.voters.client.crowd_waits import CrowdedStart
     from trex_paxos.voters.client.leases import LOG
+
+    if call.has_deadline:
+        start = None
+        await before_join()
+    else:
+        start = CrowdedStart(client.driver, lambda: say(CROWDED))
+        await start.persist(before_join)
 
     def show(event: MemberEvent, why: str) -> None:
         is_refused = kept is not None and isinstance(kept.error, Unauthorized)
@@ -81,7 +91,9 @@ async def keep_member(
     async def stay() -> None:
         nonlocal kept, failure
         try:
-            async with client.registered(member, ttl_ms=ttl_ms, _on_event=show, **fields) as kept:
+            async with client.registered(
+                member, ttl_ms=ttl_ms, _on_event=show, _start=start, **fields
+            ) as kept:
                 with staying:
                     await after_join()
                     await _show_joins(call, kept)

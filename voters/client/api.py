@@ -36,11 +36,12 @@ from trex_paxos.voters.client.marked import (
     CHECK_TIMEOUT_S,
     LINGER_S,
 )
-from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver
+from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, contact_of
 from trex_paxos.voters.driver.own_certificate import once_valid
 
 if TYPE_CHECKING:
     from trex_paxos.partitions.client.groups import Partitions
+    from trex_paxos.voters.client.crowd_waits import CrowdedStart
     from trex_paxos.voters.client.plans.api import Plans
     from trex_paxos.voters.client.recipes import Barrier, Counter
     from trex_paxos.voters.client.registration import Callback, OnEvent, Registration
@@ -157,6 +158,7 @@ class Client(BaseClient):
         linger_s: float = LINGER_S,
         wait: bool = True,
         _on_event: OnEvent | None = None,  # for TRex's own commands
+        _start: CrowdedStart | None = None,
     ) -> AbstractAsyncContextManager[Registration]:
         """Keep ``member`` registered during the block: join on a lease, join again whenever the
         lease is lost, and leave at the end. A member that another client removes stays out. The
@@ -206,6 +208,7 @@ class Client(BaseClient):
             on_joined=on_joined,
             on_lost=on_lost,
             on_event=_on_event,
+            start=_start,
         )
         registered = plain.registered if options.is_plain else holder.registered
         return registered(self, self._keeper, options)
@@ -319,7 +322,7 @@ async def connect(
     cluster, folder = await found_on_disk(find, deadline_s)
     make = partial(Driver, cluster, folder, deadline_s, in_flight_max, machine=METADATA)
     driver = await once_valid(make, deadline_s)
-    keeper = LeaseKeeper(driver)
+    keeper = LeaseKeeper(driver, contact_of(driver).fleet)
     async with driver.opened(keeper.run):
         yield Client(driver, keeper)
 

@@ -26,6 +26,7 @@ from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
+from trex_paxos.voters.driver.fleet import Fleet
 
 LOG: Final = logging.getLogger("trex.client.leases")
 LOG.addFilter(spell_out)
@@ -128,8 +129,10 @@ def _may_hurry(leases: Collection[HeldLease], now_s: float) -> bool:
 class LeaseKeeper:
     """Renews the leases of one client, in a single task: :meth:`run`."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, fleet: Fleet | None = None) -> None:
+        """``fleet`` is the driver's, whose patience and spares depend on the leases."""
         self._driver = driver
+        self._fleet = fleet or Fleet()
         self._margin_s = driver.cluster.timing.lease_drift_ms / 1000
         self._held: set[HeldLease] = set()
         self._wake = anyio.Event()
@@ -217,6 +220,8 @@ class LeaseKeeper:
         """Renew the leases and watch for their expiry, until cancelled."""
         while True:
             now_s = self.drop_overdue()
+            shortest_ms = min((each.ttl_ms for each in self._held), default=math.inf)
+            self._fleet.note_leases(shortest_ms / 1000)
             if not self._held:
                 await self._wake.wait()
                 self._wake = anyio.Event()
@@ -232,9 +237,9 @@ class LeaseKeeper:
     async def _renew(self, now_s: float) -> None:
         asked = list(self._held)
         late_s = max(0.0, now_s - min(each.renew_at_s for each in asked))
-        patience_s = min(
-            min(each.lost_at_s - now_s, each.ttl_ms / 1000 * RENEW_AT) for each in asked
-        )
+        # FL3: a fleet that asked again would double the work of a leader that is already late.
+        share = 2 * RENEW_AT if self._fleet.is_large else RENEW_AT
+        patience_s = min(min(each.lost_at_s - now_s, each.ttl_ms / 1000 * share) for each in asked)
         is_hurried = late_s > DELAYED_S and _may_hurry(asked, now_s)
         try:
             ids = tuple(sorted(each.id for each in asked))
@@ -244,6 +249,7 @@ class LeaseKeeper:
             for lease in asked:
                 lease.renew_at_s = clock_s() + _retry_s(lease) * _random.uniform(0.5, 1.0)
             return
+        self._fleet.note_renewal()
         self.drop_overdue()  # a lease that is lost never counts as held again
         for lease in asked:
             if lease.id not in alive:

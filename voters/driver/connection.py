@@ -85,6 +85,10 @@ class _TurnedAway(_LinkLost):
     """
 
 
+class VoterFull(_LinkLost):
+    """The voter has closed the connection, because it has too many."""
+
+
 class _Link(asyncio.BufferedProtocol):
     """One connection to one voter: requests out, replies in. Raises only :class:`_LinkLost`.
 
@@ -116,6 +120,9 @@ class _Link(asyncio.BufferedProtocol):
         """True if a follower carries this connection."""
         self.round_trip_s = 0.0
         """The time that the voter needs to answer, as measured when the connection was made."""
+        self.ended_watches: Final[list[int]] = []
+        """The ids of watches that the voter may still keep for this connection, but nobody needs.
+        They outlast one use of the connection, so that the next use ends them."""
         self._on_replies: OnReplies | None = None
         self._on_writable: Callable[[], None] = lambda: None
 
@@ -126,6 +133,10 @@ class _Link(asyncio.BufferedProtocol):
         replies, self._replies = self._replies, []
         if replies:
             on_replies(replies, self.now())
+
+    def deliver_no_more(self) -> None:
+        """Undo :meth:`deliver_to`."""
+        self._on_replies, self._on_writable = None, lambda: None
 
     def silence_s(self, least_s: float) -> float:
         """How long this voter may be silent while an answer is due: ``least_s``, or longer if the
@@ -189,6 +200,11 @@ class _Link(asyncio.BufferedProtocol):
         return bool(self._lost)
 
     @property
+    def has_refusal(self) -> bool:
+        """True if an unread reply refuses the whole connection, as that of a full voter does."""
+        return any(reply.id == 0 for reply in self._replies)
+
+    @property
     def transport(self) -> asyncio.Transport:
         """The connection's transport."""
         return self._transport
@@ -238,8 +254,8 @@ class _Link(asyncio.BufferedProtocol):
         return replies
 
     async def ask(self, request: ClientRequest) -> ClientReply:
-        """Send one request and wait for its reply. No other request may be in flight. There is no
-        timeout. Raises :class:`_LinkLost` if the connection ends."""
+        """Send one request and wait for its reply. Replies to other requests are dropped. There is
+        no timeout. Raises :class:`_LinkLost` if the connection ends."""
         await self.send([request])
         while True:
             for reply in await self.receive() or ():

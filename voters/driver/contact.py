@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.voters.driver.connection_state import StateRecord
 from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.fleet import Fleet
 
 _READS: Final = (
     AppliedWait,
@@ -65,6 +66,7 @@ class Contact:
     """When to ask for a status again; 0 before the first status."""
     uncertain: bool = False
     """True if a request may take effect although the caller was cancelled."""
+    fleet: Fleet = field(default_factory=Fleet)
     closed: bool = False
     """True if the driver is closed."""
     process: int = field(default_factory=os.getpid)

@@ -6,7 +6,7 @@ import asyncio
 import math
 from functools import cached_property
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -18,6 +18,13 @@ OUTAGE_GROWTH: Final = 1.1
 def loop_time() -> float:
     """The time of the running event loop, in seconds."""
     return asyncio.get_running_loop().time()
+
+
+class Span(NamedTuple):
+    """When a call began, and its deadline, by the loop's clock."""
+
+    began: float = 0.0
+    ends: float = math.inf
 
 
 class Pacing(msgspec.Struct, frozen=True):

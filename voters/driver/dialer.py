@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import anyio
 from anyio.abc import TaskGroup
@@ -39,12 +39,20 @@ _random = random.SystemRandom()
 
 Greet: TypeAlias = Callable[[VoterEntry], Awaitable[tuple[_Link, Status]]]
 """A function that connects to a voter and gets the voter's status. Raises ``_LinkLost``."""
+Release: TypeAlias = Callable[[VoterEntry, _Link], None]
+"""A function that closes or keeps a connection which its attempt no longer needs."""
+Way: TypeAlias = Literal["direct", "relayed", "silent"]
+"""How an attempt reaches its voter; "silent" is on the connection that has just fallen silent."""
+
+
+def _close(_place: VoterEntry, link: _Link) -> None:
+    link.close()
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
     """One attempt to connect to ``place``. ``with`` gives the connection and the voter's status,
-    and closes the connection afterwards, or raises ``_LinkLost``.
+    and releases the connection afterwards, or raises ``_LinkLost``.
     """
 
     place: VoterEntry
@@ -53,7 +61,8 @@ class Attempt:
     began: float = 0.0
     again_at: float = 0.0
     """While this attempt runs, no further attempt at the same place begins before this time."""
-    is_relayed: bool = False
+    way: Way = "direct"
+    release: Release = _close
     is_kept: bool = False
     """If set, the connection stays open after the ``with`` block, and the caller must close it."""
 
@@ -72,16 +81,19 @@ class Attempt:
             self.close()
 
     def close(self) -> None:
-        """Close the attempt's connection, if there is one."""
+        """Release the attempt's connection, if there is one."""
         if not isinstance(self.result, _LinkLost):
-            self.result[0].close()
+            self.release(self.place, self.result[0])
 
 
 class Dialer:
     """Makes the connection attempts of one task. The attempts run in ``group``."""
 
-    def __init__(self, group: TaskGroup, greet: Greet, silence_s: float) -> None:
+    def __init__(
+        self, group: TaskGroup, greet: Greet, silence_s: float, release: Release = _close
+    ) -> None:
         self._group = group
+        self._release = release
         self._greet = greet
         self._silence_s = silence_s
         self._running: list[Attempt] = []
@@ -115,15 +127,23 @@ class Dialer:
     def relay(self, place: VoterEntry, greet: Greet) -> None:
         """Begin an attempt through a follower beside the direct ones, unless a recent one is still
         running. If ``greet`` raises :class:`NoRelay`, the attempt only ends a pause."""
-        self._begin(place, greet)
+        self._begin(place, greet, "relayed")
 
-    def _begin(self, place: VoterEntry, relay: Greet | None = None) -> None:
-        untried, is_relayed = _LinkLost("it was not tried"), relay is not None
-        attempt = Attempt(place, untried, began=loop_time(), is_relayed=is_relayed)
-        running = [
-            each for each in self._running if each.place == place and each.is_relayed == is_relayed
-        ]
-        if running and attempt.began < running[-1].again_at:
+    def listen(self, place: VoterEntry, greet: Greet) -> None:
+        """Begin an attempt on a connection that has fallen silent, beside all others (FL1)."""
+        self._begin(place, greet, "silent")
+
+    def dialing_since(self, voter: int) -> float | None:
+        """When the newest running direct attempt at ``voter`` began; None if none runs."""
+        direct = (each for each in self._running if each.way == "direct")
+        return max((each.began for each in direct if each.place.id == voter), default=None)
+
+    def _begin(self, place: VoterEntry, greet: Greet | None = None, way: Way = "direct") -> None:
+        untried = _LinkLost("it was not tried")
+        attempt = Attempt(place, untried, began=loop_time(), way=way, release=self._release)
+        running = [each for each in self._running if each.place == place and each.way == way]
+        # A silent connection costs no handshake, and only its attempt can release it.
+        if running and attempt.began < running[-1].again_at and way != "silent":
             return
         # The oldest attempt may only be slow. A new attempt succeeds at once if the network was
         # repaired.
@@ -134,7 +154,7 @@ class Dialer:
         pause_s = min(pause_s, AGAIN_SILENCES_MAX * self._silence_s)
         attempt.again_at = attempt.began + pause_s * _random.uniform(0.5, 1.0)
         self._running.append(attempt)
-        self._group.start_soon(self._run, attempt, relay or self._greet)
+        self._group.start_soon(self._run, attempt, greet or self._greet)
 
     def cancel(self) -> None:
         """End all attempts that were not returned."""

@@ -5,7 +5,8 @@ leader, and the driver goes there. The driver tries the next voter when a connec
 lost. For ``silence_s`` the driver ignores hints that point to a voter that was just lost.
 Connections to voters that do not lead stay open until the search ends, so a search of any length
 costs each voter one handshake. If the leader is lost but a follower hears it, the driver also tries
-to reach the leader through that follower (``relayed``).
+to reach the leader through that follower (``relayed``). ``fleet`` has the rules by which
+thousands of clients search without a handshake.
 
 Once the program has read the state of the connection, the driver stays with the leader even while
 there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle
@@ -17,6 +18,8 @@ keeps track of the voters even if all of them are replaced one after the other.
 
 from __future__ import annotations
 
+import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,7 +27,6 @@ from functools import partial
 from typing import Final
 
 import anyio
-import msgspec
 
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.monitoring.certificates import Standing
@@ -32,16 +34,19 @@ from trex_paxos.core.wire.messages import Refusal, RefusalReason, Status, Status
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.reachability import is_cut_off
 from trex_paxos.runtime.net.resolver import prefetch
-from trex_paxos.voters.driver.connection import _Link, _link_to, _LinkLost, _TurnedAway
+from trex_paxos.voters.driver.connection import VoterFull, _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
-from trex_paxos.voters.driver.dialer import Attempt, Dialer
+from trex_paxos.voters.driver.dialer import Dialer
+from trex_paxos.voters.driver.fleet import BUSY_S_MAX
 from trex_paxos.voters.driver.leader_connection import LeaderConnection, PendingRequest
 from trex_paxos.voters.driver.pipeline import Pipeline
 from trex_paxos.voters.driver.relayed import NoRelay, link_through
 from trex_paxos.voters.driver.renewal import Renewal
+from trex_paxos.voters.driver.spares import Spares
 from trex_paxos.voters.driver.topology import Mismatch, Topology
 
 REST_S_MIN: Final = 0.5
@@ -57,6 +62,10 @@ STRETCH_MAX: Final = 32
 """The largest factor by which the wait for a slow leader grows."""
 KNOCK_AGAIN_S_MAX: Final = 8.0
 """The longest pause between two checks whether a leader that does not answer is cut off."""
+FOLLOWER_S: Final = 1.0
+"""How long a follower gets to say whether a silent voter still leads."""
+PAUSES_PER_PATIENCE: Final = 8
+"""In a fleet, a search asks about this many voters in one patience, to spare the election."""
 
 
 class Dispatcher:
@@ -83,8 +92,12 @@ class Dispatcher:
         self._pacing = pacing
         self._queue: deque[PendingRequest] = deque()
         self._connection: LeaderConnection | None = None
-        self._followers: dict[VoterEntry, _Link] = {}
-        """The open connections of the current search, to voters that did not lead."""
+        greet = partial(self.greet, reports=True)
+        self._spares = Spares(contact.fleet, credentials, greet, pacing.jittered)
+        self._asked: dict[_Link, tuple[int, float]] = {}
+        """The connections on which a first status is due, each with its voter and since when."""
+        self._reached_at: dict[int, float] = {}
+        """When the port of each leader that did not answer last turned out to take connections."""
         self._why_lost: dict[int, str] = {}
         """Why the driver last gave up on each voter, since a leader was last found."""
         self._named = 0
@@ -131,9 +144,13 @@ class Dispatcher:
 
     def close(self) -> None:
         """Wake the callers of all unanswered requests."""
-        in_flight = self._connection.in_flight() if self._connection is not None else ()
-        for request in (*self._queue, *in_flight):
+        for request in self.waiting():
             request.done.set()
+
+    def waiting(self) -> list[PendingRequest]:
+        """The requests whose callers wait."""
+        in_flight = self._connection.in_flight() if self._connection is not None else ()
+        return [request for request in (*self._queue, *in_flight) if not request.given_up]
 
     async def greet(self, place: VoterEntry, *, reports: bool = False) -> tuple[_Link, Status]:
         """A connection to the voter at ``place``, which the caller must close, and the voter's
@@ -141,11 +158,13 @@ class Dispatcher:
         ``_LinkLost`` if the voter cannot be reached."""
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
-        return await self._greeted(link, began, reports=reports)
+        return await self._greeted(link, place, began, reports=reports)
 
-    async def _greeted(self, link: _Link, began: float, *, reports: bool) -> tuple[_Link, Status]:
+    async def _greeted(
+        self, link: _Link, place: VoterEntry, began: float, *, reports: bool
+    ) -> tuple[_Link, Status]:
         connected = loop_time()
-        status = await self._status_or_close(link, reports=reports)
+        status = await self._status_on(link, place, connected, reports=reports)
         # Connecting and getting the status each take a round trip or more, and a single pause
         # stretches only one of the two.
         link.round_trip_s = min(connected - began, loop_time() - connected)
@@ -154,11 +173,54 @@ class Dispatcher:
 
     async def _greet_again(self, place: VoterEntry) -> tuple[_Link, Status]:
         """A connection to the voter at ``place``, and the voter's status. Reuses the connection
-        that the search for the leader has left open, if there is one."""
-        if (link := self._followers.pop(place, None)) is not None:
+        that is open already, if there is one."""
+        if (link := await self._spares.take(place)) is not None:
             with suppress(_LinkLost):  # the voter may have been restarted
-                return link, await self._status_or_close(link, reports=True)
+                began = loop_time()
+                status = await self._status_on(link, place, began)
+                link.round_trip_s = min(link.round_trip_s, loop_time() - began)
+                return link, status
         return await self.greet(place, reports=True)
+
+    async def _greet_silent(
+        self, link: _Link, since: float, place: VoterEntry
+    ) -> tuple[_Link, Status]:
+        """As :meth:`greet`, on ``link``, which is silent ``since`` that time (FL1)."""
+        try:
+            return link, await self._status_on(link, place, since)
+        except _LinkLost as lost:
+            # No news of the voter. As a failure, it would make the search avoid a restarted one.
+            raise NoRelay(str(lost)) from lost
+
+    def _followers(self) -> list[VoterEntry]:
+        return [each for each in self._topology.cluster.voters if each.id != self.leader]
+
+    async def _ask_follower(self) -> int:
+        """The leader according to one follower; 0 if that follower does not say in time (FL4)."""
+        if not (followers := self._followers()):
+            return self.leader
+        connected = [each for each in followers if self._spares.has(each)]
+        place = self._pacing.random.choice(connected or followers)
+        self._spares.open(place)  # in the background, so that the timeout wastes no handshake
+        with suppress(_LinkLost), anyio.move_on_after(FOLLOWER_S):
+            link, status = await self._greet_again(place)
+            self._spares.put(place, link)
+            return status.leader
+        return 0
+
+    def _is_in_line(self, dialer: Dialer, voter: int) -> bool:
+        """True in a fleet, if a request or a connection of this client waits at the machine of
+        ``voter`` (FL4). Another connection or a relay would only add to that voter's work."""
+        if not self._contact.fleet.is_large:
+            return False
+        oldest = loop_time() - BUSY_S_MAX
+        for link, (asked, since) in self._asked.items():
+            if asked == voter and since > oldest and not link.is_relayed:
+                link.outflow.look()
+                if link.outflow.is_reported and not link.outflow.waiting_bytes:
+                    return True
+        began = dialer.dialing_since(voter)
+        return began is not None and oldest < began <= self._reached_at.get(voter, -math.inf)
 
     async def _greet_through(self, follower: VoterEntry, place: VoterEntry) -> tuple[_Link, Status]:
         """As :meth:`greet`, for the leader at ``place``, through the voter at ``follower``. Raises
@@ -166,6 +228,7 @@ class Dispatcher:
         if not await is_cut_off(place.host, place.client_port):
             self._knock_pause_s = min(2 * self._knock_pause_s or 1.0, KNOCK_AGAIN_S_MAX)
             self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause_s)
+            self._reached_at[place.id] = loop_time()
             raise NoRelay("the leader can be reached")
         try:
             outer, _ = await self._greet_again(follower)
@@ -175,10 +238,9 @@ class Dispatcher:
         try:
             link = await link_through(outer, place, cluster_id, self._credentials)
         except NoRelay:
-            if self._followers.setdefault(follower, outer) is not outer:
-                outer.close()
+            self._spares.put(follower, outer)
             raise
-        return await self._greeted(link, began, reports=True)
+        return await self._greeted(link, place, began, reports=True)
 
     async def _try_relay(self, dialer: Dialer, follower: VoterEntry, status: Status) -> None:
         """Begin an attempt through ``follower``, if it hears a leader that this client has lost."""
@@ -201,31 +263,36 @@ class Dispatcher:
             return self._pacing.random.choice(others)
         return self._topology.after(place)
 
-    async def _status_or_close(self, link: _Link, *, reports: bool) -> Status:
+    async def _status_on(
+        self, link: _Link, place: VoterEntry, since: float, *, reports: bool = True
+    ) -> Status:
+        """The status of the voter at ``place``, which is silent ``since`` that time. After an
+        exception, ``link`` is no longer the caller's."""
+        self._asked[link] = place.id, since
         try:
             own = own_standing(self._credentials) if reports else Standing()
             return await self._first_status(link, own)
-        except BaseException:
-            link.close()
+        except BaseException as error:
+            # A search is cancelled when another voter was quicker, which is no fault of this link.
+            # Local reads do not report, and may be cancelled after the spares were closed.
+            if reports and isinstance(error, asyncio.CancelledError):
+                self._spares.release(place, link)
+            else:
+                link.close()
             raise
-
-    def _keep(self, attempt: Attempt, link: _Link) -> None:
-        if not link.is_relayed:
-            attempt.is_kept = self._followers.setdefault(attempt.place, link) is link
-
-    def _end_search(self) -> None:
-        while self._followers:
-            self._followers.popitem()[1].close()
+        finally:
+            del self._asked[link]
 
     async def run(self) -> None:
         """Visit one voter after another until cancelled. Returns only in a forked process."""
         try:
             async with anyio.create_task_group() as group:
-                await self._visit(Dialer(group, self._greet_again, self._pacing.silence_s))
+                self._spares.group, silence_s = group, self._pacing.silence_s
+                await self._visit(Dialer(group, self._greet_again, silence_s, self._spares.release))
                 group.cancel_scope.cancel()
         finally:
             if not why_not_here("client", self._contact.process):
-                self._end_search()
+                self._spares.close()
 
     async def _visit(self, dialer: Dialer) -> None:
         pacing, topology, contact = self._pacing, self._topology, self._contact
@@ -236,6 +303,8 @@ class Dispatcher:
             if why_not_here("client", contact.process):
                 return
             prefetch(each.host for each in topology.places)
+            if self._is_in_line(dialer, place.id):
+                place = topology.after(place)
             attempt = await dialer.dial(place)
             place, voter, hint = attempt.place, attempt.place.id, 0
             try:
@@ -245,16 +314,21 @@ class Dispatcher:
                     if status.role == "leader":
                         self._knock_at = self._knock_pause_s = 0.0
                         dialer.cancel()
-                        self._end_search()
+                        self._spares.end_search()
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
                         self.leader, self._carrier = voter, status.relayed_by
                         self.connections += 1
                         if wanted:
-                            hint = await self._serve(link, place, topology.mismatch(status))
+                            attempt.is_kept = True
+                            hint = await self._serve(dialer, link, place, topology.mismatch(status))
                     else:
-                        hint = status.leader
-                        self._keep(attempt, link)
+                        hint, attempt.is_kept = status.leader, True
+                        self._spares.put(place, link)
                         self._note_follower(voter, status)
+                        if self._is_in_line(dialer, hint):
+                            contact.fleet.crowded_at = loop_time()
+                            await dialer.pause(max(pacing.silence_s, contact.fleet.patience_s()))
+                            continue  # to the same follower, unless the leader has answered
                         await self._try_relay(dialer, place, status)
             except _TurnedAway as refusal:
                 self._lost(place, str(refusal))
@@ -280,7 +354,8 @@ class Dispatcher:
         """Wait before trying the next voter, and for up to ``rest_s`` more if the connection's
         state is watched but no caller needs the leader. Returns the next ``rest_s``."""
         pacing = self._pacing
-        await dialer.pause(pacing.jittered(self._pause_s))
+        least_s = self._contact.fleet.patience_s() / PAUSES_PER_PATIENCE  # FL5
+        await dialer.pause(pacing.jittered(max(self._pause_s, least_s)))
         self._pause_s = pacing.grown(self._pause_s, 1.5)
         if not self._contact.states.watched or self._has_work():
             return rest_s
@@ -289,31 +364,57 @@ class Dispatcher:
                 await self._woken()
         return min(pacing.look_s / len(self._topology.places), rest_s * 1.5)
 
-    async def _serve(self, link: _Link, place: VoterEntry, mismatch: Mismatch | None) -> int:
-        """Work with the leader until that voter stops leading or is lost. Returns the next leader
-        that the voter names, or 0. If this call is cancelled, :meth:`close` ends what is in flight.
-        ``mismatch`` is set if the leader runs another state machine than this client needs:
-        requests for that machine are then refused.
+    async def _serve(
+        self, dialer: Dialer, link: _Link, place: VoterEntry, mismatch: Mismatch | None
+    ) -> int:
+        """Take ``link``, and work with the leader until that voter stops leading or is lost.
+        Returns the next leader, if one was named, or 0. If this call is cancelled, :meth:`close`
+        ends what is in flight. ``mismatch`` is set if the leader runs another state machine than
+        this client needs: requests for that machine are then refused.
         """
         try:
             while True:
                 renewal = Renewal(link, place, self._credentials, self._greet_again)
-                hint, successor = await self._serve_on(link, place, mismatch, renewal)
+                connection, successor = await self._serve_on(link, place, mismatch, renewal)
                 if successor is None:
-                    return hint
+                    break
                 link.close()
                 link = successor
-        finally:
+        except BaseException:
             link.close()
+            raise
+        is_silent = place.id in self._why_lost and not link.has_ended
+        link.outflow.look()
+        # Much unsent data would compete with its own copy on the next connection.
+        if link.outflow.waiting_bytes >= PROGRESS_BYTES or not self._spares.is_usable(link):
+            link.close()
+        elif is_silent:
+            dialer.listen(place, partial(self._greet_silent, link, connection.silent_since))
+        else:
+            self._spares.release(place, link)
+        # Not after a silence: the dialer drops an answer that nobody takes within a second.
+        if not is_silent and self._contact.fleet.is_large:
+            await self._hold_back()
+        return connection.hint
+
+    async def _hold_back(self) -> None:
+        """Leave the next leader to the clients whose callers wait (FL5). All clients lose a leader
+        at the same moment, and so come back in the order of their renewals."""
+        with anyio.move_on_after(self._pacing.jittered(self._contact.fleet.hold_back_s())) as scope:
+            while not self._pipeline.busy and all(each.is_watch for each in self.waiting()):
+                await self._woken()
+                # A new watch may have an earlier deadline.
+                scope.deadline = min(
+                    scope.deadline, loop_time() + self._contact.fleet.hold_back_s()
+                )
 
     async def _serve_on(
         self, link: _Link, place: VoterEntry, mismatch: Mismatch | None, renewal: Renewal
-    ) -> tuple[int, _Link | None]:
-        """:meth:`_serve` on one connection. Also returns the connection that takes over after a
-        ``renewal`` of the certificate or a relay, if that is why this one has ended."""
+    ) -> tuple[LeaderConnection, _Link | None]:
+        """:meth:`_serve` on one connection, which is returned when it has ended. Also returns the
+        connection that takes over after a ``renewal`` of the certificate or a relay, if that is why
+        this one has ended."""
         contact = self._contact
-        silence_s = link.silence_s(self._pacing.silence_s) * self._stretch
-        pacing = msgspec.structs.replace(self._pacing, silence_s=silence_s)
         connection = self._connection = LeaderConnection(
             link,
             place.id,
@@ -321,9 +422,10 @@ class Dispatcher:
             self._queue,
             self._topology,
             contact,
-            pacing,
+            self._pacing,
             mismatch,
             self._credentials,
+            link.silence_s(self._pacing.silence_s) * self._stretch,
         )
         self.schedule_send = connection.schedule_send
         self._why_lost.clear()
@@ -333,11 +435,12 @@ class Dispatcher:
         successor = None
         async with renewal.watching(connection.retire):
             try:
-                hint = await connection.run()
+                await connection.run(
+                    self._ask_follower, lambda: self._spares.tend(self._followers())
+                )
                 successor = renewal.take() if connection.is_retired else None
             except _LinkLost as lost:
                 self._lost(place, str(lost))
-                hint = 0
                 if link.has_ended and not link.is_relayed:
                     self._named = 0  # its process has probably ended, so the next voter leads (R11)
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
@@ -348,14 +451,14 @@ class Dispatcher:
             contact.states.suspended()
             self._cut_off = True
         connection.end()
-        return hint, successor
+        return connection, successor
 
     async def _wait_for_work(self) -> bool:
         """Wait for a reason to visit a voter. Returns True if a caller needs the leader or the
         state of the connection, False if it is only time to refresh the list of voters."""
         pacing = self._pacing
         while not (self._has_work() or self._contact.states.watched):
-            self._end_search()
+            self._spares.end_search()
             self._pause_s = min(self._pause_s, pacing.pause_s_max)
             idle_s = (
                 pacing.random.uniform(0, pacing.look_s) if self._cut_off else pacing.look_idle_s
@@ -386,11 +489,13 @@ class Dispatcher:
                 raise _TurnedAway(reply.detail)  # every role may ask for a status
             if not isinstance(reply, Status):
                 why = reply.detail if isinstance(reply, Refusal) else type(reply).__name__
-                raise _LinkLost(f"it refuses to send its status: {why}")
+                is_full = isinstance(reply, Refusal) and reply.reason == RefusalReason.BUSY
+                raise (VoterFull if is_full else _LinkLost)(f"it refuses to send its status: {why}")
             now = self._contact.answered_at = loop_time()
             self._contact.look_at = now + self._pacing.look_s
             self._cut_off = False
             self._topology.update(reply)
+            self._contact.fleet.hear(reply)
             self._credentials.learn_grant(reply.grant)
             return reply
         raise _LinkLost("it does not answer")

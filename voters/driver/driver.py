@@ -5,7 +5,8 @@ driver's parts are:
 
 - ``pipeline`` decides which command is sent or sent again, and in which order.
 - ``dispatcher`` finds the leader, and ``leader_connection`` exchanges messages with the leader.
-- ``dialer`` connects to voters.
+- ``dialer`` connects to voters, and ``spares`` keeps the connections to those that do not lead.
+- ``fleet`` has the rules for a leader with thousands of clients.
 - ``local_reads`` reads from any voter, and ``admin`` makes the administrative requests.
 - ``topology`` tracks the voters, and ``contact`` whether they answer.
 
@@ -19,7 +20,7 @@ import logging
 import math
 import random
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from numbers import Real
@@ -77,11 +78,11 @@ from trex_paxos.voters.driver.admin import Admin
 from trex_paxos.voters.driver.connection import _refused, answer_of
 from trex_paxos.voters.driver.connection_state import ConnectionState, StateRecord, States
 from trex_paxos.voters.driver.contact import Contact, too_late
-from trex_paxos.voters.driver.deadlines import Deadlines, OneShot, Pacing, loop_time
+from trex_paxos.voters.driver.deadlines import Deadlines, OneShot, Pacing, Span, loop_time
 from trex_paxos.voters.driver.dispatcher import Dispatcher
 from trex_paxos.voters.driver.leader_connection import LOG, PendingRequest
 from trex_paxos.voters.driver.local_reads import LocalReads
-from trex_paxos.voters.driver.own_certificate import once_valid
+from trex_paxos.voters.driver.own_certificate import once_valid, status_request
 from trex_paxos.voters.driver.pipeline import PendingCommand, Pipeline, Ticket
 from trex_paxos.voters.driver.topology import Topology
 from trex_paxos.voters.driver.tracing import WRITE, tracer_in_use
@@ -236,6 +237,13 @@ async def newest_slot(driver: Driver) -> int:
     return answer_of(reply).slot
 
 
+async def leader_status(driver: Driver) -> Status:
+    """The leader's status. Unlike :meth:`Driver.find_leader`, this needs no new connection."""
+    reply = await driver._ask(partial(status_request, driver._identity), None)  # noqa: SLF001 - as above
+    assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
+    return reply
+
+
 async def listener_pages(driver: Driver, voter: int) -> list[ListenerPage]:
     """All listeners that ``voter`` knows. The voter must have ``Status.lists_listeners``. Raises
     Unavailable if the pages have not come within the driver's deadline."""
@@ -300,6 +308,7 @@ class Driver:
         topology = self._topology = Topology(cluster, machine)
         states = StateRecord(sure_s=LOOK_S + 2 * silence_s)
         contact = self._contact = Contact(states, identity.why_invalid, identity.holder.is_outside)
+        contact.fleet.calls = self._calls
         self._pipeline = Pipeline(session, next_sequence)
         self._dispatcher = Dispatcher(
             self._pipeline, topology, contact, identity, pacing, self._end_waits
@@ -599,6 +608,7 @@ class Driver:
             what = "wait for a change"
             await self._reach_level(AWAIT_LEVEL, what, min(deadline_s, self.deadline_s))
         watch = PendingRequest(lambda number: Await(number, table, key, version), is_watch=True)
+        watch.span = Span(since, since + deadline_s)
         self._dispatcher.add(watch)
         try:
             await watch.done.wait(self._deadlines, since + deadline_s)
@@ -789,6 +799,7 @@ class Driver:
         request = request if isinstance(request, PendingRequest) else PendingRequest(request)
         permits = self._urgent_permits if request.is_urgent else self._request_permits
         await self._acquire(permits, deadline_s, since)
+        request.span = Span(since, since + deadline_s)
         self._dispatcher.add(request)
         try:
             await request.done.wait(self._deadlines, since + deadline_s)
@@ -806,6 +817,14 @@ class Driver:
         if isinstance(request.reply, Refusal):
             raise _refused(request.reply)
         return request.reply
+
+    def _calls(self) -> Iterator[Span]:
+        """The times of the calls that wait for the leader."""
+        for call in self._tickets:
+            if not call.given_up:
+                yield Span(call.submitted_s, call.ends_s)
+        for request in self._dispatcher.waiting():
+            yield request.span
 
     def _given_s(self, deadline_s: float | None) -> float:
         """The deadline of a call: ``deadline_s``, or the driver's default."""

@@ -3,9 +3,9 @@
 The connection ends when the voter stops leading, when the link is cut, or when an answer is due and
 the voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a
 status, to distinguish a slow leader from a dead leader. On a slow link that request waits behind
-large commands, so the driver stays as long as those make progress. Each connection gets a new
-:class:`LeaderConnection`, so no state carries over to the next leader except the unanswered
-commands and requests.
+large commands, so the driver stays as long as those make progress. In a fleet it is more patient
+(FL3 and FL4 in ``fleet``). Each use of a connection gets a new :class:`LeaderConnection`, so no
+state carries over to the next leader except the unanswered commands and requests.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -30,10 +30,11 @@ from trex_paxos.core.wire.messages import (
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
-from trex_paxos.voters.driver.connection import _Link, _LinkLost
+from trex_paxos.voters.driver.connection import ROUND_TRIPS, _Link, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
-from trex_paxos.voters.driver.deadlines import OneShot, Pacing
-from trex_paxos.voters.driver.own_certificate import look_at
+from trex_paxos.voters.driver.deadlines import OneShot, Pacing, Span
+from trex_paxos.voters.driver.fleet import BUSY_S_MAX
+from trex_paxos.voters.driver.own_certificate import status_request
 from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
 from trex_paxos.voters.driver.send_window import SendWindow
 from trex_paxos.voters.driver.topology import Mismatch, Topology
@@ -46,6 +47,8 @@ DRAIN_S: Final = 0.25
 SLOW_LINK_S: Final = 3.0
 """How long a link that has just proved slow may stand still. TCP pauses after it has lost
 packets, and a full link loses many."""
+ACKNOWLEDGE_S: Final = 0.2
+"""How long the kernel of a busy leader may delay the acknowledgement of a request."""
 LEADS_NO_MORE: Final = frozenset(
     {RefusalReason.NOT_LEADER, RefusalReason.LEADERSHIP_LOST, RefusalReason.NO_QUORUM}
 )
@@ -70,6 +73,7 @@ class PendingRequest:
     """True if the request is sent even in the pause after another request's refusal. Renewals of
     leases are urgent.
     """
+    span: Span = field(default_factory=Span)
 
 
 class LeaderConnection:
@@ -90,7 +94,9 @@ class LeaderConnection:
         pacing: Pacing,
         mismatch: Mismatch | None,
         credentials: Credentials,
+        silence_s: float,
     ) -> None:
+        self._silence_s = silence_s
         self._credentials = credentials
         self._mismatch = mismatch
         self._link = link
@@ -105,8 +111,6 @@ class LeaderConnection:
         """The requests that were sent and are not answered yet, by id."""
         self._watches: dict[int, PendingRequest] = {}
         """The watches that were sent and are not answered yet, by id."""
-        self._ended_watches: list[int] = []
-        """Ids of withdrawn watches that the voter still has to be notified of."""
         self._window = SendWindow()
         self._send_scheduled = False
         self._pause_timer: asyncio.TimerHandle | None = None
@@ -119,8 +123,8 @@ class LeaderConnection:
         """True if the connection has ended only by :meth:`retire`."""
         self._leave_at = 0.0
         """When to leave a voter that has stopped leading, even if answers are missing."""
-        self._hint = 0
-        """The new leader according to this voter; 0 if unknown."""
+        self.hint = 0
+        """The new leader according to this voter or a follower; 0 if unknown."""
         self._ping = 0
         """The id of a status request that waits to be sent; 0 if there is none."""
         self._pinged = False
@@ -133,29 +137,38 @@ class LeaderConnection:
         """True if an answer is due for which no caller waits: the caller gave up, or the driver
         itself asked. Without this flag, short deadlines would keep a client at a silent voter.
         """
-        self._silent_since = link.now()
+        self.silent_since = link.now()
+        self._excused_at = 0.0
+        """When the voter last turned out to be only busy, which begins the patience again."""
+        self._timed = (0, 0.0)
+        """The id of the newest status request, and when it was sent."""
         self._confirming = 0
         """Only the status for this request id or a later id proves that the voter leads. After the
         earlier requests, the client lost the session or a lease, or was paused.
         """
 
-    async def run(self) -> int:
-        """Work until the voter stops leading. Returns the leader that the voter names (0: none).
-        Raises ``_LinkLost`` if the connection is lost, or the voter is silent while an answer is
-        due.
+    async def run(
+        self, ask_follower: Callable[[], Awaitable[int]], tend: Callable[[], None]
+    ) -> None:
+        """Work until the voter stops leading. Raises ``_LinkLost`` if the connection is lost, or
+        the voter is silent while an answer is due.
+
+        ``ask_follower`` returns the leader that one follower names, or 0. ``tend`` is called now
+        and then while the voter answers.
         """
         self._link.deliver_to(self._on_replies, self.schedule_send)
         self.schedule_send()
-        silence_s = self._pacing.silence_s
-        half_s = silence_s / 2
         while True:
+            if not (self._pinged or self._leaving):
+                tend()
             now = self._link.now()
-            silent_s = now - self._silent_since
-            wait_s = half_s
+            silent_s = now - max(self.silent_since, self._excused_at)
+            silence_s = max(self._silence_s, self._contact.fleet.patience_s())  # FL3
+            wait_s = half_s = silence_s / 2
             if self._leaving:
                 wait_s = self._leave_at - now
                 if not self._answer_due or wait_s <= 0:
-                    return self._hint
+                    return
             elif not self._answer_due:
                 if self._is_look_due(busy=False):
                     self.schedule_send()
@@ -171,9 +184,37 @@ class LeaderConnection:
             elif silent_s < silence_s:
                 wait_s = silence_s - silent_s
             elif not self._is_link_slow(now):
-                self.was_mute = not self._has_answered
-                raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
-            await self._link.receive(wait_s)
+                await self._stay_if_busy(ask_follower)
+                continue
+            # Never a whole patience: a new call with a short deadline shortens it.
+            await self._link.receive(min(wait_s, self._silence_s / 2))
+
+    async def _stay_if_busy(self, ask_follower: Callable[[], Awaitable[int]]) -> None:
+        """Raise ``_LinkLost`` unless the silent voter is only busy with a fleet (FL4).
+
+        Each of the two signs would deceive alone. The machine of a frozen leader acknowledges
+        bytes, and the followers name a leader from which only this client is cut off."""
+        link, fleet = self._link, self._contact.fleet
+        silent_s = link.now() - self.silent_since
+        # On a relayed connection, the acknowledgements are the follower's.
+        can_tell = link.outflow.is_reported and not link.is_relayed
+        if fleet.is_large and can_tell and silent_s < BUSY_S_MAX:
+            named = await ask_follower()
+            if named == self._voter and await self._has_all_arrived():
+                self._excused_at = fleet.crowded_at = link.now()
+                return
+            if not self._pinged:
+                return  # the voter has answered meanwhile
+            self.hint = named
+        self.was_mute = not self._has_answered
+        raise _LinkLost(f"it has sent nothing for {silent_s:.1f} s")
+
+    async def _has_all_arrived(self) -> bool:
+        """True if the voter's machine acknowledges all that was sent until the last look."""
+        outflow = self._link.outflow
+        if waiting_bytes := outflow.waiting_bytes:  # perhaps a request of a moment ago
+            await self._link.receive(ACKNOWLEDGE_S)
+        return outflow.look() >= waiting_bytes
 
     def _is_link_slow(self, now: float) -> bool:
         """True if the status request is late because it waits, or has just waited, behind data that
@@ -199,6 +240,9 @@ class LeaderConnection:
         if self._pause_timer is not None:
             self._pause_timer.cancel()
         self._pipeline.cut()
+        # The link may be used again (FL1). Everything then goes under new ids, as on a new link.
+        self._link.deliver_no_more()
+        self._link.ended_watches.extend(self._watches)
         for request in self._requests.values():
             request.maybe_done = True
         self._queue.extendleft((*self._watches.values(), *reversed(self._requests.values())))
@@ -215,7 +259,7 @@ class LeaderConnection:
             request.maybe_done = True
             self._unanswered = True
         elif request.is_watch and self._watches.pop(request.id, None) is not None:
-            self._ended_watches.append(request.id)
+            self._link.ended_watches.append(request.id)
             self.schedule_send()
 
     def confirm_leader(self) -> None:
@@ -245,7 +289,7 @@ class LeaderConnection:
             return
         now = link.now()
         if not self._answer_due:
-            self._silent_since = now
+            self.silent_since = now
         if self._pause_timer:
             if batch := self._next_requests(self._take_urgent()):
                 link.write(batch)
@@ -284,8 +328,9 @@ class LeaderConnection:
 
     def _next_batch(self, now: float) -> list[ClientRequest]:
         batch = self._next_requests(self._queue)
-        while self._ended_watches:
-            batch.append(AwaitEnd(self._ended_watches.pop()))
+        if ended := self._link.ended_watches:
+            batch[:0] = map(AwaitEnd, ended)  # first, since a voter limits a connection's watches
+            ended.clear()
         if self._mismatch is not None:
             self._pipeline.refuse_queued(self._mismatch.refusal, self._mismatch.bars_command)
         # The machine of a frozen voter still acknowledges data, which would look like progress.
@@ -305,13 +350,8 @@ class LeaderConnection:
         return batch
 
     def _status_request(self, request_id: int) -> StatusRequest:
-        """Build a status request. The request tells the voter of a renewed certificate, because the
-        open connection still shows the old certificate.
-        """
-        own = look_at(self._credentials)
-        return StatusRequest(
-            request_id, certificate_until_s=own.until_s, is_certificate_due=own.is_due
-        )
+        self._timed = request_id, self._link.now()
+        return status_request(self._credentials, request_id)
 
     def _is_look_due(self, busy: bool) -> bool:
         """True if a status request is due, to refresh the voters and to confirm the leader. Such
@@ -324,7 +364,7 @@ class LeaderConnection:
     # --- receiving --------------------------------------------------------------------------
 
     def _on_replies(self, replies: list[ClientReply], now: float) -> None:
-        self._silent_since = self._contact.answered_at = now
+        self.silent_since = self._contact.answered_at = now
         self._pinged = self._unanswered = False
         self._has_answered = True
         self._window.answered(replies, now)
@@ -332,7 +372,7 @@ class LeaderConnection:
         for reply in replies:
             away = self._take(reply, now)
             if away is not None:
-                self._hint = away or self._hint
+                self.hint = away or self.hint
                 self.is_retired = False
                 if not self._leaving:
                     self._contact.states.suspended()
@@ -348,10 +388,9 @@ class LeaderConnection:
         voter names (0: unknown).
         """
         if type(reply) is Status:
-            if reply.role == "leader" and reply.id >= self._confirming and not self._leaving:
-                self._contact.states.connected()
-            self._topology.update(reply)
-            return None if reply.role == "leader" else reply.leader
+            self._hear(reply, now)
+            if reply.role != "leader":
+                return reply.leader
         request = self._requests.pop(reply.id, None) or self._watches.pop(reply.id, None)
         if request is not None:
             if isinstance(reply, Refusal) and reply.reason not in FINAL:
@@ -364,7 +403,7 @@ class LeaderConnection:
             request.done.set()
             return None
         if type(reply) is not Outcome and not isinstance(reply, Refusal):
-            return None  # the caller gave up
+            return None  # the caller gave up, or the driver itself has asked
         expired = self._pipeline.expired
         bounced = not self._pipeline.receive(reply, now)
         if self._pipeline.expired != expired:
@@ -378,10 +417,24 @@ class LeaderConnection:
         self._pause()
         return None
 
+    def _hear(self, status: Status, now: float) -> None:
+        if status.role == "leader" and status.id >= self._confirming and not self._leaving:
+            self._contact.states.connected()
+        self._topology.update(status)
+        self._contact.fleet.hear(status)
+        request_id, sent_at = self._timed
+        if status.id == request_id and self._contact.fleet.is_large:
+            # A connection that was made in a crowd has measured the crowd, and not the distance.
+            # With that time, it would notice a pulled cable only after its leases have lapsed.
+            needed_s = max(self._pacing.silence_s, ROUND_TRIPS * (now - sent_at))
+            self._silence_s = min(self._silence_s, needed_s)
+
     def _bounced(self, refusal: Refusal) -> int | None:
         why = refusal.detail or f"refused (reason {refusal.reason})"
         is_busy = refusal.reason == RefusalReason.BUSY
         self._contact.trouble = f"voter {self._voter} leads, but is busy: {why}" if is_busy else why
+        if is_busy:
+            self._contact.fleet.crowded_at = self._link.now()
         if refusal.reason in LEADS_NO_MORE:
             return refusal.leader
         self._pause()

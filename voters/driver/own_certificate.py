@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.credentials import NotYetValidError
 from trex_paxos.core.monitoring.certificates import Standing
+from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import spell_out
@@ -38,6 +39,13 @@ def look_at(credentials: Credentials) -> Standing:
         credentials.refresh(same_name=True)
     _expiry_of(credentials.folder).look(credentials)
     return own_standing(credentials)
+
+
+def status_request(credentials: Credentials, request_id: int) -> StatusRequest:
+    """A status request for an open connection. It tells the voter of a renewed certificate, because
+    the connection still shows the old one."""
+    own = look_at(credentials)
+    return StatusRequest(request_id, certificate_until_s=own.until_s, is_certificate_due=own.is_due)
 
 
 async def once_valid(make: Callable[[], T], deadline_s: float) -> T:

@@ -1,7 +1,8 @@
 """Reaching the leader through a follower, which relays the connection (``voters.net.relay``).
 
 The direct way comes first. A client asks for a relay only if it gets no TCP connection to the
-leader, and a follower has just heard that leader. So a leader that is only busy attracts none.
+leader, and a follower has just heard that leader. So a busy leader attracts none, until even its
+kernel's queue of connections is full.
 """
 
 from __future__ import annotations

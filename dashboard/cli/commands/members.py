@@ -236,7 +236,8 @@ def members_join(
     that has happened. For a data store, use nodes instead: they copy first.
 
     With --keep, MEMBER joins again whenever its lease was lost, and each join prints a row. If an
-    earlier process left MEMBER behind, the command first waits for the end of that lease.
+    earlier process left MEMBER behind, the command first waits for the end of that lease. Without
+    --deadline, it waits up to two minutes for voters to which a whole fleet is connecting.
 
     Exit code with --keep: 0: MEMBER has left after a signal; 1: the id is in use, another client
     removed the member, or the certificate is refused; 4 or 5: too few voters answered to join at
@@ -279,10 +280,13 @@ def members_join(
             if not holding:  # such a member is no store, and a take-over moves no range
                 await _warn_of_moved_ranges(client, member, fields["state"])
 
-        await check_ring(client, member, ring)
+        async def check() -> None:
+            await check_ring(client, member, ring)
+
         if keep:
-            await keep_member(client, call, member, ttl_ms, fields | holding, after_join=warn)
+            await keep_member(client, call, member, ttl_ms, fields | holding, check, warn)
             return None
+        await check()
         done = await client.join(member, lease=lease or 0, **fields)
         await warn()
         return [{"member": member, "slot": done.slot}]

@@ -25,6 +25,7 @@ from trex_paxos.core.wire.messages import Status
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters import when
 from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.crowd_waits import OverdueLease
 from trex_paxos.voters.client.holding import decisions
 from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.decisions import Id, Sighting, Wait, holder_of
@@ -72,6 +73,7 @@ class Holder:
         self._joined_slot = 0
         """These three describe the member as this process has last held it."""
         self._awaited: Wait | None = None
+        self._overdue = OverdueLease(client.driver)
         self._losses_told = 0
         """The number of losses after which ``on_lost`` has returned."""
         self._on_joined_scope = anyio.CancelScope()
@@ -206,7 +208,8 @@ class Holder:
                 return await attempt()
             except TrexError as error:
                 is_refused = isinstance(error, Rejected | Unauthorized)
-                if self._is_awaited and (is_refused or not self._outlasts_outage()):
+                is_last = self._is_awaited and (is_refused or not self._outlasts_outage())
+                if is_last and not await self._options.outlasts_crowd(error):
                     raise
                 if is_refused or not self._holds:
                     self._note_obstacle(error)
@@ -294,7 +297,9 @@ class Holder:
         elif wait.state is not Id.IN_USE:
             left_s = wait.ends_s - anyio.current_time()
         elif self._is_awaited:
-            raise taken
+            if not other or not (left_s := await self._overdue.further_wait_s()):
+                raise taken
+            self._awaited = Wait(Id.EXPIRING, wait.seen, anyio.current_time() + left_s)
         else:
             left_s = math.inf
         with anyio.move_on_after(left_s) as patience:

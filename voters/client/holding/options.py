@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from trex_paxos.core.metadata.commands import MemberJoin
+from trex_paxos.core.request_errors import TrexError
+from trex_paxos.voters.client.crowd_waits import CrowdedStart
 from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.health import Rules
 from trex_paxos.voters.client.marked import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, LINGER_S, check_room
@@ -31,6 +33,11 @@ class Options:
     on_joined: Callback | None
     on_lost: Callback | None
     on_event: OnEvent | None
+    start: CrowdedStart | None = None
+
+    async def outlasts_crowd(self, error: TrexError) -> bool:
+        """True if the first join goes on after ``error``, because a whole fleet is starting."""
+        return self.start is not None and await self.start.goes_on(error)
 
     @property
     def is_plain(self) -> bool:

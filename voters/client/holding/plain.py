@@ -22,6 +22,7 @@ from trex_paxos.core.request_errors import Fenced, OutcomeUnknown, Rejected, Tre
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.crowd_waits import OverdueLease
 from trex_paxos.voters.client.failure_note import FailureNote, error_text
 from trex_paxos.voters.client.holding.options import Options
 from trex_paxos.voters.client.holding.pauses import OUTAGE_S_MAX, PAUSE_S_MAX, PAUSE_S_MIN, pause
@@ -55,6 +56,7 @@ class Registrar:
         self._is_joining = self._begins_joining
         """True if the member was joining when last seen."""
         self._ttl_ms = options.ttl_ms
+        self._outlasts_crowd = options.outlasts_crowd
         self._ends_s = None if deadline_s is None else anyio.current_time() + deadline_s
         """The deadline of the first join, if one was given."""
         self._on_joined, self._on_lost = options.on_joined, options.on_lost
@@ -83,7 +85,9 @@ class Registrar:
             except TrexError as error:
                 is_race = isinstance(error, _Overtaken)
                 if not self.has_joined.is_set() and (not is_race or pause_s >= PAUSE_S_MAX):
-                    raise
+                    if not await self._outlasts_crowd(error):
+                        raise
+                    continue  # the call has already waited for its whole deadline
                 if not is_race and type(error) is not type(self.registration.error):
                     self._report("client.member.waiting", error)
                 is_refused = not is_race and isinstance(error, Rejected | Unauthorized)
@@ -147,6 +151,7 @@ class Registrar:
         longer."""
         client = self._client
         awaited, until_s = None, math.inf
+        overdue = OverdueLease(client.driver)
         while True:
             found = await client.member(self._id, deadline_s=self._left_s())
             if found is None or found.lease in self._leases:
@@ -169,7 +174,9 @@ class Registrar:
                 version = await client.driver.changed("member", self._id, version, left_s)
             is_same_leader = awaited == client.driver.connections
             if version == found.updated_slot and (self._ends_s or is_same_leader):
-                raise taken
+                if self._ends_s or not (further_s := await overdue.further_wait_s()):
+                    raise taken
+                until_s = anyio.current_time() + further_s
 
     async def _put_on(self, lease: int, own: Member | None) -> int:
         """Join on ``lease``, or move the ``own`` member to that lease. Returns the slot of the

@@ -33,6 +33,7 @@ from trex_paxos.partitions.core import deaths, steps
 from trex_paxos.runtime.aio.own_task import error_of_block, in_own_task
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
+from trex_paxos.voters.client.crowd_waits import OverdueLease
 from trex_paxos.voters.client.leases import DRIFT, EXPIRY_S, HeldLease, LeaseKeeper
 from trex_paxos.voters.driver.connection_state import clock_s, now_ms
 
@@ -311,6 +312,9 @@ class _Membership:
             why = "another process has this name. If it has died, its lease ends soon"
             self._log(logging.WARNING, "client.worker.waiting", why=why)
             slot = await client.wait_changed(key, entry.slot, deadline_s=patience_s)
+            overdue = OverdueLease(client.driver)
+            while slot == entry.slot and (further_s := await overdue.further_wait_s()):
+                slot = await client.wait_changed(key, entry.slot, deadline_s=further_s)
             # A new leader gives each lease the whole time to live.
             if slot == entry.slot and connections == client.driver.connections:
                 raise self._name_taken()

@@ -1,0 +1,103 @@
+"""Waits of a process that starts together with a whole fleet, as after a power cut."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import anyio
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
+from trex_paxos.runtime.net.reachability import is_cut_off
+from trex_paxos.voters.client.leases import EXPIRY_S
+from trex_paxos.voters.driver.driver import Driver, contact_of, leader_status
+
+CROWD_S_MAX: Final = 120.0
+"""The longest wait for a crowd."""
+ASK_AGAIN_S: Final = 4.0
+"""The time between two questions to a crowded leader. Thousands may be asking."""
+FRESH_S: Final = 15.0
+"""How long a sign of a crowd counts. A driver hears its leader's status every 10 s."""
+ASK_S: Final = 2.0
+"""How long a voter gets to report a crowd, before a start gives up."""
+QUEUED_S: Final = 15.0
+"""The same while no voter has answered yet, but they accept connections."""
+
+T = TypeVar("T")
+
+
+class OverdueLease:
+    """One wait for another process's lease, which has lasted beyond its time to live.
+
+    That usually proves that its holder lives. But a crowded leader ends no lease (FL8)."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._ends_s = math.inf
+        self._was_crowded = False
+
+    async def further_wait_s(self) -> float:
+        """Ask the leader. Returns how much longer to wait; 0 if the lease's holder lives."""
+        now_s = anyio.current_time()
+        self._ends_s = min(self._ends_s, now_s + CROWD_S_MAX)
+        is_crowded = now_s < self._ends_s and (await leader_status(self._driver)).is_crowded
+        was_crowded, self._was_crowded = self._was_crowded, is_crowded
+        if is_crowded:
+            return ASK_AGAIN_S
+        return EXPIRY_S if was_crowded else 0.0
+
+
+class CrowdedStart:
+    """Decides whether a command that has no deadline of the user's repeats its first calls."""
+
+    def __init__(self, driver: Driver, announce: Callable[[], None]) -> None:
+        """``announce`` is called before the first repetition."""
+        self._driver = driver
+        self._contact = contact_of(driver)
+        self._announce = announce
+        self._ends_s = anyio.current_time() + CROWD_S_MAX
+
+    async def persist(self, call: Callable[[], Awaitable[T]]) -> T:
+        """The result of ``call``, which must be safe to repeat."""
+        while True:
+            try:
+                return await call()
+            except TrexError as error:
+                if not await self.goes_on(error):
+                    raise
+
+    async def goes_on(self, error: TrexError) -> bool:
+        """True if a crowd explains ``error``, and there is time left."""
+        is_late = isinstance(error, NoQuorum | Unavailable | OutcomeUnknown)
+        if not is_late or anyio.current_time() >= self._ends_s:
+            return False
+        # A driver whose state is read goes on connecting between calls. Any other would close the
+        # connection for which it has queued, if that opened while no call waits.
+        _ = self._driver.state
+        if not self._has_sign():  # each question adds a handshake to the crowd
+            async with anyio.create_task_group() as asking:
+                for place in self._driver.cluster.voters:
+                    asking.start_soon(self._ask, place, asking.cancel_scope)
+        if not self._has_sign():
+            self._ends_s = -math.inf  # the error may pass further loops on its way out
+            return False
+        self._announce()
+        self._announce = lambda: None
+        return True
+
+    def _has_sign(self) -> bool:
+        return anyio.current_time() < self._contact.fleet.crowded_at + FRESH_S
+
+    async def _ask(self, place: VoterEntry, asking: anyio.CancelScope) -> None:
+        if await is_cut_off(place.host, place.client_port):
+            return
+        wait_s = QUEUED_S if self._contact.answered_at < 0 else ASK_S
+        try:
+            status = await self._driver.status_at(place.host, place.client_port, wait_s)
+        except TrexError:
+            return
+        self._contact.fleet.hear(status)
+        if self._has_sign():
+            asking.cancel()

@@ -1,0 +1,117 @@
+"""What a driver knows of the other clients of its leader, and the patience that follows from it.
+
+A TLS handshake costs a voter as much as dozens of renewals. If thousands of clients connect at
+once, their leases run out while they wait. So in a *fleet*, which is FLEET clients or more at one
+voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
+
+- FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
+  the only rule that applies outside a fleet.
+- FL2. A client that renews leases keeps a connection to every voter (``spares``).
+- FL3. Patience with a silent leader grows with the fleet.
+- FL4. A busy leader is not a lost one. The client stays while the leader's machine acknowledges
+  its bytes, or has it in its queue, and a follower still names that leader.
+- FL5. When a leader has gone, clients that only watch let the others go first.
+
+The voter's rules are in ``voters.net.crowds``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from trex_paxos.core.wire.messages import FLEET, Status
+from trex_paxos.voters.driver.deadlines import Span, loop_time
+
+CLIENT_S: Final = 0.001
+"""About the time that a leader needs for a client that comes back on an open connection."""
+PATIENCE_S_MAX: Final = 3.0
+"""Leaves time for a new connection, since TCP may repeat a lost request only after 6 s."""
+DEADLINE_SHARE: Final = 0.6
+"""The part of a call's deadline that patience may take. The rest is for the next leader."""
+LEASE_SHARE: Final = DEADLINE_SHARE / 2
+"""The same for a lease: a renewal has half of the time to live, before the lease lapses."""
+BUSY_S_MAX: Final = 20.0
+"""The longest stay by FL4. A proxy acknowledges bytes too, even if it has lost the leader."""
+LINGER_S: Final = 60.0
+"""How long a fleet's rules outlast their reason. Spares are costly to open, so a client must not
+drop them between two locks, or because a new leader has met few clients so far."""
+RENEWALS_MIN: Final = 2
+"""Spares begin after this many renewals, so that a short job costs no further handshake."""
+
+
+class Fleet:
+    """One driver's view of the fleet. All times are those of the event loop.
+
+    The view only delays or hurries requests. No lease counts longer because of it, so a wrong
+    number of clients can cost time, but never safety."""
+
+    def __init__(self) -> None:
+        self.calls: Callable[[], Iterable[Span]] = tuple
+        """Returns the times of the driver's calls that wait for the leader."""
+        self.crowded_at = -math.inf
+        """When a voter last showed that it runs, but has too many clients to serve this one."""
+        self._clients = 0
+        self._large_until = -math.inf
+        self._shortest_lease_s = math.inf
+        self._leases_until = -math.inf
+        self._renewals = 0
+        """The lease keeper's renewals since it last had no lease for LINGER_S."""
+
+    def hear(self, status: Status) -> None:
+        """Take the status of any voter. An older voter reports no clients."""
+        now, leads = loop_time(), status.role == "leader"
+        # A new leader may not have met all its clients, and a follower sees only their spares.
+        least = self._clients // 2 if leads else self._clients
+        self._clients = max(status.clients, least)
+        if status.clients >= (FLEET // 2 if self.is_large else FLEET):
+            self._large_until = math.inf
+        elif leads:
+            self._large_until = min(self._large_until, now + LINGER_S)
+        if status.is_crowded:
+            self.crowded_at = now
+
+    def note_leases(self, shortest_s: float) -> None:
+        """Take the shortest time to live of the lease keeper's leases; infinity if it has none."""
+        now = loop_time()
+        if now >= self._leases_until:
+            self._renewals = 0
+        self._shortest_lease_s = shortest_s
+        if shortest_s < math.inf:
+            self._leases_until = math.inf
+        else:
+            self._leases_until = min(self._leases_until, now + LINGER_S)
+
+    def note_renewal(self) -> None:
+        """Count an answered renewal of the lease keeper."""
+        self._renewals += 1
+
+    @property
+    def is_large(self) -> bool:
+        """True if FL2 to FL5 apply."""
+        return loop_time() < self._large_until
+
+    @property
+    def wants_spares(self) -> bool:
+        """True if the driver keeps a connection to every voter (FL2)."""
+        renews = self._renewals >= RENEWALS_MIN and loop_time() < self._leases_until
+        return renews and self.is_large
+
+    def patience_s(self) -> float:
+        """How long the other clients may keep the leader busy; 0 outside a fleet (FL3)."""
+        if not self.is_large:
+            return 0.0
+        deadline_s = min((call.ends - call.began for call in self.calls()), default=math.inf)
+        return min(
+            self._clients * CLIENT_S,
+            PATIENCE_S_MAX,
+            LEASE_SHARE * self._shortest_lease_s,
+            DEADLINE_SHARE * deadline_s,
+        )
+
+    def hold_back_s(self) -> float:
+        """How long a client that only watches may put off its search (FL5). A watch fails if its
+        deadline comes while there is no leader, so only a part of its remaining time counts."""
+        ends = min((call.ends for call in self.calls()), default=math.inf)
+        return min(self.patience_s(), DEADLINE_SHARE * (ends - loop_time()))

@@ -1,0 +1,174 @@
+"""A driver's open connections to voters that do not lead.
+
+Any driver keeps them while it searches for the leader. In a fleet, a client that renews leases
+keeps one to every voter all the time, so that a new leader needs no handshake for it (FL2).
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+import anyio
+from anyio.abc import TaskGroup
+
+from trex_paxos.core.cluster import VoterEntry
+from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.reachability import is_cut_off
+from trex_paxos.voters.driver.connection import NotTrusted, VoterFull, _Link, _LinkLost, _TurnedAway
+from trex_paxos.voters.driver.deadlines import loop_time
+from trex_paxos.voters.driver.dialer import Greet
+from trex_paxos.voters.driver.fleet import Fleet
+from trex_paxos.voters.driver.own_certificate import look_at
+
+TEND_S: Final = 4.0
+"""The longest time between two looks for missing spares. It does not grow while a voter is down.
+The spares must come together after its restart, or `trex status` would see no queue there, and let
+the next voter stop too early (FL9)."""
+REFUSED_S_MAX: Final = 128.0
+"""The longest pause after a voter has refused a spare. Each refusal has cost it a handshake."""
+KNOCK_AFTER_S: Final = 5.0
+"""When to check whether a spare that is still not open waits in the voter's queue."""
+
+
+@dataclass(slots=True)
+class _Opening:
+    scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
+    ended: anyio.Event = field(default_factory=anyio.Event)
+
+
+class Spares:
+    """At most one idle, direct connection for each place.
+
+    A connection is either here or with its one user, who has it from :meth:`take`. So no two tasks
+    read from it. It may still get late replies, which match no id of its next user."""
+
+    group: TaskGroup
+    """Runs the openings. The dispatcher sets it when it starts."""
+
+    def __init__(
+        self,
+        fleet: Fleet,
+        credentials: Credentials,
+        greet: Greet,
+        jittered: Callable[[float], float],
+    ) -> None:
+        self._fleet = fleet
+        self._credentials = credentials
+        self._greet = greet
+        self._jittered = jittered
+        self._links: dict[VoterEntry, _Link] = {}
+        self._openings: dict[VoterEntry, _Opening] = {}
+        self._refused: dict[VoterEntry, tuple[float, float]] = {}
+        """For each voter that has refused the last spare: the pause, and when it ends."""
+        self._tend_at = 0.0
+
+    def has(self, place: VoterEntry) -> bool:
+        """True if there is a spare for ``place``, and it is not known to have ended."""
+        return place in self._links and not self._links[place].has_ended
+
+    def is_usable(self, link: _Link) -> bool:
+        """True if ``link`` may be used again. One that has shown an earlier certificate would keep
+        that certificate's rights, and the doctor's warning that it is due."""
+        return link.is_writable and not link.is_relayed and link.shown == self._credentials.holder
+
+    async def take(self, place: VoterEntry) -> _Link | None:
+        """Remove and return the spare for ``place``, if there is one. Waits for one that is being
+        opened, since that already has a place in the voter's queue."""
+        if opening := self._openings.get(place):
+            await opening.ended.wait()
+        if (link := self._links.pop(place, None)) is not None:
+            look_at(self._credentials)
+            if self.is_usable(link):
+                return link
+            link.close()
+        return None
+
+    def put(self, place: VoterEntry, link: _Link) -> None:
+        """Keep ``link`` at least until the search ends, or close it if it is of no use."""
+        if self.is_usable(link) and not self.has(place):
+            self._links[place] = link
+        else:
+            link.close()
+
+    def release(self, place: VoterEntry, link: _Link) -> None:
+        """Take ``link``, which no search needs. It stays open only by FL2."""
+        if self._fleet.wants_spares:
+            self.put(place, link)
+        else:
+            link.close()
+
+    def end_search(self) -> None:
+        """Close all connections, unless FL2 keeps them."""
+        if not self._fleet.wants_spares:
+            self.close()
+
+    def close(self) -> None:
+        """Close all connections, also those that are being opened."""
+        for opening in self._openings.values():
+            opening.scope.cancel()
+        while self._links:
+            self._links.popitem()[1].close()
+
+    def tend(self, followers: Collection[VoterEntry]) -> None:
+        """Open the missing spares, and close the useless ones. Call this often while the leader
+        answers. Meanwhile no search runs, whose connections this would close."""
+        now = loop_time()
+        if not self._fleet.wants_spares:
+            self.close()
+            return
+        if now < self._tend_at:
+            return
+        self._tend_at = now + self._jittered(TEND_S)
+        for place, link in list(self._links.items()):
+            if place not in followers or not self.is_usable(link):
+                self._note_end(place, is_refused=link.has_refusal)
+                self._links.pop(place).close()
+        for place in followers:
+            self.open(place)
+
+    def open(self, place: VoterEntry) -> None:
+        """Begin to open a spare for ``place``, unless there is one or the voter wants none."""
+        _, again_at = self._refused.get(place, (0.0, 0.0))
+        if not self.has(place) and place not in self._openings and loop_time() >= again_at:
+            self._openings[place] = _Opening()
+            self.group.start_soon(self._open, place)
+
+    async def _open(self, place: VoterEntry) -> None:
+        scope = self._openings[place].scope
+        try:
+            with scope:
+                async with anyio.create_task_group() as group:
+                    group.start_soon(_cancel_if_cut_off, place, scope)
+                    await self._connect(place)
+                    scope.cancel()
+        finally:
+            self._openings.pop(place).ended.set()
+
+    async def _connect(self, place: VoterEntry) -> None:
+        try:
+            link, _ = await self._greet(place)
+        except _LinkLost as lost:
+            is_distrusted = isinstance(lost.__cause__, ssl.SSLCertVerificationError)
+            is_refused = isinstance(lost, NotTrusted | _TurnedAway | VoterFull)
+            self._note_end(place, is_refused=is_refused or is_distrusted)
+        else:
+            self.put(place, link)
+
+    def _note_end(self, place: VoterEntry, *, is_refused: bool) -> None:
+        """Back off from a voter that refuses spares. A full voter greets a spare and closes it
+        later, so a greeting does not reset the pause. Only an end without a refusal does."""
+        pause_s, _ = self._refused.pop(place, (TEND_S, 0.0))
+        if is_refused:
+            pause_s = min(2 * pause_s, REFUSED_S_MAX)
+            self._refused[place] = pause_s, loop_time() + self._jittered(pause_s)
+
+
+async def _cancel_if_cut_off(place: VoterEntry, opening: anyio.CancelScope) -> None:
+    """End an opening whose voter's machine is off. TCP repeats its first packet ever more seldom,
+    so this attempt would reach the voter up to half a minute after its return."""
+    await anyio.sleep(KNOCK_AFTER_S)
+    if await is_cut_off(place.host, place.client_port):
+        opening.cancel()
