@@ -17,6 +17,7 @@ from tests.core.engine.simulation.mixed import MixedWorld
 from tests.node.simulation import events as nodes
 from tests.partitions.simulation import scenes as partitions
 from tests.simulator import options
+from tests.simulator.fleets import scenes as fleets
 from tests.simulator.members import storm
 from tests.simulator.members.older import older_release
 from tests.simulator.overload import scene, voters
@@ -76,6 +77,11 @@ def _overload(play, seed, **given) -> Played:
         given["overloads"] = False
     trial = play(drawn, **given)
     return Played(missed=trial.failures, note=f"{trial.figures} in {drawn}")
+
+
+def _fleets(seed) -> Played:
+    world = fleets.play(seed)
+    return Played(Counter([world.scene.__name__]), world.missed, world.scene.__name__)
 
 
 def _staleness(seed) -> Played:
@@ -176,6 +182,12 @@ SIMULATORS = {
         short_seeds=4,
         night_seeds=100,
         options=("clients",),
+    ),
+    "fleets": Simulator(
+        "thousands of holders keep their leases through failovers, breaks and floods",
+        _fleets,
+        short_seeds=30,
+        night_seeds=1_500,
     ),
     "staleness": Simulator(
         "the age of the listeners' rings, while their sources fail",

@@ -1,0 +1,192 @@
+"""What happens to a simulated fleet, and what it may cost. Each scene names the rules it needs."""
+
+from tests.simulator.fleets.tcp import SECOND_US
+from tests.simulator.fleets.world import FLEET, HOLDERS, WRITERS, FleetWorld
+from trex_paxos.core.paxos.state import StartHandOver
+
+
+def _links(ones, others):
+    pairs = {(one.address, other.address) for one in ones for other in others if one is not other}
+    return pairs | {pair[::-1] for pair in pairs}
+
+
+def _cut(world, ones, others, seconds):
+    links = _links(ones, others)
+    world.network.cut |= links
+    world.push(int(seconds * SECOND_US), None, world.on_links_well, links, None)
+
+
+def _in(world, seconds):
+    return world.now + int(seconds * SECOND_US)
+
+
+def _lapsed(world):
+    return sum(each.lapses or each.clock_s() >= each.lease.sure_until_s for each in world.tenants)
+
+
+def _loses_nothing(world):
+    world.wait(14)
+    world.expect("lapsed", _lapsed(world), 0)
+    world.expect("ended", world.counts["leases_expired"], 0)
+    world.expect("failed calls", sum(each.failed_calls for each in world.tenants), 0)
+
+
+def rest(world):
+    """FL2, FL7."""
+    leader = world.leader()
+    before = leader.state.role.beat
+    for writer in world.tenants[:WRITERS]:
+        writer.number += HOLDERS  # no more reads, which begin rounds
+    _loses_nothing(world)
+    world.expect("connections", world.counts["connections"], 0)
+    world.expect("rounds", leader.state.role.beat - before, 14 * 10 + 3)
+
+
+def kill(world):
+    """FL2."""
+    world.leader().crash()
+    _loses_nothing(world)
+    world.expect("connections", world.counts["connections"], 0)
+
+
+def hand_over(world):
+    """FL2, FL5: all hear of it at once, but only those come at once that have a call."""
+    world.leader().step(StartHandOver(0))
+    world.wait(0.7)
+    world.expect("early watches", world.counts["Await"], 2 * HOLDERS // 3)
+    _loses_nothing(world)
+    world.expect("connections", world.counts["connections"], 0)
+
+
+def cable(world):
+    """FL2, and the limits of FL3."""
+    _cut(world, [world.leader()], [*world.voters.values(), *world.tenants], 100)
+    _loses_nothing(world)
+
+
+def freeze(world):
+    """FL4 must not trust the acknowledgements alone."""
+    world.leader().paused_until = _in(world, world.rng.choice((2, 5, 100)))
+    _loses_nothing(world)
+
+
+def deposed(world):
+    """The clients still reach a leader that the voters do not. It must answer no renewal."""
+    _cut(world, [world.leader()], world.voters.values(), 100)
+    _loses_nothing(world)
+
+
+def short_break(world):
+    """FL3."""
+    _cut(world, world.tenants, world.voters.values(), 2.9)
+    _loses_nothing(world)
+    world.expect("connections", world.counts["connections"], 0)
+
+
+def busy(world):
+    """FL4: nobody leaves, or sends its watch again."""
+    world.leader().busy_until = _in(world, 12)
+    world.wait(20)
+    for figure in ("connections", "relays_asked", "Await", "leases_expired"):
+        world.expect(figure, world.counts[figure], 0)
+
+
+def reset(world):
+    """FL4, FL8: a firewall forgets all connections to a leader that has led for over a minute."""
+    world.wait(42)
+    for connection in list(world.leader().connections):
+        connection.reset()
+    world.wait(30)
+    world.expect("ended", world.counts["leases_expired"], 0)
+    world.expect("connections", world.counts["connections"], HOLDERS)
+
+
+def proxy(world):
+    """The limit of FL4: a proxy acknowledges the bytes of one client, but has lost the leader."""
+    writer = world.tenants[0]
+    for connection in writer.connections:
+        connection.is_swallowed = connection.voter is world.leader()
+    world.wait(1)
+    before = writer.answered
+    world.expect("still waiting", not world.wait(30, lambda: writer.answered > before), 0)
+
+
+def flood(world):
+    """The limit of FL8."""
+    world.leader().strangers = FLEET
+    world.tenants[-1].kill()
+    world.wait(58)
+    world.expect("ended", world.counts["leases_expired"], 0)
+    world.wait(4)
+    world.expect("wrong ends", abs(world.counts["leases_expired"] - 1), 0)
+
+
+def rolling_restart(world):
+    """FL2: the spares come together after a restart, also if the machine was off meanwhile."""
+    leader = world.leader()
+    for voter in sorted(world.voters.values(), key=lambda each: each is leader):
+        if voter is world.leader():
+            voter.step(StartHandOver(0))
+            world.wait(0.5)
+        voter.crash()
+        world.wait(0.1)
+        down_s = world.rng.choice((1, 20))
+        _cut(world, [voter], world.tenants, down_s)
+        world.wait(down_s)
+        voter.start()
+        world.wait(4)
+        world.wait(120, lambda: not any(each.is_crowded for each in world.voters.values()))
+        world.expect("missing spares", HOLDERS - len(voter.connections) + len(voter.queue), 0)
+    _loses_nothing(world)
+
+
+def small_cluster(world):
+    """FL1, where the holders are no fleet: a silent connection is used again."""
+    leader = world.leader()
+    before = set(leader.connections)
+    leader.busy_until = _in(world, 2.5)
+    _loses_nothing(world)
+    world.expect("closed", len(before - set(leader.connections)), 0)
+    world.expect("kept", sum(len(each.connections) for each in world.tenants), HOLDERS)
+
+
+def storm(world):
+    """Faults that overlap. Leases may end, but never early."""
+    voters, rng = list(world.voters.values()), world.rng
+    world.handshake_us = rng.choice((1_000, world.handshake_us))
+    for _ in range(12):
+        voter, seconds = (
+            rng.choice((world.leader() or voters[0], rng.choice(voters))),
+            rng.uniform(0, 9),
+        )
+        match rng.randrange(5):
+            case 0:
+                voter.crash()
+                world.push(int(seconds * SECOND_US), None, world.on_restart, voter, None)
+            case 1:
+                voter.paused_until = _in(world, seconds)
+            case 2:
+                voter.busy_until = _in(world, seconds)
+            case 3:
+                _cut(world, [voter], voters, seconds)
+            case 4:
+                _cut(world, rng.sample(world.tenants, 10), rng.choice(([voter], voters)), seconds)
+        world.wait(rng.uniform(0, 6))
+
+
+def small_storm(world):
+    """The same, where the holders are no fleet."""
+    storm(world)
+
+
+SCENES = (
+    rest, kill, hand_over, cable, freeze, deposed, short_break, busy, reset, proxy, flood,
+    rolling_restart, small_cluster, storm, small_storm,
+)  # fmt: skip
+
+
+def play(seed):
+    """The world of ``seed``, after its run."""
+    scene = SCENES[seed % len(SCENES)]
+    is_small = scene in (small_cluster, small_storm)
+    return FleetWorld(seed, scene, 1000 if is_small else FLEET).run()
