@@ -19,6 +19,7 @@ from trex_paxos.partitions.client.partition import Partition
 from trex_paxos.partitions.core import failures
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Behind, Fenced, Rejected, do
+from trex_paxos.voters.client import crowd_waits
 from trex_paxos.voters.client.base import keeper_of
 
 pytestmark = pytest.mark.anyio
@@ -306,6 +307,23 @@ async def test_a_name_that_is_in_use_is_refused(client, crew, monkeypatch):
             async with crew.worker(client, "a", count=2):
                 pass
         await crew.reaches(a=2)
+
+
+async def test_a_name_is_not_called_taken_while_the_leader_is_crowded(client, crew, monkeypatch):
+    answers = [True, True, False, False]
+
+    async def leader_status(_driver):
+        return SimpleNamespace(is_crowded=answers.pop(0))
+
+    monkeypatch.setattr(worker, "EXPIRY_S", -9.9)
+    monkeypatch.setattr(crowd_waits, "leader_status", leader_status)
+    for name in ("ASK_AGAIN_S", "EXPIRY_S"):
+        monkeypatch.setattr(crowd_waits, name, 0.01)
+    async with crew.worker(client, "a", count=2):
+        with pytest.raises(Rejected, match="another process runs as worker 'a'"):
+            async with crew.worker(client, "a", count=2):
+                pass
+    assert not answers
 
 
 async def test_a_worker_beyond_the_limit_is_refused(client, crew, monkeypatch):

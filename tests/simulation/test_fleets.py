@@ -16,6 +16,7 @@ def test_a_fleet_goes_through(name):
     assert scenes.play(NAMES.index(name)).missed == {}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "figure", "change"),
     [

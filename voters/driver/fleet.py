@@ -1,7 +1,7 @@
 """What a driver knows of the other clients of its leader, and the patience that follows from it.
 
 A TLS handshake costs a voter as much as dozens of renewals. If thousands of clients connect at
-once, their leases run out while they wait. So in a *fleet*, which is FLEET clients or more at one
+once, their leases run out while they wait. So in a *fleet*, which is 256 clients or more at one
 voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
 
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is

@@ -66,7 +66,7 @@ def cable(world):
 
 def freeze(world):
     """FL4 must not trust the acknowledgements alone."""
-    world.leader().paused_until = _in(world, world.rng.choice((2, 5, 100)))
+    world.leader().paused_until = _in(world, (100, 5, 2)[world.seed // len(SCENES) % 3])
     _loses_nothing(world)
 
 

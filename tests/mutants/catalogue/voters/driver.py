@@ -9,7 +9,42 @@ LEADER_CONNECTION = "voters/driver/leader_connection.py"
 DRIVER = "voters/driver/driver.py"
 PIPELINE = "voters/driver/pipeline.py"
 
+FLEETS = "simulation/test_fleets.py::test_a_fleet_goes_through"
+
 MUTANTS = (
+    one(
+        "fleet-reuses-a-request-id",
+        "late replies on a connection that is used again match no new request",
+        PIPELINE,
+        "        self._copies.clear()\n",
+        "        self._copies.clear()\n        self._last_id = 0\n",
+        f"{FLEETS}[small_cluster]",
+    ),
+    one(
+        "fleet-keeps-old-watches",
+        "a connection that is used again ends its old watches",
+        LEADER_CONNECTION,
+        "        self._link.ended_watches.extend(self._watches)\n",
+        "",
+        f"{FLEETS}[small_cluster]",
+    ),
+    one(
+        "fleet-trusts-a-frozen-leader",
+        "acknowledgements alone do not keep a client at a silent leader",
+        LEADER_CONNECTION,
+        "if named == self._voter and await",
+        "if await",
+        f"{FLEETS}[freeze]",
+    ),
+    one(
+        "fleet-keeps-spares-of-an-old-certificate",
+        "a spare does not keep the rights of a replaced certificate",
+        "voters/driver/spares.py",
+        " and link.shown == self._credentials.holder",
+        "",
+        "voters/driver/test_fleet.py::test_a_new_certificate_replaces_the_spares",
+        dies_of="TimeoutError",
+    ),
     one(
         "slow-reader-misses-a-loss",
         "a reader of the states misses no LOST, however slow it is",
@@ -23,8 +58,8 @@ MUTANTS = (
         "only-the-first-status-says-who-votes",
         "a client that stays with one leader hears of new voters",
         LEADER_CONNECTION,
-        "            self._topology.update(reply)\n            return None if reply.role",
-        "            return None if reply.role",
+        "        self._topology.update(status)\n",
+        "",
         "voters/client/test_change_voters.py::test_an_idle_client_asks_now_and_then",
         dies_of="TimeoutError",
     ),

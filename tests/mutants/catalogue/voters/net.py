@@ -12,6 +12,14 @@ WRITE_BATCHING = "voters/net/write_batching.py"
 
 MUTANTS = (
     one(
+        "fleet-revoked-spare-is-served",
+        "a certificate is judged at each request, and not only at a connection's first",
+        "voters/net/clients.py",
+        "if client.holder.refusal or client.holder.serial in self.revoked:",
+        "if client.holder.refusal or (client.holder.serial in self.revoked and not client.known):",
+        "voters/driver/test_fleet.py::test_a_revoked_spare_is_not_served",
+    ),
+    one(
         "old-disk-is-heard",
         "what a disk without a seat says is dropped",
         ADDRESS_BOOK,

@@ -21,6 +21,14 @@ VOTER = "voters/server/voter.py"
 
 MUTANTS = (
     one(
+        "fleet-renewal-is-answered-before-its-round",
+        "a renewal that begins no round still waits for one",
+        LEADERSHIP,
+        "queue.confirm(role.beat_acked, ",
+        "queue.confirm(role.beat_acked + (queue is self.renewals), ",
+        "simulation/test_fleets.py::test_a_fleet_goes_through[deposed]",
+    ),
+    one(
         "overload-renewal-waits-behind-reads",
         "renewals have a queue of their own at the leader",
         LEADERSHIP,
