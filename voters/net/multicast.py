@@ -56,6 +56,7 @@ from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, ArchiveChannel, waiting
+from trex_paxos.voters.net.detail_filter import drop_most_details
 from trex_paxos.voters.net.frame_server import Count, NotYetStartError
 
 SOCKET_BUFFER_BYTES: Final = 4 << 20
@@ -118,6 +119,7 @@ def _open_on(interface: Interface, stream: StreamConfig) -> Group:
     with ExitStack() as opened:
         sender = opened.enter_context(multicast_sender(stream, address))
         repairs = multicast_receiver(stream, stream.repair_port, REPAIR_BUFFER_BYTES, address)
+        drop_most_details(repairs)
         opened.pop_all()
     return sender, repairs, interface
 

@@ -27,6 +27,7 @@ the leader proposes.
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -181,6 +182,11 @@ class LeaseClock:
             if lease in self._expiring:
                 self._expiring.discard(lease)
                 heapq.heappush(self._queue, (self._terms[lease].end_ms, lease))
+
+    @property
+    def first_end_ms(self) -> float:
+        """A time before which no lease runs out."""
+        return self._queue[0][0] if self._queue else math.inf
 
     def remaining_ms(self, lease: int) -> int | None:
         """The time left by the lease clock; None for an unknown lease."""

@@ -428,6 +428,11 @@ class StreamScheduler:
         if now_s * 1000 >= self._tips.due_ms:
             self._send_tip(state, leadership, now_s, level)
 
+    @property
+    def tip_due_s(self) -> float:
+        """When the next tip is due."""
+        return self._tips.due_ms / 1000
+
     def _send_tip(
         self, state: State, leadership: Leadership | None, now_s: float, level: int
     ) -> None:

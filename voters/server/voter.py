@@ -108,6 +108,7 @@ from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
 from trex_paxos.voters.server.loop.applying import Applying
 from trex_paxos.voters.server.loop.periodic import PeriodicWork
+from trex_paxos.voters.server.loop.rest import SLEEP_S_MAX, Rest, counting_ticks
 from trex_paxos.voters.server.loop.role_log import RoleLog
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler
 from trex_paxos.voters.server.loop.sickness import Sickness
@@ -187,6 +188,8 @@ class Voter(OwnClients):
             report_s=REPORT_S,
             checks_s=PERIOD_S,
         )
+        self._rest = Rest()
+        self._slept_from_ms = 0
         self._events: deque[Event] = deque()
         """The input of the algorithm that is not folded yet."""
         self._applying = Applying(
@@ -467,8 +470,8 @@ class Voter(OwnClients):
 
     def _on_alone(self) -> None:
         """Handle commands from the only client that writes. If no turn is scheduled, no other work
-        is due, so a leader only needs to propose."""
-        if self._turns.is_scheduled or self._leadership is None:
+        is due, so a leader only needs to propose. A sleeping one must count its ticks first."""
+        if self._turns.is_scheduled or self._turns.skipped or self._leadership is None:
             self._turns.schedule()
         else:
             self._guarded(self._propose_now)
@@ -539,6 +542,37 @@ class Voter(OwnClients):
     def _turn(self) -> None:
         turns = self._turns
         now_s = turns.now_s = self._loop.time()
+        if slept := turns.take_slept():
+            self._count_slept(slept, now_s)
+        self._work(now_s)
+        has_work = self._gate.oldest_write or self._clients.held or self._publisher.awaits_slots
+        if self._rest.is_calm(self.state, now_s, has_work=bool(has_work or self._gate.records)):
+            self._sleep(now_s)
+        elif turns.skipped:
+            turns.skip(0, now_s)
+
+    def _count_slept(self, ticks: int, now_s: float) -> None:
+        """Count the ticks that this voter has slept through. They come before the events that have
+        ended the sleep, or they would use up a wait that such an event begins."""
+        later = list(self._events)
+        self._events.clear()
+        for _ in range(ticks):
+            # Dated to the start of the sleep: the process may have been paused since then, and a
+            # later time would make its copy seem younger than it is.
+            self._count_tick(now_s, self._slept_from_ms)
+            self._fold_all()
+        self._events.extend(later)
+
+    def _sleep(self, now_s: float) -> None:
+        until_s = min(now_s + SLEEP_S_MAX, self._stream.tip_due_s)
+        if self._leadership is not None and self._leadership.leases is not None:
+            # A lease ends a few real ticks after its time (LC5), so those must not be rarer.
+            until_s = min(until_s, self._leadership.leases.first_end_ms / 1000)
+        self._slept_from_ms = clock_ms()
+        self._turns.skip(counting_ticks(self.config, self.state), until_s)
+
+    def _work(self, now_s: float) -> None:
+        turns = self._turns
         only_votes = self._read_input(now_s)
         self._fold_all()
         only_votes = only_votes and not (self._roles.changes or self._clients.dirty)
@@ -591,17 +625,20 @@ class Voter(OwnClients):
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
         if turns.is_tick_due:
             turns.is_tick_due = False
-            self._report.age.before_tick(self.state, self._publisher.tip_slot, clock_ms())
-            self._events.append(Tick(self._batcher.is_busy(now_s)))
-            if resignation := self._sickness.tick(now_s):
-                self._events.append(resignation)
             self._transport.tick()
-            self._batcher.flush()
-            self._publisher.expire(now_s)
-            oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending
-            for to, accept in stalls.tick(self.state, oldest_write, is_sending):
-                self._transport.send(to, accept)
+            self._count_tick(now_s, clock_ms())
         return only_votes
+
+    def _count_tick(self, now_s: float, began_ms: int) -> None:
+        self._report.age.before_tick(self.state, self._publisher.tip_slot, began_ms)
+        self._events.append(Tick(self._batcher.is_busy(now_s)))
+        if resignation := self._sickness.tick(now_s):
+            self._events.append(resignation)
+        self._batcher.flush()
+        self._publisher.expire(now_s)
+        oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending
+        for to, accept in self._report.stalls.tick(self.state, oldest_write, is_sending):
+            self._transport.send(to, accept)
 
     def _do_urgent_work(self, *, only_votes: bool) -> bool:
         """Do first what a commit waits for: a follower's votes, or a leader's replies.

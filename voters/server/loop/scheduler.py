@@ -4,6 +4,7 @@ turn."""
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 
 
@@ -44,6 +45,11 @@ class TurnScheduler:
         self._tick_s = tick_s
         self._next_tick_s = 0.0
         self._tick_timer: asyncio.TimerHandle | None = None
+        self._on_tick = turn
+        self.skipped = 0
+        """The timer is set for this many ticks after the one at ``_next_tick_s`` (``rest``)."""
+        self._slept = 0
+        """Skipped ticks whose time has passed, and that the voter has yet to count."""
         self.is_scheduled = False
         self.is_for_votes = True
         """True if the only reasons for the next turn are messages from peers, a finished sync, or a
@@ -74,7 +80,8 @@ class TurnScheduler:
         """Note that a tick is due, and set a timer that calls ``on_next_tick`` at the next tick.
         Returns the event loop's current time, in seconds.
         """
-        now_s = self._loop.time()
+        now_s, self._on_tick = self._loop.time(), on_next_tick
+        self._pass(self.skipped)
         self._next_tick_s += self._tick_s
         if self._next_tick_s <= now_s:  # missed ticks are not made up for
             self._next_tick_s = now_s + self._tick_s
@@ -82,6 +89,29 @@ class TurnScheduler:
         self._tick_timer = self._loop.call_at(self._next_tick_s, on_next_tick)
         self.is_tick_due = True
         return now_s
+
+    def skip(self, ticks: int, until_s: float) -> None:
+        """Have the timer leave out the next ``ticks`` ticks, but none after ``until_s``."""
+        ticks = max(0, min(ticks, math.ceil((until_s - self._next_tick_s) / self._tick_s)))
+        if self._next_tick_s <= self.now_s:
+            ticks = 0  # or a process that was paused would make up for its missed ticks
+        if ticks != self.skipped and self._tick_timer is not None:
+            self.skipped = ticks
+            self._tick_timer.cancel()
+            at_s = self._next_tick_s + ticks * self._tick_s
+            self._tick_timer = self._loop.call_at(at_s, self._on_tick)
+
+    def take_slept(self) -> int:
+        """How many skipped ticks have passed since the last call."""
+        if self.skipped and self.now_s >= self._next_tick_s:
+            self._pass(min(self.skipped, 1 + int((self.now_s - self._next_tick_s) / self._tick_s)))
+        slept, self._slept = self._slept, 0
+        return slept
+
+    def _pass(self, ticks: int) -> None:
+        self._next_tick_s += ticks * self._tick_s
+        self._slept += ticks
+        self.skipped -= ticks
 
     def stop(self) -> None:
         """End the ticks."""
