@@ -239,9 +239,7 @@ async def newest_slot(driver: Driver) -> int:
 
 async def leader_status(driver: Driver) -> Status:
     """The leader's status. Unlike :meth:`Driver.find_leader`, this needs no new connection."""
-    reply = await driver._ask(partial(status_request, driver._identity), None)  # noqa: SLF001 - as above
-    assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
-    return reply
+    return await driver._leader_status()  # noqa: SLF001 - as above
 
 
 async def listener_pages(driver: Driver, voter: int) -> list[ListenerPage]:
@@ -701,6 +699,11 @@ class Driver:
     async def status(self, voter: int, deadline_s: float | None = None) -> Status:
         """The status of one voter. Raises Unavailable if the voter does not answer."""
         return await self._admin.status(voter, self._given_s(deadline_s))
+
+    async def _leader_status(self) -> Status:
+        reply = await self._ask(partial(status_request, self._identity), None)
+        assert isinstance(reply, Status), f"a status request is answered by one, not {type(reply)}"
+        return reply
 
     async def status_at(self, host: str, port: int, deadline_s: float | None = None) -> Status:
         """The status of the voter with this client port, even if that voter does not vote yet.

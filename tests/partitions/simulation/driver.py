@@ -91,6 +91,11 @@ class Driver:
     async def statuses(self, _deadline_s, _patience_s):
         return {}  # no voter is known to be too old
 
+    async def _leader_status(self):
+        return await self._ask(
+            ("status",), lambda reply: reply(SimpleNamespace(is_crowded=False)), None
+        )
+
     async def _reach_level(self, level, _what, _deadline_s):
         assert self._voters.state.level >= level
 
