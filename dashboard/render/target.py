@@ -1,4 +1,8 @@
-"""The file that ``trex render`` writes, and the commands that run before and after a change."""
+"""The file that ``trex render`` writes, and the commands that run before and after a change.
+
+Apache and Caddy read hidden files too when they include a folder. So each file that stays beside
+the rendered one holds only comments or empty lines.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +26,13 @@ from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, Render
 from trex_paxos.dashboard.render.turns import SharedCommand, Turns
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskCall
-from trex_paxos.runtime.durable import move_whole, sync_path, write_whole
+from trex_paxos.runtime.durable import move_whole, only_writers_draft, sync_path, write_whole
 from trex_paxos.runtime.portable import sync_file, try_lock
 
 STOP_S: Final = 3.0
+_OWED: Final = b"\n"
+_NOT_OWED: Final = b"\n\n"
+"""The texts of the note. Only their sizes count. Neither is empty, which Caddy 2.6 would refuse."""
 T = TypeVar("T")
 
 
@@ -58,8 +65,10 @@ class TargetFile:
         """Where the links in ``path`` have led at the last write."""
         self._permissions: os.stat_result | None = None
         """The mode and owner of the file before a link was switched, so a secret stays private."""
-        # The note is the lock. While `then` is owed, the note is not empty, which outlasts a crash.
+        # The note is the lock. It also says whether `then` is owed, which so outlasts a crash.
         self._note = self._open_note()
+        self._is_tidy = False
+        """True once :meth:`_tidy` has run under the lock of this note."""
         self._is_owed = False
         self._rings: Mapping[str, Sequence[Member]] | None = None
         self._working = threading.Lock()
@@ -84,8 +93,24 @@ class TargetFile:
             raise RenderError(
                 f"another `trex render` or an agent writes {self._options.to}. Stop that one first"
             )
-        if self._is_owed or os.fstat(self._note).st_size > 0:
-            self._set_owed(is_owed=True)
+        if not self._is_tidy:
+            self._set_owed(is_owed=self._is_owed or os.fstat(self._note).st_size == len(_OWED))
+            self._tidy()
+            self._is_tidy = True
+
+    def _tidy(self) -> None:
+        """Remove the drafts that a crash has left, and turn 0.9.0's record into comments. This
+        cannot wait for the next write, which may never come."""
+        record, drafts = self._beside("rings"), [self._draft, self._beside("try")]
+        unwanted = [*drafts, *map(only_writers_draft, [*drafts, record])]
+        try:
+            if record.is_file() and not (text := record.read_bytes()).startswith(b"#"):
+                self._write_record(text)
+        except (OSError, ValueError):  # it is damaged, or the disk is full
+            unwanted.append(record)
+        for path in unwanted:
+            with suppress(OSError):
+                path.unlink()
 
     def close(self) -> None:
         """Let another process write the file, as soon as no write hangs."""
@@ -99,7 +124,7 @@ class TargetFile:
         return await on_disk(partial(self._alone, work))
 
     def _beside(self, suffix: str) -> Path:
-        """A path that a proxy's ``include *`` or ``include *.conf`` does not match."""
+        """A hidden path that a pattern such as ``*.conf`` does not match."""
         return self._file.with_name(f".{self._file.name}.{suffix}")
 
     @property
@@ -134,15 +159,20 @@ class TargetFile:
     def _save_rings(self) -> None:
         # The proxy must not wait for this. If it is lost, the worst result is a needless warning.
         with suppress(OSError):
-            record = msgspec.json.encode(self._rings)
-            write_whole(self._beside("rings"), [record], only_writer=True, synced=False)
+            self._write_record(msgspec.json.encode(self._rings))
+
+    def _write_record(self, json: bytes) -> None:
+        # In many lines, because Apache limits the length even of a comment.
+        lines = msgspec.json.format(json, indent=1).replace(b"\n", b"\n# ")
+        write_whole(self._beside("rings"), [b"# ", lines, b"\n"], only_writer=True, synced=False)
 
     def recall(self) -> tuple[bytes | None, Mapping[str, Sequence[Member]]]:
         """The file's text, and the rings of :meth:`remember`, as far as known. This blocks."""
         rings = self._rings
         with suppress(OSError, ValueError):
             if rings is None and (record := self._beside("rings")).is_file():
-                rings = msgspec.json.decode(record.read_bytes(), type=dict[str, list[NodeMember]])
+                json = record.read_bytes().removeprefix(b"#").replace(b"\n#", b"\n")
+                rings = msgspec.json.decode(json, type=dict[str, list[NodeMember]])
         return self.read(), rings or {}
 
     def read(self) -> bytes | None:
@@ -161,6 +191,7 @@ class TargetFile:
         if not self._has_note():
             # The old lock goes first: two writers with swapped links would wait for each other.
             old, self._note = self._note, self._open_note()
+            self._is_tidy = False
             os.close(old)
         self._lock()
 
@@ -170,7 +201,10 @@ class TargetFile:
         return False
 
     def _set_owed(self, *, is_owed: bool) -> None:
-        os.ftruncate(self._note, int(is_owed))
+        text = _OWED if is_owed else _NOT_OWED
+        with suppress(OSError):  # on a full disk, the size can still be set
+            os.pwrite(self._note, text, 0)
+        os.ftruncate(self._note, len(text))
         self._is_owed = is_owed
 
     def _write_draft(self, text: bytes) -> bool:

@@ -98,11 +98,7 @@ def write_whole(
     """
     if path.exists() and not path.is_file():
         raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
-    token = f".{os.urandom(4).hex()}"
-    if only_writer:  # two long names may begin alike
-        is_cut = len(path.name) > _NAME_CHARACTERS
-        token = f".{zlib.crc32(os.fsencode(path.name)):08x}" if is_cut else ""
-    draft = path.with_name(f".{path.name[:_NAME_CHARACTERS]}{token}{DRAFT_SUFFIX}")
+    draft = only_writers_draft(path) if only_writer else _draft(path, f".{os.urandom(4).hex()}")
     try:
         if only_writer:
             draft.unlink(missing_ok=True)
@@ -130,6 +126,16 @@ def write_whole(
             error.filename = str(path)
         raise
     return size_bytes
+
+
+def only_writers_draft(path: Path) -> Path:
+    """The temporary file of :func:`write_whole` with ``only_writer``, which a crash may leave."""
+    is_cut = len(path.name) > _NAME_CHARACTERS  # two long names may begin alike
+    return _draft(path, f".{zlib.crc32(os.fsencode(path.name)):08x}" if is_cut else "")
+
+
+def _draft(path: Path, token: str) -> Path:
+    return path.with_name(f".{path.name[:_NAME_CHARACTERS]}{token}{DRAFT_SUFFIX}")
 
 
 def link_whole(path: Path, text: str) -> None:
