@@ -2,7 +2,7 @@
 
 Git reads a ``.gitignore`` in every folder, so one lies beside the keys, and is copied with them. A
 build reads ``.dockerignore`` only at the root of its context, so each root above the keys needs
-rules. Lines are only ever added, and a rule that the user has negated with ``!`` stays negated.
+rules. The user's lines are never changed, and a rule that the user has negated stays negated.
 """
 
 from __future__ import annotations
@@ -10,10 +10,19 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Sequence
+from codecs import BOM_UTF8
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from trex_paxos.dashboard.admin.ignore_rules import (
+    admitting,
+    excluding,
+    has_rule,
+    rule_for,
+    with_rule,
+)
+from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.files import read_regular
 
 INIT_PREFIX: Final = ".init-"
@@ -22,12 +31,31 @@ _FOR_GIT: Final = ".gitignore"
 _FOR_IMAGES: Final = ".dockerignore"
 _IGNORE_ENDINGS: Final = (_FOR_IMAGES, ".containerignore")
 """A builder prefers a file such as ``Dockerfile.prod.dockerignore`` to ``.dockerignore``."""
-_SIGN_OF_A_CONTEXT: Final = re.compile(r"(Docker|Container)file.*|.*\.(docker|container)ignore")
+_SIGN_OF_A_CONTEXT: Final = re.compile(
+    r"(Docker|Container)file.*"
+    r"|(?i:(.*[._-])?(docker|container)file([.-].*)?)"
+    r"|.*\.(docker|container)ignore"
+    r"|(.*[.-])?compose([._-].*)?\.ya?ml"
+    r"|docker-bake\..*"
+)
+_DOCKERFILE_FOLDERS: Final = ("docker", ".docker", ".devcontainer")
+"""A Dockerfile in one of these is usually built with the folder above as its context."""
+_SIGNS_OF_A_REPOSITORY: Final = (".git", ".hg")
+_GUARDED: Final = ("ca.key", "keys.toml", "admin/node.key")
+"""The files in ``authority/`` and ``credentials/`` that give control of the whole cluster."""
 
 
 def keep_from_git(folder: Path, names: Sequence[str]) -> None:
     """Make git ignore ``names`` in ``folder``."""
-    _add_rules(folder / _FOR_GIT, [f"/{name}" for name in names])
+    rules = [f"/{name}" for name in names]
+
+    def add(lines: list[str]) -> list[str]:
+        for rule in rules:
+            if not has_rule(lines, rule):
+                lines = with_rule(lines, rule, len(lines))
+        return lines
+
+    _edit(folder / _FOR_GIT, add, rules)
 
 
 def keep_from_images(folder: Path, names: Sequence[str], *, may_be_context: bool = False) -> None:
@@ -39,40 +67,69 @@ def keep_from_images(folder: Path, names: Sequence[str], *, may_be_context: bool
     for root in (folder, *folder.parents):
         found = _signs_of_a_context(root)
         is_context = found and root.stat().st_uid in (os.geteuid(), folder.stat().st_uid)
-        if not is_context and not (may_be_context and root == folder):
-            continue
-        below = Path(re.sub(r"[][*\\\n]", "?", str(folder.relative_to(root))))
-        rules = [f"/{below / name}" for name in names]
-        for name in sorted({_FOR_IMAGES, *filter(_is_ignore_file, found)}):
-            if _add_rules(root / name, rules) and found:
-                sys.stderr.write(f"Added rules to {root / name}, so that no image gets the keys.\n")
+        if is_context or (may_be_context and root == folder):
+            paths = [folder.relative_to(root) / name for name in names]
+            for file in sorted({root / _FOR_IMAGES, *filter(_is_ignore_file, found)}):
+                if _exclude(file, root, paths) and found:
+                    sys.stderr.write(f"Added rules to {file}, so that no image gets the keys.\n")
+        if any(os.path.lexists(root / name) for name in _SIGNS_OF_A_REPOSITORY):
+            break  # the folders above belong to another project
 
 
-def _signs_of_a_context(folder: Path) -> list[str]:
+def _signs_of_a_context(root: Path) -> list[Path]:
+    below = [each for name in _DOCKERFILE_FOLDERS for each in _signs_in(root / name)]
+    # A plain `docker/.dockerignore` is for another context, the folder `docker` itself.
+    return _signs_in(root) + [each for each in below if each.name not in _IGNORE_ENDINGS]
+
+
+def _signs_in(folder: Path) -> list[Path]:
     try:
-        return [each.name for each in folder.iterdir() if _SIGN_OF_A_CONTEXT.fullmatch(each.name)]
+        return [each for each in folder.iterdir() if _SIGN_OF_A_CONTEXT.fullmatch(each.name)]
     except OSError:  # this user cannot build an image from a folder that cannot be listed
         return []
 
 
-def _is_ignore_file(name: str) -> bool:
-    return name.endswith(_IGNORE_ENDINGS)
+def _is_ignore_file(file: Path) -> bool:
+    return file.name.endswith(_IGNORE_ENDINGS)
 
 
-def _add_rules(file: Path, rules: Sequence[str]) -> bool:
-    """Append those ``rules`` that ``file`` lacks, and return True if there were any. A failure is
-    only reported, because it must not stop a renewal or a revocation."""
+def _exclude(file: Path, root: Path, paths: Sequence[Path]) -> bool:
+    """Exclude ``paths`` in ``file``, an ignore file of the context ``root``. True if it changed."""
+    keys = (path / name for path in paths for name in _GUARDED)
+    guarded = [key for key in keys if os.path.lexists(root / key)]
+
+    def add(lines: list[str]) -> list[str]:
+        for path in paths:
+            lines = excluding(lines, path, guarded)
+        for key in guarded:
+            if negation := admitting(lines, key):
+                sys.stderr.write(
+                    f"Warning: images get {key}, because of the line {negation!r} in {file}. "
+                    "Negate only what an image needs, such as the folder of one holder.\n"
+                )
+        return lines
+
+    return _edit(file, add, [rule_for(path) for path in paths])
+
+
+def _edit(file: Path, add: Callable[[list[str]], list[str]], rules: Sequence[str]) -> bool:
+    """Let ``add`` put ``rules`` among the lines of ``file``. True if that has changed the file. A
+    failure is only reported, because it must not stop a renewal or a revocation."""
     try:
         exists, folder = file.exists(), file.parent.stat()
         before = read_regular(file)[0] if exists else b""
-        known = {line.strip().lstrip("!").strip("/") for line in os.fsdecode(before).splitlines()}
-        new = [rule for rule in rules if not known & {rule.strip("/"), f"**/{Path(rule).name}"}]
-        if not new:
+        mark = BOM_UTF8 if before.startswith(BOM_UTF8) else b""  # it must stay first
+        text = os.fsdecode(before.removeprefix(mark))
+        lines = text.removesuffix("\n").split("\n") if text else []
+        if (new := add(lines)) == lines:
             return False
-        text = "\n".join(["", "# Private keys of TRex", *new, ""])
+        after = mark + os.fsencode("\n".join([*new, ""]))
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW
         with os.fdopen(os.open(file, flags, folder.st_mode & 0o664), "wb") as opened:
-            opened.write(os.fsencode(text if before else text.lstrip()))
+            if after.startswith(before):  # appending also works in a file of another user
+                opened.write(after.removeprefix(before))
+            else:  # in one step, so that a crash loses none of the user's lines
+                write_whole(file, [after], like=os.fstat(opened.fileno()))
             if not exists and os.geteuid() == 0:  # the folder's owner runs git
                 os.fchown(opened.fileno(), folder.st_uid, folder.st_gid)
     except OSError as error:

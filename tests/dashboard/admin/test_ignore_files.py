@@ -11,6 +11,7 @@ import pytest
 
 from tests.command import ROOT, TREX, Ran
 from trex_paxos.dashboard.admin import cluster_init
+from trex_paxos.dashboard.admin.authority import protect_keys
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is missing")
@@ -154,3 +155,103 @@ def test_the_first_block_of_the_page_on_kubernetes_leaves_no_key_to_git():
     taken = for_git()
     assert "k8s/cluster.toml" in taken
     assert not [each for each in taken if b"PRIVATE KEY" in Path(each).read_bytes()]
+
+
+HEADING = "# Private keys of TRex"
+AUTHORITY, CREDENTIALS = "/ops/c/authority", "/ops/c/credentials"
+NARROW = "!ops/c/credentials/listener"
+
+
+def protected(*lines: str, base: str = "ops/c") -> list[str]:
+    """The rules that a .dockerignore with ``lines`` has after a command has written keys."""
+    for key in (Path(base, "authority/ca.key"), Path(base, "credentials/admin/node.key")):
+        key.parent.mkdir(parents=True, exist_ok=True)
+        key.touch()
+    file = Path(".dockerignore")
+    if lines:
+        file.write_text("\n".join(lines))
+    protect_keys(Path(base))
+    text = file.read_text()
+    protect_keys(Path(base))
+    assert file.read_text() == text
+    return [line for line in text.splitlines() if line not in ("", HEADING)]
+
+
+@pytest.mark.parametrize(
+    "negation",
+    [
+        NARROW,
+        " ! ./ops//c/credentials/listener/ ",
+        "!/ops/c/credentials/listener/node.key",
+        "!**/credentials/listener",
+        "!*/[^x]/cred*/web-*",
+    ],
+)
+def test_a_rule_goes_before_the_first_negation_below_it(negation, capsys):
+    second = "!ops/c/credentials/web"
+    after = protected("*", "!ops", negation, second)
+    assert after == ["*", "!ops", CREDENTIALS, negation, second, AUTHORITY]
+    assert "Warning" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "negation", ["!ops", "!ops/c/**", "!ops/c/*/*", "!**/*.toml", "!ops/c/credentials2/a", "!"]
+)
+def test_a_rule_goes_after_any_other_negation(negation):
+    assert protected(negation) == [negation, AUTHORITY, CREDENTIALS]
+
+
+def test_the_rule_of_0_9_0_is_moved_unless_that_lets_the_admins_key_in():
+    assert protected(NARROW, HEADING, AUTHORITY, CREDENTIALS) == [CREDENTIALS, NARROW, AUTHORITY]
+    assert protected(NARROW, "!ops", HEADING, AUTHORITY, CREDENTIALS)[-1] == CREDENTIALS
+    of_the_user = [NARROW, AUTHORITY, CREDENTIALS]
+    assert protected(*of_the_user) == of_the_user
+
+
+@pytest.mark.parametrize("wide", [f"!{CREDENTIALS}", "!ops", "!ops/c/credentials/*"])
+def test_a_negation_that_lets_the_admins_key_in_is_reported(wide, capsys):
+    protected(NARROW, wide)
+    assert f"admin/node.key, because of the line {wide!r}" in capsys.readouterr().err
+
+
+def test_an_insertion_keeps_the_users_bytes_and_mode():
+    file, mark, own = Path(".dockerignore"), b"\xef\xbb\xbf", NARROW.encode() + b"\r\n*.log\r\n"
+    file.write_bytes(mark + own)
+    file.chmod(0o640)
+    protected()
+    assert file.read_bytes().startswith(mark + f"{HEADING}\n{CREDENTIALS}\n".encode() + own)
+    assert file.stat().st_mode & 0o777 == 0o640
+
+
+@pytest.mark.parametrize(
+    "sign",
+    [
+        *("api.Dockerfile", "dockerfile", "web.containerfile", "docker/Dockerfile"),
+        *("compose.yaml", "docker-compose.prod.yml", "docker-bake.hcl"),
+    ],
+)
+def test_the_usual_names_make_a_context(sign):
+    Path("docker").mkdir()
+    Path("Dockerfile").rename(sign)
+    assert protected() == [AUTHORITY, CREDENTIALS]
+
+
+def test_the_own_ignore_file_of_a_dockerfile_in_a_subfolder_gets_the_rules():
+    Path("docker").mkdir()
+    Path("docker/Dockerfile.dockerignore").touch()
+    protected()
+    assert not keys(for_image("docker/Dockerfile.dockerignore"))
+
+
+def test_a_rule_has_no_sign_of_a_regular_expression():
+    assert protected(base="my dir+(1)[a]")[0] == "/my dir??1??a?/authority"
+    assert protected("!/c++/credentials", base="c++") == ["!/c++/credentials", "/c??/authority"]
+
+
+@pytest.mark.parametrize("make", [Path.mkdir, Path.touch], ids=["clone", "worktree"])
+def test_the_search_ends_at_a_repositorys_root(make):
+    Path("ops").mkdir()
+    Path("ops/Dockerfile").touch()
+    make(Path("ops/.git"))
+    assert protected("own") == ["own"]
+    assert "/c/authority" in Path("ops/.dockerignore").read_text()

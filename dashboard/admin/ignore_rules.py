@@ -1,0 +1,103 @@
+"""The lines of a ``.dockerignore``: what they match, and where a rule of TRex belongs.
+
+The last line that matches a file, or a folder above it, decides. A line that begins with ``!`` is a
+*negation*, which lets the file into the image. Paths are relative to the root of the build context.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final
+
+HEADING: Final = "# Private keys of TRex"
+_SPECIAL: Final = re.compile(r"[][*\\\n\r+(){}|^\udc80-\udcff]")
+"""What some builder does not take literally. Buildah passes ``+`` and ``(`` on to a regular
+expression. Builders also differ in their escapes, but each of them knows ``?``."""
+
+
+def rule_for(path: Path) -> str:
+    """The line that excludes ``path``."""
+    return "/" + _SPECIAL.sub("?", str(path))
+
+
+def has_rule(lines: Sequence[str], rule: str) -> bool:
+    """True if ``rule`` is among ``lines``, or the user has negated it there."""
+    wanted = _parts(rule)
+    return any(_parts(line) in (wanted, ["**", wanted[-1]]) for line in lines)
+
+
+def with_rule(lines: Sequence[str], rule: str, place: int) -> list[str]:
+    """``lines`` with ``rule`` at the index ``place``, below TRex's heading."""
+    new = [rule]
+    if not _is_below_heading(lines, place):
+        new = ["", HEADING, rule] if place else [HEADING, rule]
+    return [*lines[:place], *new, *lines[place:]]
+
+
+def excluding(lines: list[str], path: Path, guarded: Sequence[Path]) -> list[str]:
+    """``lines`` with a rule for ``path``: before the first negation below it, so that the user's
+    exception holds, and otherwise last. A rule is not moved if that lets in one of ``guarded``."""
+    if any(_negates(line, path) for line in lines):
+        return lines
+    rule = rule_for(path)
+    place = next((at for at, line in enumerate(lines) if _negates_below(line, path)), len(lines))
+    if not has_rule(lines, rule):
+        return with_rule(lines, rule, place)
+    # 0.9.0 has put its rule last, where it overrules the exception.
+    for at in range(place, len(lines)):
+        if lines[at].strip() == rule and _is_below_heading(lines, at):
+            moved = with_rule(lines[:at] + lines[at + 1 :], rule, place)
+            if all(admitting(lines, key) for key in guarded if admitting(moved, key)):
+                return moved
+    return lines
+
+
+def admitting(lines: Sequence[str], file: Path) -> str | None:
+    """The negation that lets ``file`` into the image, if there is one."""
+    for line in map(str.strip, reversed(lines)):
+        if _matches([*_parts(line), "**"], file.parts):
+            return line if line.startswith("!") else None
+    return None
+
+
+def _is_below_heading(lines: Sequence[str], place: int) -> bool:
+    above = (line.strip() for line in reversed(lines[:place]) if not line.startswith("/"))
+    return next(above, "") == HEADING
+
+
+def _negates(line: str, path: Path) -> bool:
+    """True if ``line`` is a negation that names ``path`` itself, in any spelling."""
+    parts = _parts(line)
+    return line.strip().startswith("!") and parts[-1] == path.name and _matches(parts, path.parts)
+
+
+def _negates_below(line: str, folder: Path) -> bool:
+    """True if ``line`` is a negation that names something inside ``folder``."""
+    if not line.strip().startswith("!"):
+        return False
+    parts = _parts(line)
+    for depth in range(1, len(parts)):
+        name, inside = parts[depth - 1], parts[depth]
+        # `!**/*.toml` and `!ops/*/*` reach the keys too, but were not written for them.
+        is_by_chance = name == "**" or (name == "*" and "*" in inside)
+        if not is_by_chance and _matches(parts[:depth], folder.parts):
+            return True
+    return False
+
+
+def _parts(line: str) -> list[str]:
+    return posixpath.normpath(line.strip().removeprefix("!").strip()).strip("/").split("/")
+
+
+def _matches(pattern: Sequence[str], names: Sequence[str]) -> bool:
+    if not pattern:
+        return not names
+    first, *rest = pattern
+    if first == "**":
+        return any(_matches(rest, names[skipped:]) for skipped in range(len(names) + 1))
+    first = re.sub(r"\\(.)", r"[\1]", first.replace("[^", "[!"))  # Go's syntax, for fnmatch
+    return bool(names) and fnmatchcase(names[0], first) and _matches(rest, names[1:])
