@@ -1,12 +1,16 @@
 """The packages that the engine needs, from the folders of the whole project."""
 
+import shutil
+from pathlib import Path
 from runpy import run_path
 
 from setuptools import find_packages, setup
+from setuptools.command.sdist import sdist
 
-SOURCE = "../../src/trex_paxos"
+ROOT = "" if Path("PKG-INFO").exists() else "../../"  # a source archive has its own copies
+SOURCE = f"{ROOT}src/trex_paxos"
 PARTS = {
-    "core": "../../trex_core",
+    "core": f"{ROOT}trex_core",
     "engine": f"{SOURCE}/engine",
     "runtime": f"{SOURCE}/runtime",
     "testing": f"{SOURCE}/testing",
@@ -19,6 +23,27 @@ for part, folder in PARTS.items():
     packages += [name, *(f"{name}.{each}" for each in find_packages(folder))]
     package_dir[name] = folder
 
-# With the same version as the whole package, pip would not replace this one by that.
-version = run_path(f"{SOURCE}/version.py")["VERSION"] + "+engine"
-setup(version=version, packages=packages, package_dir=package_dir)
+
+class SdistWithSources(sdist):
+    """Copies the sources into the archive, from which ``python -m build`` makes the wheel."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        """Fill ``base_dir``. Setuptools would put a file from above this folder outside it."""
+        super().make_release_tree(base_dir, [each for each in files if not each.startswith("..")])
+        if ROOT:
+            modules = self.get_finalized_command("build_py").get_source_files()
+            for file in (*modules, f"{SOURCE}/py.typed"):
+                copy = Path(base_dir, Path(file).relative_to(ROOT))
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(file, copy)
+
+
+# The version must differ from the whole package's, or pip would not replace this one by that. As a
+# pre-release it ranks lower, so `pip install -U` never replaces the whole by this one.
+version = run_path(f"{SOURCE}/version.py")["VERSION"] + ".dev0+engine"
+setup(
+    version=version,
+    packages=packages,
+    package_dir=package_dir,
+    cmdclass={"sdist": SdistWithSources},
+)

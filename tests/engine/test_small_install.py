@@ -2,18 +2,24 @@
 
 import re
 import secrets
+import shutil
+import sys
 import tomllib
 import venv
+import zipfile
 from contextlib import ExitStack, closing
 from uuid import uuid4
 
 import pytest
+from packaging.utils import parse_wheel_filename
+from packaging.version import Version
 
 from tests.conftest import ROOT
 from tests.readme import run_block
 from tests.waiting import SOON_S
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child
+from trex_paxos.version import VERSION
 
 GUIDE = ROOT / "docs" / "guides" / "engine.md"
 
@@ -63,3 +69,22 @@ def test_three_processes_count_with_only_the_engine_installed(tmp_path, monkeypa
     assert sorted(totals) == ["1", "2", "3"]
 
     run_block(f"small/bin/pip install git+{ROOT.as_uri()} && small/bin/trex --help", tmp_path)
+
+
+@pytest.mark.full
+def test_the_wheel_is_built_from_its_source_archive_and_ranks_below_the_whole(tmp_path):
+    built = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "dist")
+    for folder in ("packaging", "src", "trex_core"):
+        shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True, ignore=built)
+    run_block(f"{sys.executable} -m build --no-isolation --outdir out packaging/engine", tmp_path)
+    assert [each.name for each in (tmp_path / "packaging").iterdir()] == ["engine"]
+
+    (wheel,) = tmp_path.glob("out/*.whl")
+    version = parse_wheel_filename(wheel.name)[1]
+    assert version < Version(VERSION)
+    assert version.is_prerelease, "else it would replace the whole of an earlier release"
+    with zipfile.ZipFile(wheel) as archive:
+        licence = archive.read(f"trex_paxos-{version}.dist-info/licenses/LICENSE")
+        assert licence == (ROOT / "LICENSE").read_bytes()
+        needed = ("py.typed", "version.py", "core/paxos/algorithm.py", "engine/tcp.py")
+        assert {f"trex_paxos/{each}" for each in needed} <= set(archive.namelist())
