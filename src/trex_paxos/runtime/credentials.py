@@ -53,6 +53,7 @@ from trex_paxos.runtime.aio.disk_calls import DiskPoll, ask_disk
 from trex_paxos.runtime.files import how_to_own, read_ahead, read_regular
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import verified_certificates
+from trex_paxos.runtime.tls_context import new_context
 
 RENEWAL_S: Final = 5.0
 """Another authority's agent replaces the certificate and the key one after the other. So for this
@@ -466,15 +467,15 @@ class Credentials:
         """True if the certificate ``shown`` is of the cluster's authority. ``verified`` is its
         chain, as TLS has verified it. All are DER.
 
-        A handshake alone does not prove this: after ``truststore.inject_into_ssl()``, every context
-        of the process also trusts the system's authorities."""
+        A handshake alone does not prove this: a library may have patched ``ssl``, so that every
+        context of the process also trusts the system's authorities."""
         # In OpenSSL's format TRUSTED CERTIFICATE, settings follow the certificate.
         if any(anchor.startswith(link) for link in verified for anchor in self._anchors):
             return True
         return is_signed_by(shown, self.authorities)  # a resumed session has no chain
 
     def _context(self, protocol: int) -> ssl.SSLContext:
-        context = ssl.SSLContext(protocol)
+        context = new_context(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # voters move; names are in the certificates' URIs
         context.verify_mode = ssl.CERT_REQUIRED

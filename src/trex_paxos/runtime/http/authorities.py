@@ -20,6 +20,7 @@ from trex_paxos.runtime.aio.disk_calls import ask_disk
 from trex_paxos.runtime.http.current import read_current, stamp_of
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import KeptChains
+from trex_paxos.runtime.tls_context import new_context
 
 LOG: Final = logging.getLogger("trex.http")
 _BLOCK: Final = re.compile(
@@ -92,7 +93,7 @@ def read_bundle(file: Path, option: str = "--client-ca") -> frozenset[bytes]:
             raise ValueError(why)
         if not found or not all(found):
             raise ValueError("a certificate is missing")
-        trial = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        trial = new_context(ssl.PROTOCOL_TLS_SERVER)
         for each in found:
             trial.load_verify_locations(cadata=each)
     except (OSError, ValueError) as error:

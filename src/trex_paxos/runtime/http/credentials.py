@@ -26,6 +26,7 @@ from trex_paxos.runtime.http.ruled_callers import RuledCallers
 from trex_paxos.runtime.http.validity import Validity
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.tls_chains import KeptChains
+from trex_paxos.runtime.tls_context import new_context
 
 if TYPE_CHECKING:  # it loads Starlette, which an agent without a port does not need
     from trex_paxos.runtime.http.certificates import Ceiling
@@ -145,7 +146,7 @@ class Tls:
         """Build a new TLS context, and return it with the certificate's dates. Raises
         :class:`ConfigError` if the certificate or key is unusable. The context of ``credentials``
         is never used, so nothing here changes what nodes accept."""
-        context, folder = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self._credentials.folder
+        context, folder = new_context(ssl.PROTOCOL_TLS_SERVER), self._credentials.folder
         versions = ssl.TLSVersion
         context.minimum_version = versions.TLSv1_2 if self.has_tls12 else versions.TLSv1_3
         context.set_ciphers(TLS12_CIPHERS)
