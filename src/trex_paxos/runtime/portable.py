@@ -75,12 +75,14 @@ def reserve(fd: int, size_bytes: int) -> None:
 
 def send_queue(sock: socket.socket) -> tuple[int, int]:
     """How many bytes of a TCP connection wait for the other machine's acknowledgement, and how many
-    it has acknowledged so far. Only Linux tells; elsewhere both are 0."""
+    it has acknowledged so far. Both are 0 where the system does not tell, as outside Linux."""
     if not IS_LINUX:
         return 0, 0
     waiting = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4))
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    (acknowledged,) = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))  # a sandbox may give less
+    if len(info) < _TCP_INFO.size:  # as in a sandbox, or under QEMU's user mode
+        return 0, 0
+    (acknowledged,) = _TCP_INFO.unpack(info)
     return int.from_bytes(waiting, sys.byteorder), acknowledged
 
 
