@@ -6,6 +6,7 @@ import ctypes
 import os
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from trex_paxos.dashboard.local import LocalCluster
@@ -14,15 +15,25 @@ START_S = 60.0
 _ALL = sorted(os.sched_getaffinity(0))
 FIRST, OTHERS = _ALL[:1], _ALL[1:] or _ALL
 """Processors: one for the servers, and the rest for what would run on other machines."""
+_ENDED = (FileNotFoundError, ProcessLookupError)
+"""The errors about a thread or a child that has ended since it was listed."""
+
+
+def of_threads(pid: int, name: str) -> list[str]:
+    """The file ``name`` in ``/proc`` of each thread of a process."""
+    texts = []
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(*_ENDED):
+            texts.append((thread / name).read_text())
+    return texts
 
 
 def tree(pid: int) -> list[int]:
     """A process and its children."""
     found = [pid]
-    for task in Path(f"/proc/{pid}/task").iterdir():
-        found += [
-            each for child in (task / "children").read_text().split() for each in tree(int(child))
-        ]
+    for child in " ".join(of_threads(pid, "children")).split():
+        with suppress(*_ENDED):
+            found += tree(int(child))
     return found
 
 
@@ -62,7 +73,8 @@ def own_mib(pid: int) -> float:
 def place(pid: int, processors: Sequence[int]) -> None:
     """Have all threads of a process run there."""
     for thread in Path(f"/proc/{pid}/task").iterdir():
-        os.sched_setaffinity(int(thread.name), processors)
+        with suppress(*_ENDED):
+            os.sched_setaffinity(int(thread.name), processors)
 
 
 def set_voters_apart(cluster: LocalCluster) -> list[int]:

@@ -28,7 +28,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from benchmarks.processes import START_S, cpu_s, tree
+from benchmarks.processes import START_S, cpu_s, of_threads, tree
 from trex_paxos import connect_blocking, open_listener
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners import BlockingListener
@@ -58,8 +58,7 @@ async def crowd(count: int) -> None:
 
 def wakes(pids: list[int]) -> int:
     """How often the threads of these processes have gone to sleep."""
-    threads = (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir())
-    texts = ((thread / "status").read_text() for thread in threads)
+    texts = (text for pid in pids for text in of_threads(pid, "status"))
     return sum(int(text.partition("\nvoluntary_ctxt_switches:")[2].split()[0]) for text in texts)
 
 
