@@ -18,6 +18,7 @@ from typing import Any, Final, Literal, TypeVar, get_args
 
 import msgspec
 
+from trex_paxos.core.cluster import explain_syntax
 from trex_paxos.core.metadata.commands import (
     TXN_COMPARES_MAX,
     TXN_OPERATIONS_MAX,
@@ -163,7 +164,8 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
     except (ValueError, RecursionError) as error:
         if is_json and re.search("/[/*]", syntax_of(text.replace("#", "//"))):
             raise FileError(f"{what} is no JSON: it has a comment. Remove it") from error
-        raise FileError(f"{what} is no {'JSON' if is_json else 'TOML'}: {error}") from error
+        why = explain_syntax(error, text)
+        raise FileError(f"{what} is no {'JSON' if is_json else 'TOML'}: {why}") from error
     parts = _converted(found, _RawTransaction, "")
     if parts == _RawTransaction():
         raise FileError(f"{what} asks for nothing")

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path, PurePath
 from typing import Final, TypeAlias
 
+from trex_paxos.core.cluster import explain_syntax
 from trex_paxos.core.metadata.commands import CONFIG_KEYS_MAX, KEY_BYTES_MAX, text_or_bytes
 from trex_paxos.dashboard.keyfiles import env_properties
 from trex_paxos.dashboard.keyfiles.values import Bare, Table
@@ -295,7 +296,8 @@ def _toml(text: str) -> Table:
     try:
         return Table(tomllib.loads(text, parse_float=Bare).items())
     except tomllib.TOMLDecodeError as error:
-        plain = str(error).replace("Cannot overwrite a value", "a key stands in it twice")
+        why = explain_syntax(error, text)
+        plain = why.replace("Cannot overwrite a value", "a key stands in it twice")
         raise FileFaultError(plain) from error
 
 
@@ -328,9 +330,12 @@ def _surely_toml(text: str) -> Table:
 
 def _json(text: str) -> object:
     check_depth(text)
-    found = json.loads(
-        text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
-    )
+    try:
+        found = json.loads(
+            text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
+        )
+    except json.JSONDecodeError as error:
+        raise ValueError(explain_syntax(error, text)) from error
     return _top(found)
 
 

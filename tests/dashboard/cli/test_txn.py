@@ -151,3 +151,11 @@ def test_a_thousand_comparisons_and_operations(run):
     rows = run(asked, "--json").rows
     assert len(rows) == 1025 and len({row["slot"] for row in rows}) == 1
     assert run(asked).code == 1
+
+
+@pytest.mark.usefixtures("trex_client")
+def test_a_no_break_space_in_a_file_is_named(tmp_path):
+    for name, text in {"a.toml": "then =\xa0[]", "a.json": '{"then":\xa0[]}'}.items():
+        (tmp_path / name).write_text(text)
+        for command in (["txn"], ["config", "apply"]):
+            assert "U+00A0" in Ran(*command, str(tmp_path / name)).err
