@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from trex_paxos.dashboard.cli.common import (
+    INTERRUPTED,
     REFUSED,
     USAGE,
     Call,
@@ -19,13 +21,14 @@ from trex_paxos.dashboard.cli.common import (
     say,
 )
 from trex_paxos.dashboard.cli.hangup import outlast_hangup
-from trex_paxos.dashboard.cli.holding_options import holding_options
+from trex_paxos.dashboard.cli.holding_options import holding_options, seconds
 from trex_paxos.dashboard.cli.keep_member import keep_member
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from trex_paxos.core.metadata.commands import Done
+    from trex_paxos.dashboard.admin.draining import Drain
     from trex_paxos.voters.client import Client
 
 members_app = typer.Typer(help="List and change the members.")
@@ -299,15 +302,18 @@ def members_join(
     call.run(join)
 
 
-async def _change_each(
-    client: Client, members: list[str], ring: str | None, change: Callable[[str], Awaitable[Done]]
-) -> Rows:
-    """Apply ``change`` to one member after the other. A mistyped id changes none of them."""
+async def _checked(client: Client, members: list[str], ring: str | None) -> list[str]:
+    """Each of ``members`` once. Ends the command at a mistyped id, before any change."""
     members = list(dict.fromkeys(members))
     for member in members:
         await check_ring(client, member, ring)
         if len(members) > 1 and await client.member(member) is None:
             end(REFUSED, f"There is no member {member}. Nothing was changed")
+    return members
+
+
+async def _change_each(members: list[str], change: Callable[[str], Awaitable[Done]]) -> Rows:
+    """Apply ``change`` to one member after the other."""
     rows: Rows = []
     try:
         for member in members:
@@ -356,7 +362,7 @@ async def members_update(
             await _warn_if_state_ends(client, member)
         return done
 
-    return await _change_each(client, members, ring, update)
+    return await _change_each(await _checked(client, members, ring), update)
 
 
 async def _warn_if_state_ends(client: Client, member: str) -> None:
@@ -370,25 +376,82 @@ async def _warn_if_state_ends(client: Client, member: str) -> None:
 
 @members_app.command("drain")
 @on_cluster()
-async def members_drain(
-    client: Client,
+def members_drain(
+    call: Call,
     members: MemberIds,
     undo: Annotated[bool, typer.Option("--undo", help="End the drain.")] = False,
+    linger: Annotated[
+        str | None,
+        typer.Option(
+            "--linger",
+            help="If a MEMBER was serving, wait this long after the drain, so that proxies and "
+            "routers learn of it (default: 3s). Stop the server after that.",
+        ),
+    ] = None,
+    fail_on_warning: Annotated[
+        bool,
+        typer.Option(
+            "--fail-on-warning",
+            help="If the drain would take a ring's last member that is up, change nothing and "
+            "exit with 1. Other warnings do not count.",
+        ),
+    ] = False,
     ring: RingName = None,
-) -> Rows:
-    """Give the keys of each MEMBER to the others, until --undo.
+) -> None:
+    """Give the requests and keys of each MEMBER to the others, until --undo.
 
     With a grace time, the drain lasts through restarts, and MEMBER is never removed by itself.
     To remove a machine, only stop it.
     """
+    from trex_paxos.dashboard.admin.draining import Drain
+    from trex_paxos.voters.client.marked import LINGER_S
 
-    async def drain(member: str) -> Done:
-        done = await client.drain(member, undo=undo)
-        if not undo:
+    linger_s = LINGER_S if linger is None else seconds(linger, "--linger")
+    rows: Rows = []
+    must_wait = False
+
+    async def change(client: Client) -> None:
+        nonlocal rows, must_wait
+        ids = await _checked(client, members, ring)
+        if undo:
+            rows = await _change_each(ids, lambda member: client.drain(member, undo=True))
+            return
+        drain = Drain(client, ids)
+        if fail_on_warning:
+            rows = await _drain_unless_last(drain, ids)
+        else:
+            await drain.look()
+            rows = await _change_each(ids, client.drain)
+            if emptied := await drain.emptied():
+                say(
+                    f"Warning: the drain has taken the last member that was up in {emptied}. "
+                    "A proxy may keep its old list. To end the drain, repeat it with --undo"
+                )
+        for member in ids:
             await _warn_if_state_ends(client, member)
-        return done
+        must_wait = drain.was_serving
 
-    return await _change_each(client, members, ring, drain)
+    call.run(change)
+    if must_wait:
+        try:
+            time.sleep(linger_s)
+        except KeyboardInterrupt:
+            end(INTERRUPTED, "interrupted. The drain holds, but a proxy may not know of it yet")
+    call.show(rows)  # only now, because a script may take the output for "done"
+
+
+async def _drain_unless_last(drain: Drain, members: list[str]) -> Rows:
+    from trex_paxos.dashboard.admin.draining import LastMemberError
+
+    try:
+        slot = await drain.unless_last()
+    except LastMemberError as rings:
+        end(
+            REFUSED,
+            f"The drain would take the last member that is up in {rings}. Nothing was changed. "
+            "Wait until another member is up, or omit --fail-on-warning",
+        )
+    return [{"member": member, "slot": slot} for member in members]
 
 
 @members_app.command("leave")
@@ -415,7 +478,7 @@ def members_leave(
             nothing = f"No member of the {f'ring {ring}' if ring else 'default ring'} is silent"
             call.show(await _remove_silent(client, ring or ""), nothing)
             return None
-        return await _change_each(client, members, ring, client.leave)
+        return await _change_each(await _checked(client, members, ring), client.leave)
 
     call.run(leave)
 

@@ -78,7 +78,7 @@ def wait_until_down_as(client, why):
 def test_drain_lasts_through_a_restart_and_silent_members_can_be_removed(trex_client):
     options = ("--check-command", "true", "--grace", "10m", "--linger", "0")
     with kept("600", *options) as (child, _):
-        ran = Ran("members", "drain", ID)
+        ran = Ran("members", "drain", ID, "--linger=0")
         assert (ran.code, ran.err) == (0, "")
         child.terminate()
         assert child.wait(SOON_S) == 0
@@ -95,7 +95,7 @@ def test_drain_lasts_through_a_restart_and_silent_members_can_be_removed(trex_cl
 
 def test_drain_says_when_it_cannot_last(trex_client):
     with trex_client.registered(ID):
-        assert Ran("members", "drain", ID).err.count("has no grace time") == 1
+        assert Ran("members", "drain", ID, "--linger=0").err.count("has no grace time") == 1
 
 
 def test_bad_checks_and_times_are_refused(trex_client):

@@ -166,7 +166,7 @@ def test_several_members_are_changed_by_one_command(client):  # noqa: F811 - the
         client.join("c")
         assert "Nothing was changed" in Ran("members", "drain", "a", "typo").err
         assert "3 of 3" in Ran("ring", "list").out
-        assert Ran("members", "drain", "a", "b").code == 0
+        assert Ran("members", "drain", "a", "b", "--linger=0").code == 0
         assert "1 of 3" in Ran("ring", "list").out and "gone" not in Ran("members").out
     assert "drained, process gone" in Ran("members").out
     assert [row["process_gone"] for row in Ran("members", "--json").rows] == [True, False, False]
