@@ -11,6 +11,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+from collections import Counter
 from contextlib import closing
 
 import pytest
@@ -20,10 +21,14 @@ from tests.dashboard.render.test_template import member as plain_member
 from tests.e2e.docs.proxy_site import (
     NUMBERS,
     PAGE,
+    PROXIED,
     PROXIES,
     RELOADED,
+    RING,
     SETTINGS_COMMANDS,
     SETTINGS_TEMPLATE,
+    TRAEFIK_COMMANDS,
+    TRAEFIK_TEMPLATE,
     failed,
     open_site,
     with_ports,
@@ -224,3 +229,61 @@ def test_drawn_members_never_change_the_meaning_of_a_file(program, prints_all, t
             assert server_line.sub("", text) == without_servers
             assert len(template.left_out) == len(members) - len(expected)
             assert_accepted(program, text, tmp_path / PROXIES[program].file)
+
+
+def drain_and_kill(site, number):
+    """Restart a server that has requests, with no pause after the drain."""
+    site.wait_for_request(number)
+    site.type(f"trex members drain web/{number}")
+    site.servers[number].kill()
+    site.start_server(number)
+    site.servers[number].wait_for_line("GET / ", SOON_S)  # its check
+    site.type(f"trex members drain web/{number} --undo")
+    site.wait_for_request(number)
+
+
+@pytest.mark.full
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not on the PATH")
+def test_twenty_drains_with_a_kill_at_once_fail_no_request(tmp_path):
+    with (
+        open_site(tmp_path) as site,
+        connect_blocking(site.cluster.config_path, deadline_s=SOON_S) as client,
+    ):
+        site.start_all(PROXIES["nginx"], client)
+        with site.steady_requests() as answers:
+            for number in 4 * list(NUMBERS):
+                drain_and_kill(site, number)
+        assert failed(answers) == []
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not shutil.which("traefik"), reason="traefik is not on the PATH")
+def test_traefik_follows_the_rendered_file(tmp_path):
+    with open_site(tmp_path) as site:
+        (site.folder / "web.yml.j2").write_text(TRAEFIK_TEMPLATE)
+        site.type(*RING)
+        *_, render, traefik = map(site.type, TRAEFIK_COMMANDS)
+        for number in (1, 2):
+            site.start_server(number)
+            site.start_holder(number)
+        until(lambda: site.ask() == 200, explain=lambda: render.output + traefik.output)
+
+        def reached():
+            """The servers that get some of the next ten requests."""
+
+            def counts():
+                return Counter({n: each.output.count(PROXIED) for n, each in site.servers.items()})
+
+            before = counts()
+            assert [site.ask() for _ in range(10)] == [200] * 10
+            until(lambda: (counts() - before).total() >= 10)
+            return set(counts() - before)
+
+        until(lambda: reached() == {1, 2})
+        site.type("trex members drain web/1")
+        until(lambda: reached() == {2})
+        site.type("trex members drain web/1 --undo")
+        until(lambda: reached() == {1, 2})
+        site.servers[2].kill()
+        until(lambda: reached() == {1})  # the retries save each request
