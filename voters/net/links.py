@@ -202,7 +202,8 @@ class PeerLink(asyncio.Protocol):
             return False
         before = self._arrived_bytes
         waiting, self._arrived_bytes = _send_queue(self._transport)
-        return IS_LINUX and waiting > 0 and self._arrived_bytes == before
+        # The handshake has arrived, so a count of 0 means that the system does not tell.
+        return waiting > 0 and 0 < self._arrived_bytes == before
 
     def nudge(self, data: bytes) -> None:
         """Send the small frame ``data`` if no bytes were acknowledged since the last call, although
