@@ -20,6 +20,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
+from trex_paxos.runtime.tls_context import new_context
+
 KEY_BYTES_MIN: Final = 32
 """Anyone who connects sees the public key, and could guess a short key offline."""
 
@@ -36,7 +38,7 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(password),
     )
-    client, server = map(ssl.SSLContext, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
+    client, server = map(new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
     with _file_with(pem + certificate.encode()) as path:
         for context in (client, server):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -50,8 +52,8 @@ def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContex
 
 def certificates(keys: Sequence[str | bytes]) -> frozenset[bytes]:
     """The certificates of ``keys``, as DER. A peer must show one of them. A handshake alone does
-    not prove that: after ``truststore.inject_into_ssl()``, every context of the process also trusts
-    the system's authorities."""
+    not prove that: a library may have patched ``ssl``, so that every context of the process also
+    trusts the system's authorities."""
     forms = [form for key in keys for form in _forms(key)]
     return frozenset(ssl.PEM_cert_to_DER_cert(_derived(form)[1]) for form in forms)
 
