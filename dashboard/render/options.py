@@ -13,6 +13,10 @@ BLIND_CHECK: Final = (
     'text in, and then refuses the correction. Pass "$TREX_FILE" to the command. If it cannot take '
     "a file, move it to the beginning of --then, as in `nginx -t && nginx -s reload`"
 )
+RESTORED: Final = (
+    "The cluster was restored from a backup, and no member is back yet. Start their agents or "
+    "holders, or remove them with `trex members leave`"
+)
 
 
 class RenderError(Exception):
@@ -21,6 +25,15 @@ class RenderError(Exception):
 
 class IdleRingError(RenderError):
     """The file is kept, because nobody means a ring of the template to serve now."""
+
+
+class RestoredRingsError(RenderError):
+    """The file is kept in spite of ``allow_empty``, because all its rings wait for their members
+    after a restore. ``is_current`` says that it lacks no other change."""
+
+    def __init__(self, *, is_current: bool) -> None:
+        super().__init__(f"the file stays as it is, because no ring of it serves. {RESTORED}")
+        self.is_current = is_current
 
 
 def as_keys(message: str) -> str:

@@ -18,7 +18,12 @@ from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.monitoring.problems import Undone
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.dashboard.render.commands import OUTPUT_ENDS
-from trex_paxos.dashboard.render.options import IdleRingError, RenderError, ThenTrial
+from trex_paxos.dashboard.render.options import (
+    IdleRingError,
+    RenderError,
+    RestoredRingsError,
+    ThenTrial,
+)
 from trex_paxos.dashboard.render.target import TargetFile
 from trex_paxos.dashboard.render.template import Facts, FileTemplate
 from trex_paxos.runtime.aio.daemon_threads import call_in_thread
@@ -177,6 +182,9 @@ class Renderer:
         except IdleRingError:
             is_ring_idle = True
             raise
+        except RestoredRingsError as error:
+            is_ring_idle = error.is_current
+            raise
         finally:
             self._is_ring_idle = is_ring_idle
             changes, self._meanwhile = self._meanwhile, None
@@ -187,13 +195,19 @@ class Renderer:
     def _render(self, facts: Facts) -> bytes:
         """Raises :class:`IdleRingError` only if the file lacks no other change. This blocks."""
         try:
-            return self._template.text(facts)
+            text = self._template.text(facts)
         except IdleRingError as error:
             kept, rings = self._target.recall()
             kept = self._written if self._is_taken else kept
             if self._template.differs_only_in_idle_rings(facts, kept, rings):
                 raise
             raise RenderError(f"{error}. Until then, the rest of it is not up to date") from None
+        if self._template.has_only_restored_rings:
+            kept = self._written if self._is_taken else self._target.read()
+            if kept:  # an empty file lists no server, and may only have been made to set its mode
+                is_current = kept in (text, self._template.text_at_backup(facts))
+                raise RestoredRingsError(is_current=is_current)
+        return text
 
     async def reload(self) -> bool:
         """Run ``--then`` if it is owed. True if it has run. Raises :class:`RenderError` and

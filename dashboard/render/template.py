@@ -12,14 +12,16 @@ from typing import Final, NamedTuple
 
 from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
 from jinja2.sandbox import SandboxedEnvironment
+from msgspec.structs import replace
 
 from trex_paxos.core.metadata.commands import BytesEntry, Change, ConfigEntry, Member
 from trex_paxos.core.metadata.members.conditions import condition_of
+from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
 from trex_paxos.dashboard.render.members import Absent, Roster, TemplateMember
-from trex_paxos.dashboard.render.options import FileOptions, IdleRingError, RenderError
+from trex_paxos.dashboard.render.options import RESTORED, FileOptions, IdleRingError, RenderError
 from trex_paxos.dashboard.render.silent_rings import SilentRings
 from trex_paxos.dashboard.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file
@@ -178,6 +180,8 @@ class FileTemplate:
         self._idle_ring = ""
         self._stand_ins: dict[str, Sequence[Member]] = {}
         """The members that idle rings get in a text that is only compared."""
+        self._missed: dict[str, dict[str, Member]] = {}
+        """By ring, the members that are missed since a restore; none while the ring serves."""
 
     @property
     def rings(self) -> Mapping[str, Sequence[Member]]:
@@ -188,6 +192,27 @@ class FileTemplate:
     def left_out(self) -> dict[str, str]:
         """The members that the last text lacks, each with the reason."""
         return self._roster.left_out
+
+    @property
+    def has_only_restored_rings(self) -> bool:
+        """True if ``allow_empty`` must not let the last text replace a file. With any other ring
+        in the file it must, or that ring's servers would get out of date."""
+        return self._allow_empty and bool(self.rings) and all(map(self._missed.get, self.rings))
+
+    def text_at_backup(self, facts: Facts) -> bytes | None:
+        """The text if the missed members were up; None if the template then fails."""
+        reads = self._reads
+        for ring, members in self.rings.items():
+            self._stand_ins[ring] = [
+                replace(each, state="up") if each.id in self._missed[ring] else each
+                for each in members
+            ]
+        try:
+            return self.text(facts)
+        except RenderError:
+            return None
+        finally:
+            self._reads, self._stand_ins = reads, {}
 
     def read_again(self, path: Path) -> None:
         """Make the next text from the template at ``path``. Raises :class:`RenderError`."""
@@ -287,6 +312,8 @@ class FileTemplate:
             for member in facts.members.values():
                 self._by_ring.setdefault(ring_name_of(rings, member.id), []).append(member)
         found = self._by_ring.get(name, [])
+        if ring not in self.rings:  # once for each text
+            self._missed[ring] = _missed_among(found, self._missed.get(ring, {}))
         whole = self._silent_rings.whole(name, found)
         self._reads.rings[ring] = self._stand_ins.get(ring, whole)
         return self._reads.rings[ring]
@@ -303,6 +330,8 @@ class FileTemplate:
             is_idle = not members and not any(map(_is_meant_to_serve, self.rings[ring]))
             if is_idle:
                 self._idle_ring = ring
+                if self._missed[ring] and not self._allow_empty:
+                    raise IdleRingError(f"{call} is empty. {RESTORED}")
             self._refuse_empty(call, IdleRingError if is_idle else RenderError)
         return listed
 
@@ -319,6 +348,11 @@ class FileTemplate:
         frames = traceback.extract_tb(error.__traceback__)
         lines = [frame.lineno for frame in frames if frame.filename == self._template.filename]
         return f"{self._name}, line {lines[-1]}" if lines else self._name
+
+
+def _missed_among(ring: Sequence[Member], before: Mapping[str, Member]) -> dict[str, Member]:
+    missed = {each.id: each for each in ring if is_missed(each, before.get(each.id))}
+    return {} if missed and serving_among(ring).members else missed
 
 
 def _is_meant_to_serve(member: Member) -> bool:

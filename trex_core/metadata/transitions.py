@@ -363,7 +363,7 @@ def _member_written(state: MetadataState, old: Member | None, new: Member) -> Ap
                     Reason.QUOTA, f"over {limits.LEASE_MEMBERS_MAX} members on one lease"
                 )
             held = held.set(new.lease, tuple(sorted((*on_it, new.id))))
-        held = _detached(held, old_lease, new.id)
+        held = detached(held, old_lease, new.id)
     weights, given = token_counts(new)
     old_weights, old_given = token_counts(old)
     after = msgspec.structs.replace(
@@ -382,11 +382,12 @@ def _member_written(state: MetadataState, old: Member | None, new: Member) -> Ap
 
 def _member_leave(state: MetadataState, old: Member) -> Applied:
     after = without_members(state, (old,))
-    after = msgspec.structs.replace(after, held=_detached(state.held, old.lease, old.id))
+    after = msgspec.structs.replace(after, held=detached(state.held, old.lease, old.id))
     return after, (Change("member", old.id, old, None),)
 
 
-def _detached(held: Map[int, tuple[str, ...]], lease: int, name: str) -> Map[int, tuple[str, ...]]:
+def detached(held: Map[int, tuple[str, ...]], lease: int, name: str) -> Map[int, tuple[str, ...]]:
+    """``held``, the members on each lease, without the member ``name`` on ``lease``."""
     if not lease:
         return held
     rest = tuple(other for other in held[lease] if other != name)

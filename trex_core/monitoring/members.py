@@ -16,6 +16,7 @@
   time, or are still starting. The last is only worth knowing.
 - T8. A member is overdue once it has spent OVERDUE_MS starting, however often its holder restarts.
   The count begins again when it is well or set aside, or has not been starting for RECENT_MS.
+- T9. T1 also holds while no member is up, and one is missed since a restore (``restoring``, RB2).
 
 Every voter keeps a record, so a new leader and a tool that starts later know the recent past.
 """
@@ -31,6 +32,7 @@ from typing import Final
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.members.conditions import cause_of, condition_of
 from trex_paxos.core.metadata.members.marks import Cause, marks_of
+from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import ignores_health
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
@@ -53,6 +55,8 @@ ABSENT_MAX: Final = 32
 """How many members the metrics name."""
 NAME_BYTES_MAX: Final = 64
 ERROR_BYTES_MAX: Final = 200
+RESTORED: Final = "no member is back since the restore"
+"""The error of a trouble by T9. The tools choose their advice by this text."""
 
 _NODE: Final = "node"
 _BROKEN: Final = "broken"
@@ -112,6 +116,16 @@ def _fate(old: Member | None, new: Member | None, *, by_leader: bool) -> str:
     return "removed"  # by an operator, or because its grace time is over
 
 
+def _note_missed(missed: set[str], name: str, old: Member | None, new: Member | None) -> None:
+    """Follow a change of the member ``name`` in the ``missed`` members of its ring (T9)."""
+    if new is not None and new.state == "up":
+        missed.clear()
+    elif new is not None and is_missed(new, old if name in missed else None):
+        missed.add(name)
+    else:
+        missed.discard(name)
+
+
 class MemberRecord:
     """The members of each ring by condition, and their recent past.
 
@@ -131,14 +145,19 @@ class MemberRecord:
         """For each ring of T6, its last member, and when that went."""
         self._starts: OrderedDict[str, tuple[int, int]] = OrderedDict()
         """For each member of T8, the time that it has spent starting, and when that was counted."""
+        self._missed: defaultdict[str, set[str]] = defaultdict(set)
+        """By ring, the members of T9."""
 
     def start_from(self, state: MetadataState) -> None:
         """Count all members of ``state``, such as a snapshot's. The past is kept, except for the
-        starts: a member may have been up in between."""
+        starts and the missed members: a member may have been up in between."""
         self._starts.clear()
+        self._missed.clear()
         self._members, self._specs, self._rings = state.members, state.rings, {}
         for member in state.members.values():
             self._alike(member)[member.id] = member
+            if is_missed(member):
+                self._missed[ring_name_of(self._specs, member.id)].add(member.id)
 
     def _ring_of(self, member: Member) -> defaultdict[str, dict[str, Member]]:
         ring = ring_name_of(self._specs, member.id)
@@ -161,6 +180,7 @@ class MemberRecord:
             ring, now = ring_name_of(state.rings, name), _fate(old, new, by_leader=by_leader)
             was = _heading(old) if old else "removed"
             spent_ms = self._count_start(name, was, now, at_ms)
+            _note_missed(self._missed[ring], name, old, new)
             if old is not None:
                 for heading in (was, _OVERDUE):  # a report may have moved it
                     self._ring_of(old)[heading].pop(name, None)
@@ -270,7 +290,9 @@ class MemberRecord:
             yield self._trouble(Trouble.HEALTH_IGNORED, ring, suspects, up + len(suspects))
         elif total and not up:  # T1
             everybody = list(chain(*members.values()))
-            if ring in self._outages or any(members[each] for each in (*_FAULTS, "standby")):
+            if self._missed[ring]:  # T9
+                yield self._trouble(Trouble.NONE_SERVES, ring, everybody, total, RESTORED)
+            elif ring in self._outages or any(members[each] for each in (*_FAULTS, "standby")):
                 yield self._trouble(Trouble.NONE_SERVES, ring, everybody, total)
             elif not members["starting"]:
                 yield self._trouble(Trouble.IDLE, ring, everybody, total)

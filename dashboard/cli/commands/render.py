@@ -20,6 +20,7 @@ from trex_paxos.dashboard.cli.common import (
     ViaPorts,
     end,
     on_cluster,
+    say,
 )
 from trex_paxos.dashboard.cli.hangup import drop_closed_terminal, outlast_hangup
 from trex_paxos.dashboard.cli.holding_options import seconds
@@ -200,11 +201,13 @@ async def _run(
 
 
 async def _once(source: Source, renderer: Renderer, deadline_s: float) -> None:
-    from trex_paxos.dashboard.render.options import RenderError
+    from trex_paxos.dashboard.render.options import RenderError, RestoredRingsError
 
     async with source.following(deadline_s):
         try:
             await renderer.write(source.facts())
+        except RestoredRingsError as error:
+            say(f"Warning: {error}")
         except RenderError as error:
             end(REFUSED, f"The file was not written: {error}")
     try:

@@ -9,7 +9,7 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.conditions import condition_of
 from trex_paxos.core.metadata.members.marks import Cause, marks_of
 from trex_paxos.core.metadata.members.serving import is_suspect
-from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, Trouble, are_many
+from trex_paxos.core.monitoring.members import OFTEN, RECENT_MS, RESTORED, Trouble, are_many
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.fmt import age, count, one_line, plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, holding_lease
@@ -122,6 +122,11 @@ _EMPTIED: Final = Text(
     "Start a member. If the ring is no longer needed, this report ends after a day, or when a "
     "member has joined and left: `trex members join MEMBER`, then `trex members leave MEMBER`.",
 )
+_RESTORED: Final = TEXTS[Trouble.NONE_SERVES]._replace(
+    words="has {members}{names}, but none serves since the cluster was restored from a backup",
+    advice="Start their agents or holders with the new cluster file and credentials. If they will "
+    "not return, remove them: `trex members leave MEMBER...`.",
+)
 MANY_DOWN: Final = "members_many_down"
 CODES: Final = {kind: f"members_{kind}" for kind in TEXTS} | {Trouble.HEALTH_IGNORED: MANY_DOWN}
 """The code of each trouble. A warning with one of these makes the cluster degraded."""
@@ -231,8 +236,11 @@ def _finding(trouble: MemberTrouble) -> Finding:
         "error": f". One error: {one_line(trouble.error)}" if trouble.error else "",
         "option": f" --ring {ring}" if ring else "",
     }
-    is_emptied = trouble.kind == Trouble.NONE_SERVES and not trouble.total
-    text = _EMPTIED if is_emptied else TEXTS[trouble.kind]
+    text = TEXTS[trouble.kind]
+    if trouble.kind == Trouble.NONE_SERVES and not trouble.total:
+        text = _EMPTIED
+    elif trouble.kind == Trouble.NONE_SERVES and trouble.error == RESTORED:
+        text = _RESTORED
     return Finding(
         check=CHECK,
         level=text.level,

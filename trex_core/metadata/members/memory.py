@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.members.marks import (
     marks_of,
     with_marks,
 )
+from trex_paxos.core.metadata.members.restoring import MISSED_MS, not_missed
 from trex_paxos.core.metadata.members.silence import RingSilence, Standing, is_silent
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
@@ -37,8 +38,17 @@ class MarkMemory:
         self._by_lease: dict[str, set[str]] = {}
         self._rings = state.rings
         self._silences: defaultdict[str, RingSilence] = defaultdict(RingSilence)
+        self._up_slots: dict[str, int] = {}
+        """For each ring, the last slot that has written a member as up. A member without marks
+        stays up in a restore, but its slot is not later than those of the missed members."""
+        self._missed: defaultdict[str, list[str]] = defaultdict(list)
+        """By ring, the members that RB4 may concern. Only a snapshot brings such members."""
         for member in state.members.values():
             self._remember(member)
+            if member.state == "up":
+                self._note_up(member)
+            elif member.attributes.get(GRACE) == str(MISSED_MS):
+                self._missed[ring_name_of(self._rings, member.id)].append(member.id)
             self.silence_around(member.id).note(member.id, self._standing(member))
 
     @property
@@ -49,7 +59,10 @@ class MarkMemory:
     def marks(self, member_id: str) -> Marks | None:
         """The marks that the member should have; None if it is gone or was never marked."""
         row = self._rows.get(member_id)
-        return None if row is None else marks_of(row)
+        if row is None or (marks := marks_of(row)) is None:
+            return None
+        up_slot = self._up_slots.get(ring_name_of(self._rings, member_id), 0)
+        return not_missed(marks) if up_slot > row.updated_slot else marks  # RB4
 
     def held_by(self, lease: int) -> list[str]:
         """The ids of the kept members whose marks name ``lease``, ascending."""
@@ -61,7 +74,8 @@ class MarkMemory:
 
     def note(self, changes: Iterable[Change], state: MetadataState) -> list[str]:
         """Follow the ``changes`` of one slot, which have led to ``state``. Returns the ids of the
-        marked members that were changed, or whose lease was, or whose ring's silence was."""
+        marked members that were changed, or whose lease was, or whose ring's silence was, or
+        that are no longer missed."""
         concerned: list[str] = []
         changed: list[str] = []
         for change in changes:
@@ -73,9 +87,9 @@ class MarkMemory:
                 changed.append(change.key)
                 if was_marked or change.key in self._rows:
                     concerned.append(change.key)
-        return concerned + self._follow_silences(changed, state)
+        return concerned + self._follow_rings(changed, state)
 
-    def _follow_silences(self, changed: list[str], state: MetadataState) -> list[str]:
+    def _follow_rings(self, changed: list[str], state: MetadataState) -> list[str]:
         concerned: list[str] = []
         if state.rings is not self._rings:
             # No member changes its ring, but one slot may remove a member and then its ring.
@@ -84,11 +98,19 @@ class MarkMemory:
                     concerned += self.silence_around(member_id).note(member_id, "gone")
             for deleted in self._rings.keys() - state.rings.keys():
                 self._silences.pop(deleted, None)
+                self._up_slots.pop(deleted, None)
             self._rings = state.rings
         for member_id in changed:
             standing = self._standing(state.members.get(member_id))
             concerned += self.silence_around(member_id).note(member_id, standing)
+            if standing == "up":  # RB4
+                self._note_up(state.members[member_id])
+                concerned += self._missed.pop(ring_name_of(self._rings, member_id), ())
         return concerned
+
+    def _note_up(self, member: Member) -> None:
+        ring = ring_name_of(self._rings, member.id)
+        self._up_slots[ring] = max(self._up_slots.get(ring, 0), member.updated_slot)
 
     def _standing(self, member: Member | None) -> Standing:
         """By the remembered marks, so that damage to one member does not remove all others."""

@@ -186,8 +186,8 @@ MUTANTS = (
         "old-lease-takes-a-moved-member",
         "a member that moved to another lease is not taken along by the old one",
         TRANSITIONS,
-        "        held = _detached(held, old_lease, new.id)\n",
-        "        held = _detached(held, 0, new.id)\n",
+        "        held = detached(held, old_lease, new.id)\n",
+        "        held = detached(held, 0, new.id)\n",
         "core/metadata/test_metadata.py::test_a_member_moves_between_leases",
     ),
     Mutant(
