@@ -10,6 +10,7 @@ GUARD = "voters/server/members/lease_guard.py"
 CORE = "core/metadata/members/test_control.py::test_"
 EVERY = CORE + "every_kept_member_becomes_what_it_should_be"
 ORDERS = CORE + "no_order_of_events_harms_a_held_member_or_leaves_a_dead_one"
+RESTORED = "core/metadata/members/test_restoring.py::test_"
 LEADER = "voters/server/test_kept_members.py::test_"
 WAITS = LEADER + "a_revocation_waits_for_a_mark_that_is_on_its_way"
 KNOWS = LEADER + "the_guard_knows_aliases_and_snapshots"
@@ -28,6 +29,9 @@ _EDITS = (
     ("mark-in-flight", "a proposed mark is guarded", GUARD, "self._named[int(lease)] = slot", "pass", WAITS),
     ("recovered-mark", "a recovered mark is guarded", GUARD, "max(self._barrier,", "max(0,", WAITS),
     ("restored-holder", "no old lease holds a restored member", "trex_core/metadata/members/restoring.py", "lease=0, ", "", LEADER + "the_members_of_a_backup_are_stopped"),
+    ("restored-on-lease", "a missed member outlasts its old lease", "trex_core/metadata/members/restoring.py", "MISSED_MS), 0", "MISSED_MS), member.lease", RESTORED + "the_members_that_served_are_missed_for_a_day"),
+    ("restored-for-ever", "a ring that is back can be stopped", MEMORY, "up_slot > row.updated_slot", "False", RESTORED + "a_ring_that_is_back_can_be_stopped_on_purpose"),
+    ("restored-plain", "a member of the backup is not back", MEMORY, "up_slot > row.updated_slot", "up_slot >= row.updated_slot", RESTORED + "a_plain_member_of_the_backup_is_not_back"),
 )  # fmt: skip
 
 MUTANTS = tuple(one(f"member-control-{name}", *rest) for name, *rest in _EDITS)

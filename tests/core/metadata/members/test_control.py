@@ -14,7 +14,6 @@ from tests.core.metadata.members.controlled import (
     marking,
 )
 from trex_paxos.core.metadata import commands as c
-from trex_paxos.core.metadata.encoding import state_chunks, state_from
 from trex_paxos.core.metadata.members.controller import LOOKS_PER_TURN, RETRY_MS
 from trex_paxos.core.metadata.members.marks import (
     DOWN,
@@ -28,7 +27,6 @@ from trex_paxos.core.metadata.members.marks import (
     with_marks,
 )
 from trex_paxos.core.metadata.members.memory import MarkMemory
-from trex_paxos.core.metadata.members.restoring import without_holders
 
 WHYS = (None, "stopped", "silent", "failing")
 SET_STATES = ("", "joining", "draining", "down")
@@ -204,21 +202,6 @@ def test_a_plain_member_in_the_place_of_a_kept_one_is_left_alone(world):
     world.apply(c.Txn(then=(c.MemberLeave("a"), c.MemberJoin("a"))))
     world.apply(c.MemberUpdate("b", state="up", attributes={}, lease=world.grant()))
     assert world.run(2 * GRACE_MS) == 0
-
-
-def test_a_restore_stops_marked_members_and_keeps_drains(world):
-    lease = world.hold(own=OWN)
-    world.hold("drained", set_state="draining")
-    world.apply(joining("checked", Marks(grace_ms=0), lease=lease), c.MemberJoin("plain"))
-    restored = without_holders(world.state, TIME_MS)
-    world.state = state_from(b"".join(state_chunks(restored)))
-    assert world.state.row_bytes == restored.row_bytes
-    assert world.marks() == kept(down="stopped", since_ms=TIME_MS)
-    world.memory = MarkMemory(world.state)
-    world.elect()
-    assert world.run(GRACE_MS) == 1
-    states = {name: member.state for name, member in world.state.members.items()}
-    assert states == {"drained": "draining", "checked": "down", "plain": "up"}
 
 
 def test_all_marks_are_read_as_they_were_written(world):
