@@ -72,6 +72,11 @@ class KeptFile:
         """True if the first try, or that for a change, has not ended yet."""
         return self._renderer.is_pending if self._renderer else self._why_stopped == NOT_YET
 
+    @property
+    def notes(self) -> list[str]:
+        """Likely mistakes of the template."""
+        return self._renderer.notes if self._renderer else []
+
     def undone(self, table: str) -> Iterable[Undone]:
         """See :meth:`Renderer.undone`."""
         return self._renderer.undone(table) if self._renderer else [Undone(Fault.STALE_FILE, table)]

@@ -10,20 +10,18 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
-from jinja2 import Undefined, UndefinedError
+from jinja2 import Undefined
 
 from trex_paxos.core.addresses import is_address, is_ipv6, kept, split_port, why_no_host, with_port
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import own_attributes
+from trex_paxos.dashboard.render.origins import Absent, Origin, traced
 from trex_paxos.dashboard.render.words import NO_WORD, UnsafeText, guarded
 
 NUMBER_MAX: Final = 999_999
 """HAProxy's consistent hash uses only 20 bits of a server's id."""
-
-LeaveOut: TypeAlias = Callable[[str], object]
-"""Leaves one member out of the file. The argument is the reason."""
 
 
 class Roster:
@@ -33,6 +31,8 @@ class Roster:
         self.left_out: dict[str, str] = {}
         self.leave_out_last: Callable[[], object] = lambda: None
         """Leaves out the member whose unsafe text was read last."""
+        self.last_parsed: dict[str, Origin] = {}
+        """By the name of a type, the last member's field in whose JSON that type was."""
         self._numbered: dict[int, str] = {}
 
     def number_of(self, member_id: str) -> int:
@@ -41,27 +41,6 @@ class Roster:
         while self._numbered.setdefault(number, member_id) != member_id:
             number = number % NUMBER_MAX + 1
         return number
-
-
-class Absent(Undefined):
-    """What a member does not have. A template may test for that, or give a default. Any other use
-    leaves the member out, because an error would freeze the file for all members."""
-
-    __slots__ = ("_leave_out",)
-
-    def __init__(self, why: str, leave_out: LeaveOut) -> None:
-        def error(_message: str) -> UndefinedError:
-            leave_out(why)
-            return UndefinedError(why)
-
-        super().__init__(why, exc=error)  # type: ignore[arg-type]
-        self._leave_out = partial(leave_out, why)
-
-    def __str__(self) -> str:
-        self._leave_out()
-        return ""
-
-    __repr__ = __str__
 
 
 class _Guarded(Mapping[str, object]):
@@ -75,10 +54,10 @@ class _Guarded(Mapping[str, object]):
     def _word(self, what: str, text: str | None) -> str | UnsafeText | Absent:
         if not text:
             return Absent(f"it has no {what}", self._leave_out)
-        leave_out = partial(self._leave_out, f"its {what} {NO_WORD}")
-        word = guarded(text, leave_out)
+        origin = Origin(f"its {what}", self._leave_out)
+        word = guarded(text, origin)
         if isinstance(word, UnsafeText):
-            self._roster.leave_out_last = leave_out
+            self._roster.leave_out_last = partial(origin.refuse, NO_WORD)
         return word
 
     def get(self, name: str, default: object = Undefined) -> object:
@@ -119,7 +98,7 @@ class TemplateMember(_Guarded):
             case "id" | "zone" | "state":
                 return self._word(name, getattr(member, name))
             case "weight":
-                return member.weight
+                return traced(member.weight, Origin("its weight", self._leave_out))
             case "number":  # not in __iter__: it is no part of the member's own data
                 return self._roster.number_of(member.id)
             case "attributes":
@@ -128,7 +107,8 @@ class TemplateMember(_Guarded):
                 parts = _address_parts(member.address or "")
                 if not parts:
                     self._leave_out("its address is not the HOST:PORT or HOST of one machine")
-                return parts.get(name) or Absent(f"its address has no {name}", self._leave_out)
+                part = traced(parts.get(name), Origin(f"its {name}", self._leave_out))
+                return part or Absent(f"its address has no {name}", self._leave_out)
             case _:
                 raise KeyError(name)
 

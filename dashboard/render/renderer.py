@@ -45,6 +45,10 @@ EDITED: Final = (
     "another program has changed it. Move that change into the template. To write the file again, "
     "reload the agent, or send SIGHUP to `trex render`"
 )
+MISTAKEN: Final = (
+    "the template takes the key {key!r} for true, although its value means false. Values are text, "
+    "and only empty text is false. Write `config[{key!r}] | bool`"
+)
 
 
 class Burst:
@@ -101,6 +105,8 @@ class Renderer:
         """What the file held after the last write or ``then``, which may edit it."""
         self._meanwhile: dict[tuple[str, str], Change] | None = None
         """The changes that come while the template runs. Only its end shows which ones matter."""
+        self.notes: list[str] = []
+        """Likely mistakes of the template. They are no errors, since the file is written."""
 
     @property
     def error(self) -> str:
@@ -191,6 +197,13 @@ class Renderer:
             self.changed(changes.values())
             for member, why in sorted(self._template.left_out.items() - known.items()):
                 self._log(logging.WARNING, "render.member.omitted", member=member, why=why)
+            self._note_mistakes()
+
+    def _note_mistakes(self) -> None:
+        notes = [MISTAKEN.format(key=key) for key in sorted(self._template.mistaken_keys)]
+        for note in sorted(set(notes) - set(self.notes)):
+            self._log(logging.WARNING, "render.template.doubted", why=note)
+        self.notes = notes
 
     def _render(self, facts: Facts) -> bytes:
         """Raises :class:`IdleRingError` only if the file lacks no other change. This blocks."""

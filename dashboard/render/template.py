@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import StrictUndefined, Template, TemplateSyntaxError, Undefined, meta, nodes
 from jinja2.sandbox import SandboxedEnvironment
@@ -20,8 +20,10 @@ from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import serving_among
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX
 from trex_paxos.core.metadata.rings.specs import RingSpecs, no_ring, ring_name_of
-from trex_paxos.dashboard.render.members import Absent, Roster, TemplateMember
+from trex_paxos.dashboard.render.members import Roster, TemplateMember
 from trex_paxos.dashboard.render.options import RESTORED, FileOptions, IdleRingError, RenderError
+from trex_paxos.dashboard.render.origins import Absent, Origin, TracingSandbox, traced
+from trex_paxos.dashboard.render.parsing import PARSERS, ROSTER, key_text, uses_parsers
 from trex_paxos.dashboard.render.silent_rings import SilentRings
 from trex_paxos.dashboard.render.words import FILTERS, UnsafeText
 from trex_paxos.runtime.files import read_file
@@ -29,6 +31,7 @@ from trex_paxos.runtime.files import read_file
 TEMPLATE_BYTES_MAX: Final = 4 << 20
 NAMES: Final = ("members", "serving", "rings", "config", "keys", "var")
 """What a template is given."""
+Sandbox = TypeVar("Sandbox", bound=SandboxedEnvironment)
 
 
 class Facts(NamedTuple):
@@ -47,6 +50,7 @@ class _Reads:
 
     def __init__(self) -> None:
         self.keys: set[str] = set()
+        self.mistaken_keys: set[str] = set()
         self.key_prefixes = {SETTING_PREFIX}
         self.prefixes: set[str] = set()
         self.serving_rings: set[str] = set()
@@ -73,7 +77,7 @@ class _Keys(Mapping[str, object]):
         entry = self._entries[key]
         if isinstance(entry, BytesEntry):
             return StrictUndefined(f"the value of {key!r} is not text in UTF-8")
-        return entry.value
+        return key_text(key, entry.value, self._reads.mistaken_keys)
 
     def get(self, key: str, default: object = Undefined) -> object:
         return self[key] if key in self or default is Undefined else default
@@ -94,7 +98,8 @@ class _Variables(dict[str, object]):
     """The ``var`` of a template."""
 
     def __init__(self, values: Mapping[str, str], flag: str) -> None:
-        super().__init__(values)
+        for name, value in values.items():
+            self[name] = traced(value, Origin(f"the variable {name!r}"))
         self._flag = flag
 
     def __missing__(self, name: str) -> Undefined:
@@ -141,12 +146,20 @@ def _read(path: Path) -> str:
         raise RenderError(f"{path} is not text in UTF-8") from None
 
 
-def _compiled(source: str, name: str) -> Template:
-    sandbox = SandboxedEnvironment(undefined=StrictUndefined, keep_trailing_newline=True)
+def _sandbox(kind: type[Sandbox]) -> Sandbox:
+    sandbox = kind(undefined=StrictUndefined, keep_trailing_newline=True)
     sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
     sandbox.tests["none"] = lambda value: value is None or isinstance(value, Absent)
-    sandbox.filters.update(FILTERS)
+    sandbox.filters.update(FILTERS | PARSERS)
+    return sandbox
+
+
+def _compiled(source: str, name: str) -> Template:
+    sandbox = _sandbox(SandboxedEnvironment)
     try:
+        tree = sandbox.parse(source)
+        if uses_parsers(tree):  # no other template needs to pay for the tracing
+            return _sandbox(TracingSandbox).template_of(tree)
         return sandbox.from_string(source)
     except TemplateSyntaxError as error:
         why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
@@ -194,6 +207,11 @@ class FileTemplate:
         return self._roster.left_out
 
     @property
+    def mistaken_keys(self) -> set[str]:
+        """The keys that say false, but that the last text has taken for true."""
+        return self._reads.mistaken_keys
+
+    @property
     def has_only_restored_rings(self) -> bool:
         """True if ``allow_empty`` must not let the last text replace a file. With any other ring
         in the file it must, or that ring's servers would get out of date."""
@@ -239,11 +257,21 @@ class FileTemplate:
                     self._refuse_filtered_out(facts, text)
                     return text
             except Exception as error:  # a template can raise anything
-                if len(self.left_out) == known and UnsafeText.__name__ in str(error):
-                    self._roster.leave_out_last()  # Python has refused its text for a string
+                if len(self.left_out) == known:
+                    self._blame_member(str(error))
                 if len(self.left_out) == known:
                     kind = IdleRingError if isinstance(error, IdleRingError) else RenderError
                     raise kind(f"{self._place_of(error)}: {error}") from error
+
+    def _blame_member(self, error: str) -> None:
+        """Leave a member out if ``error`` names a type that only a member's text can have."""
+        if UnsafeText.__name__ in error:
+            self._roster.leave_out_last()  # Python has refused its text for a string
+            return
+        for kind, origin in self._roster.last_parsed.items():
+            if kind in error:
+                origin.refuse("has JSON of another type than the template needs")
+                return
 
     def differs_only_in_idle_rings(
         self, facts: Facts, kept: bytes | None, rings: Mapping[str, Sequence[Member]]
@@ -287,6 +315,7 @@ class FileTemplate:
             return _Keys(facts.config, self._reads, prefix)
 
         text = self._template.render(
+            {ROSTER: self._roster},
             members=members,
             serving=serving,
             rings=lambda: list(facts.rings),

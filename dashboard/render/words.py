@@ -7,24 +7,28 @@ from collections.abc import Callable, Iterator
 from functools import total_ordering
 from typing import Final
 
+from trex_paxos.dashboard.render.origins import Origin, Text, Traced, with_origin
+
 NO_WORD: Final = "is not one word of ASCII letters, digits and _/.:@+-"
 _WORD: Final = re.compile(r"[A-Za-z0-9_/]([A-Za-z0-9_/.:@+-]{0,254}[A-Za-z0-9_/])?")
 
 
-def guarded(text: str, leave_out: Callable[[], object]) -> str | UnsafeText:
-    """``text`` as a template gets it. ``leave_out`` leaves its member out of the file."""
-    return text if not text or _WORD.fullmatch(text) else UnsafeText(text, leave_out)
+def guarded(text: str, origin: Origin) -> str | UnsafeText:
+    """A member's ``text`` as a template gets it."""
+    if not text or _WORD.fullmatch(text):
+        return with_origin(Text(text), origin)
+    return UnsafeText(text, origin)
 
 
 @total_ordering
-class UnsafeText:
+class UnsafeText(Traced):
     """Text that is no plain word, such as ``a,b``. A template can compare it, search it, and split
     it into words. Any other use leaves the member out. This is no subclass of ``str``, so no filter
     can reach the characters."""
 
-    def __init__(self, text: str, leave_out: Callable[[], object]) -> None:
+    def __init__(self, text: str, origin: Origin) -> None:
         self._text = text
-        self._leave_out = leave_out
+        self._origin = origin
 
     def __eq__(self, other: object) -> bool:
         return self._text == other
@@ -51,18 +55,18 @@ class UnsafeText:
 
     def split(self, sep: str | None = None, maxsplit: int = -1) -> list[str | UnsafeText]:
         """As for a string."""
-        return [guarded(part, self._leave_out) for part in self._text.split(sep, maxsplit)]
+        return [guarded(part, self._origin) for part in self._text.split(sep, maxsplit)]
 
     def strip(self, chars: str | None = None) -> str | UnsafeText:
         """As for a string."""
-        return guarded(self._text.strip(chars), self._leave_out)
+        return guarded(self._text.strip(chars), self._origin)
 
     def lower(self) -> str | UnsafeText:
         """As for a string."""
-        return guarded(self._text.lower(), self._leave_out)
+        return guarded(self._text.lower(), self._origin)
 
     def _refuse(self, *_: object) -> str:
-        self._leave_out()
+        self._origin.refuse(NO_WORD)
         return ""
 
     # For an unknown method, Jinja2 tries __getitem__.
@@ -72,7 +76,7 @@ class UnsafeText:
         return iter(self._refuse())
 
     def __float__(self) -> float:
-        self._leave_out()  # else the filters `int` and `float` would give 0
+        self._origin.refuse(NO_WORD)  # else the filters `int` and `float` would give 0
         return 0.0
 
 

@@ -93,7 +93,8 @@ def render(
     that is a name), zone, weight, state, attributes and number (a hash of the id).
 
     A member is left out, with a warning, if the template prints text of it that is not one plain
-    word, or a field that it lacks. Keys and variables are written as they are.
+    word, or a field that it lacks. Keys and variables are written as they are. They are text, so
+    read a flag with the filter `bool`, and JSON with `from_json`.
 
     SIGHUP makes the command read TEMPLATE again.
 

@@ -3,12 +3,14 @@
 from tests.mutants.tree import one
 
 MEMBERS = "dashboard/render/members.py"
+PARSING = "dashboard/render/parsing.py"
 SOURCES = "dashboard/render/sources.py"
 TEMPLATE = "dashboard/render/template.py"
 WORDS = "dashboard/render/words.py"
 OF_TEMPLATE = "dashboard/render/test_template.py::test_"
 OF_FOLLOWING = "dashboard/render/test_following.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
+NO_JSON_PATH = "dashboard/render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
 TEXT = "a member's text stays text"
 
 MUTANTS = (
@@ -17,7 +19,7 @@ MUTANTS = (
         "render-unsafe-printed",
         TEXT,
         WORDS,
-        'self._leave_out()\n        return ""',
+        'self._origin.refuse(NO_WORD)\n        return ""',
         "return self._text",
         NO_PATH,
     ),
@@ -25,10 +27,13 @@ MUTANTS = (
         "render-unsafe-part",
         TEXT,
         WORDS,
-        "guarded(part, self._leave_out)",
+        "guarded(part, self._origin)",
         "part",
         OF_TEMPLATE + "only_the_parts_that_are_words_can_be_printed",
     ),
+    one("render-json-text", TEXT, PARSING, "guarded(str(value), origin)", "value", NO_JSON_PATH),
+    one("render-json-name", TEXT, PARSING, "_parsed(name, origin)", "name", NO_JSON_PATH),
+    one("render-json-tree", TEXT, PARSING, "_MemberJsonTree(value, origin)", "value", NO_JSON_PATH),
     one("render-any-host", TEXT, MEMBERS, "why_no_host(host) or ", "", NO_PATH),
     one(
         "render-any-name",
@@ -50,7 +55,7 @@ MUTANTS = (
     one(
         "render-one-freezes-all",
         "one bad member does not freeze the file",
-        MEMBERS,
+        "dashboard/render/origins.py",
         "(why, exc=error)",
         "(why)",
         OF_TEMPLATE + "a_missing_field_leaves_out_only_its_member",
