@@ -351,7 +351,8 @@ def _print_status(answer: Answer) -> None:
         _print(line, error=each["error"], output=output, flaky=each.get("flaky"))
     for each in answer["files"]:
         pending = PENDING if each.get("pending") and not each["error"] else ""
-        _print(f"file {each['name']}: {each['to']}", error=each["error"], pending=pending)
+        line, notes = f"file {each['name']}: {each['to']}", "\n".join(each.get("notes", ()))
+        _print(line, error=each["error"], pending=pending, note=notes)
     if refusal := answer.get("refused_reload"):
         _print("reload: refused, so the agent runs with its old settings", error=refusal)
 
