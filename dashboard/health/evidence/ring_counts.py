@@ -9,6 +9,7 @@ from typing import NamedTuple
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.conditions import cause_of, condition_of
 from trex_paxos.core.metadata.members.marks import Cause
+from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import is_suspect
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 
@@ -22,6 +23,8 @@ class RingCount(NamedTuple):
     suspect: int
     causes: Mapping[Cause, tuple[int, str]]
     """For each cause, the number of members, and the error of the first."""
+    missed: int = 0
+    """How many members served at a backup, and are not back since its restore."""
 
 
 def count_rings(specs: RingSpecs, members: Iterable[Member]) -> tuple[RingCount, ...]:
@@ -42,4 +45,5 @@ def _count(ring: str, members: Sequence[Member]) -> RingCount:
         cause: (len(alike), condition_of(alike[0]).error or "") for cause, alike in by_cause.items()
     }
     up = len(members) - len(absent)
-    return RingCount(ring, len(members), up, sum(map(is_suspect, absent)), causes)
+    suspect, missed = sum(map(is_suspect, absent)), sum(map(is_missed, absent))
+    return RingCount(ring, len(members), up, suspect, causes, missed=missed)
