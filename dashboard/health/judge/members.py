@@ -257,6 +257,12 @@ def not_serving(evidence: Evidence) -> Iterator[Finding]:
     does not report them, and a heartbeat has only a few troubles."""
     late = {each.ring: each.count for each in _told(evidence) if each.kind == Trouble.NEVER_UP}
     for each in (*evidence.counts, *evidence.members.counts):
+        if each.missed and not (each.up or each.suspect):  # T9
+            yield _finding(
+                MemberTrouble(
+                    Trouble.NONE_SERVES, each.ring, each.total, each.total, error=RESTORED
+                )
+            )
         overdue, _ = each.causes.get(Cause.OVERDUE, (0, ""))
         for cause, (number, error) in each.causes.items():
             if cause is Cause.STARTING and late.get(each.ring, 0) > overdue:
