@@ -31,6 +31,7 @@ async def call_in_thread(call: Callable[[], T], *, awaits_start: bool = True) ->
     answered: asyncio.Future[T] = loop.create_future()
 
     def settle(result: T | None, error: BaseException | None) -> None:
+        # The caller was cancelled, and a cancelled future refuses a result.
         if answered.done():
             return
         if error is not None:
@@ -75,6 +76,7 @@ class DaemonExecutor(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Start the call at once in a new daemon thread, and return the future of its result."""
         future: Future[T] = Future()
+        # From now on the future cannot be cancelled, so the thread can always set its result.
         future.set_running_or_notify_cancel()
 
         def work() -> None:
@@ -85,6 +87,7 @@ class DaemonExecutor(ThreadPoolExecutor):
 
         thread = threading.Thread(target=work, name=self._name, daemon=True)
         thread.start()
+        # A new set, because `shutdown` may be iterating over the old one in another thread.
         self._busy = {thread, *filter(threading.Thread.is_alive, self._busy)}
         return future
 

@@ -1,8 +1,11 @@
-"""Short calls to a disk that may hang, for code that runs in an event loop.
+"""Short calls to a disk that may hang, for code that runs in an event loop and cannot await.
 
-A thread makes the call, and the loop waits for a moment. So an ordinary disk answers as if the loop
-had called it. Once a wait has run out, no further call for that path begins until the first one has
-returned. A hung disk so costs the loop one wait, and the process one thread for each path.
+A thread makes the call. The loop blocks for up to 50 ms or 1 s. On a healthy disk, this is a plain
+synchronous call.
+
+A call that hangs in the kernel cannot be cancelled. So once a wait has run out, no further call for
+that path begins until the first one has returned. However often the loop asks, a hung path blocks
+it for at most PATIENT_S in all, and costs one thread. The call may still have its effect later.
 """
 
 from __future__ import annotations
@@ -49,7 +52,12 @@ def why_stalled(path: Path) -> str:
 
 
 class DiskCall(Generic[T]):
-    """One call of ``function``, which begins at once in a thread that never delays the exit."""
+    """One call of ``function``, which begins at once in a thread that never delays the exit.
+
+    ``_running`` is held from the creation until :meth:`end`. The outcome is stored before
+    ``is_done`` is set, and never changes. So a thread that sees ``is_done`` needs no lock to read
+    it.
+    """
 
     def __init__(self, function: Callable[[], T]) -> None:
         self.is_done = False
@@ -61,6 +69,7 @@ class DiskCall(Generic[T]):
         self._running = _thread.allocate_lock()
         self._running.acquire()
         if not _threads().begin(self):
+            # Without a thread, the call has no time limit. But a healthy disk still answers.
             self.run()
             self.end()
 
@@ -85,6 +94,7 @@ class DiskCall(Generic[T]):
         """Block for at most ``wait_s``. True if the call has returned."""
         for _ in range(SLICES if wait_s > 0 else 0):
             if self._running.acquire(timeout=wait_s / SLICES):
+                # The lock is only a signal, for which another thread may be waiting too.
                 self._running.release()
                 break
         return self.is_done
@@ -97,17 +107,30 @@ class DiskCall(Generic[T]):
 
 
 class _Threads:
-    """The threads of one process. One is enough until a call hangs."""
+    """The threads of one process. One is enough until a call hangs.
+
+    Each thread has its own inbox, which is in ``_idle`` only while the thread has no call. So a
+    call never queues behind one that hangs.
+
+    :meth:`begin` may choose a thread just as that thread's idle time runs out. Both then try to
+    take the inbox out of ``_idle``. ``list.pop`` and ``list.remove`` are atomic, so exactly one
+    succeeds. If ``begin`` does, the thread stays for the call. If the thread does, it ends, and
+    ``begin`` uses another. So no call is left in an inbox that no thread reads.
+    """
 
     def __init__(self) -> None:
         self.overdue: dict[Path, DiskCall[Any]] = {}
+        """For each path, the call whose wait has run out. It may have returned since: only the next
+        call for that path removes it."""
         self._idle: list[SimpleQueue[DiskCall[Any]]] = []
 
     def begin(self, call: DiskCall[Any]) -> bool:
         """False if no thread can be had."""
         try:
+            # The thread that has worked last, so that surplus threads reach IDLE_S and end.
             inbox = self._idle.pop()
         except IndexError:
+            # A green thread runs in the caller's own thread, which a hung disk would stop too.
             if not has_real_threads():
                 return False
             inbox = SimpleQueue()
@@ -132,6 +155,7 @@ class _Threads:
             call.run()
             self._idle.append(inbox)  # first, or the caller's next call would start a thread
             call.end()
+            # An idle thread must not keep the function and its result alive.
             del call
 
 
@@ -148,11 +172,14 @@ def _begin(path: Path, function: Callable[[], T], wait_s: float) -> DiskCall[T] 
     """Call ``function``, and wait for it. None if an earlier call for ``path`` is in the way."""
     overdue = _threads().overdue
     if earlier := overdue.get(path):
+        # The wait counts from the start of the earlier call. Otherwise each caller would block the
+        # loop again for the same hung disk.
         if not earlier.wait(wait_s - earlier.age_s):
             if earlier.age_s >= STALL_S and not earlier.is_reported:
                 earlier.is_reported = True
                 log_event(LOG, logging.WARNING, "process.disk.stalled", {"why": why_stalled(path)})
             return None
+        # The loops of two threads may get here for the same call. Only one of them logs.
         if overdue.pop(path, None) and earlier.is_reported:
             log_event(LOG, logging.INFO, "process.disk.resumed", {"path": str(path)})
     call = DiskCall(function)
@@ -163,7 +190,8 @@ def _begin(path: Path, function: Callable[[], T], wait_s: float) -> DiskCall[T] 
 
 def ask_disk(path: Path, function: Callable[[], T]) -> T:
     """What ``function``, which uses ``path``, gives now. Raises :class:`StalledError` after
-    PATIENT_S. A late answer is never used, so this is the way to read who may call."""
+    PATIENT_S. A late answer is never used. So read files of users or tokens with this: an old
+    answer could admit a caller who has been removed since."""
     call = _begin(path, function, PATIENT_S)
     if call is None or not call.is_done:
         raise StalledError(why_stalled(path))
@@ -172,18 +200,24 @@ def ask_disk(path: Path, function: Callable[[], T]) -> T:
 
 def stalled_paths() -> list[Path]:
     """The paths for which a call has been hanging for more than PATIENT_S."""
+    # A copy, because the loop of another thread may add a path meanwhile.
     calls = _threads().overdue.copy().items()
     return [path for path, call in calls if not call.is_done and call.age_s > PATIENT_S]
 
 
 class DiskPoll(Generic[T]):
     """A call that is repeated for ``path``. An answer that comes too late is kept for the next
-    time, so that a slow disk is still heard."""
+    time, so that a slow disk is still heard.
+
+    Each answer is returned at most once, and never after a newer one. The loop blocks for BRIEF_S,
+    or with ``is_patient`` for PATIENT_S.
+    """
 
     def __init__(self, path: Path, *, is_patient: bool = False) -> None:
         self._path = path
         self._is_patient = is_patient
         self._late: DiskCall[T] | None = None
+        """This poll's newest call, if its answer has not been returned yet."""
 
     def __call__(self, function: Callable[[], T], meanwhile: D) -> T | D:
         """The newest answer of ``function``; ``meanwhile`` if none has come since the last time."""
@@ -192,8 +226,10 @@ class DiskPoll(Generic[T]):
         if call is not None and call.is_done:
             self._late = None
             return call.result()
+        # On a disk that is always slower than the wait, every answer takes this way.
         if late is not None and late.is_done:
             self._late = call
             return late.result()
+        # If no call could begin, the earlier one is still worth waiting for.
         self._late = call or late
         return meanwhile

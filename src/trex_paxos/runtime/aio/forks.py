@@ -68,6 +68,8 @@ def keep_socket_from_children(sock: Numbered) -> None:
     if isinstance(sock, socket.socket):
         _owners[descriptor] = weakref.ref(sock)  # so that a socket that is dropped gets closed
     else:
+        # A stand-in may have no other owner, so a weak reference could die while the socket is
+        # open.
         _owners[descriptor] = lambda: sock
     keep_from_children(descriptor)
 
@@ -81,17 +83,25 @@ def pass_to_children(descriptors: Collection[int]) -> None:
 class EndNotice:
     """Tells this process and forked children that something in this process has ended, and why. The
     end of this process, however that happens, also counts as such an end. The notice can be read
-    any number of times."""
+    any number of times.
+
+    Only this process holds the sending end of the socket pair. So if it is killed, the kernel
+    closes that end, and readers see the end of the stream. All processes share the receiving end,
+    so a reader only peeks: taking the bytes would hide the reason from the others.
+    """
 
     def __init__(self) -> None:
         self._process: Final = os.getpid()
         self._sender, self._receiver = socket.socketpair()
         keep_from_children(self._sender.fileno())
+        # Not at exit, when other exit handlers and daemon threads may still read the notice.
         weakref.finalize(self, self._receiver.close).atexit = False
 
     def send(self, why: str) -> None:
         """Report the end; ``why`` is "" for an end without a failure. Only the first call
         counts."""
+        # A zero byte stands for "", because no bytes at all mean that the process has died. A
+        # second call finds the socket closed.
         with self._sender, suppress(OSError):
             self._sender.send(why.encode(errors="replace")[:_NOTICE_BYTES_MAX] or b"\0")
 
@@ -100,6 +110,7 @@ class EndNotice:
         within ``timeout_s`` seconds (None: no limit)."""
         poll = select.poll()
         poll.register(self._receiver, select.POLLIN)
+        # `poll` takes milliseconds as a C int, and would wait for ever at a negative number.
         if not poll.poll(None if timeout_s is None else min(max(0, timeout_s) * 1000, 2**31 - 1)):
             return None
         why = self._receiver.recv(_NOTICE_BYTES_MAX, socket.MSG_PEEK).decode(errors="replace")
@@ -112,9 +123,12 @@ def _file(descriptor: int) -> tuple[int, int]:
 
 
 def _is_still_ours(descriptor: int, file: tuple[int, int]) -> bool:
+    """False if the number now belongs to another file, which the child must keep. Closing a
+    descriptor does not remove it from ``_sockets``."""
     if _file(descriptor) != file:
         return False
     _, inode = file
+    # An inode of 0 identifies nothing (macOS), so then the socket's object must be asked.
     if inode or descriptor not in _owners:
         return True
     owner = _owners[descriptor]()
@@ -122,6 +136,11 @@ def _is_still_ours(descriptor: int, file: tuple[int, int]) -> bool:
 
 
 def _begin_child() -> None:
+    """Replace the parent's descriptors with a dead connection.
+
+    Closing them would free their numbers, which the inherited objects still hold. Such an object
+    could then write to, or close, a file that the child has opened under the same number.
+    """
     if not _sockets:
         return
     closed, other_end = socket.socketpair()

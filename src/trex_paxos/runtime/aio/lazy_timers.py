@@ -22,7 +22,11 @@ EARLY: Final = 0.75
 
 class LazyTimer:
     """Calls ``callback`` at the loop's first wake-up after ``after_s`` seconds, and at the latest
-    after ``latest_s`` seconds. Create the timer on the running loop."""
+    after ``latest_s`` seconds. Create the timer on the running loop.
+
+    Two things can fire it: :func:`run_due_timers`, and an ordinary timer of the loop at
+    ``latest_s``. The first of them clears ``_callback``, so the callback runs at most once.
+    """
 
     def __init__(self, after_s: float, latest_s: float, callback: Callable[[], object]) -> None:
         loop = asyncio.get_running_loop()
@@ -46,6 +50,8 @@ class LazyTimer:
         """Do not call the callback. The timer no longer refers to the loop."""
         if self._handle is not None:
             self._handle.cancel()
+        # Both may refer to the loop. This timer stays in `_timers`, where such a reference would
+        # keep the weak key alive, and with it a loop that has ended.
         self._handle = self._callback = None
 
     def fire(self) -> None:
@@ -57,6 +63,7 @@ class LazyTimer:
 
     def _expire(self) -> None:
         self.fire()
+        # The loop has had to wake for this timer, so the others share that wake-up.
         run_due_timers()
 
 

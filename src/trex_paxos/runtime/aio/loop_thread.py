@@ -79,6 +79,19 @@ class LoopThread(Generic[T_co]):
     fails. Any thread may use this object. ``what`` names the resource in messages. ``loop`` is a
     new event loop to use. ``ended`` makes the :class:`LoopEndedError` that callers get, from the
     same arguments.
+
+    No caller is left waiting for a loop that has ended, although there is no lock. A caller adds
+    its future to ``_calls``, and then reads ``_ended``. The ending thread sets ``_ended``, and then
+    fails all of ``_calls``. However these steps interleave, one side sees what the other has
+    written.
+
+    The end has three marks, and none is ever taken back:
+
+    - ``_ended``: new calls are refused. The resource may still be closing.
+    - ``_over``: the loop has ended, every call has its outcome, and ``_failure`` is final.
+    - ``_closed``: :meth:`close` has nothing left to wait for or to raise.
+
+    Only the loop's thread touches ``_tasks`` and ``_entered``.
     """
 
     def __init__(
@@ -97,10 +110,12 @@ class LoopThread(Generic[T_co]):
         self._failure: BaseException | None = None
         self._calls: set[Future[Any]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
+        """The tasks of the calls in progress. The loop itself holds only weak references."""
         self._entered: list[AbstractAsyncContextManager[Any]] = []
         """The context managers that :meth:`within` has entered and not yet exited."""
         self._loop = loop or new_loop()
         opened: Future[T_co] = Future()
+        # As one of the calls, the wait below gets the exception if opening fails.
         self._calls.add(opened)
         # The thread's frames keep `self` and all open resources alive. In a forked child they do so
         # forever, so no finalizer runs there and disturbs the parent.
@@ -112,6 +127,8 @@ class LoopThread(Generic[T_co]):
         try:
             self.value: Final = opened.result()
         except BaseException:  # also Ctrl-C: then the thread ends as soon as it has opened
+            # A failure to open is raised here, so `close` must not raise it again at exit. But it
+            # must wait for a thread that is still opening.
             self._closed = opened.done()
             self.stop()
             raise
@@ -169,10 +186,14 @@ class LoopThread(Generic[T_co]):
                     if limit_s <= 0:
                         raise LoopStuckError
                     with suppress(TimeoutError):
+                        # Unlike `result`, this never raises a TimeoutError of the work itself.
                         call.exception(min(wait_s, limit_s))
                     limit_s -= wait_s
                     wait_s = LONG_WAIT_S
             except BaseException as interrupt:
+                # Callbacks run in order, so `begin` has made the task before this cancels it. The
+                # cancelled work may add a note, such as that its command was sent and may be
+                # applied. The caller sees only the interrupt, so that gets the notes.
                 with suppress(RuntimeError, TimeoutError):
                     self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])
                     for note in getattr(call.exception(INTERRUPTED_S), "__notes__", ()):
@@ -180,6 +201,8 @@ class LoopThread(Generic[T_co]):
                 raise
         finally:
             self._calls.discard(call)
+        # The loop cancels the remaining tasks when it ends. A caller in a thread expects no
+        # CancelledError, which `except Exception` would not even catch.
         if isinstance(call.exception(), asyncio.CancelledError):
             raise self._broken_off()
         return call.result()
@@ -206,6 +229,7 @@ class LoopThread(Generic[T_co]):
         """Exit ``manager``, unless the loop's shutdown has already done so. ``error`` is the
         exception that ended the block, if any."""
         if manager in self._entered:
+            # Before the await, so that the caller and the shutdown cannot both exit it.
             self._entered.remove(manager)
             kind, traceback = (type(error), error.__traceback__) if error else (None, None)
             await manager.__aexit__(kind, error, traceback)
@@ -225,6 +249,7 @@ class LoopThread(Generic[T_co]):
 
     def stop(self) -> None:
         """Begin to close, without waiting for the end."""
+        # A child shares the loop's wake-up descriptor with its parent, and must not write to it.
         if not self.inherited:
             self._ended = True
             with suppress(RuntimeError):  # the loop has ended
@@ -236,6 +261,7 @@ class LoopThread(Generic[T_co]):
         if self.inherited or self._closed:
             return
         self.stop()
+        # A thread cannot join itself. The loop will end after the caller has returned to it.
         if threading.current_thread() is self._thread:
             return
         self._thread.join(CLOSE_S)
@@ -251,10 +277,13 @@ class LoopThread(Generic[T_co]):
                 runner.run(self._serve(opener, opened))
         except BaseException as error:  # noqa: BLE001 - raised again by `run` or `close`
             self._failure = error
+        # After `_failure`, so that a refused caller gets the cause. Before `_calls` is read, so
+        # that a call that is missing there is refused.
         self._ended = True
         for call in tuple(self._calls):
             if not call.done():
                 call.set_exception(self._failure or self._broken_off())
+        # The registration would keep this object alive until the program exits.
         atexit.unregister(self.close)
         self._over.set()
 
@@ -271,17 +300,25 @@ class LoopThread(Generic[T_co]):
             async with opener() as value:
                 opened.set_result(value)
                 await self._stop.wait()
+                # Innermost first, and while the resource is open: a lock, for example, needs its
+                # client to be released.
                 for manager in reversed(self._entered.copy()):
                     with suppress(Exception):  # no caller is left to receive the exception
                         await self.leave(manager, self._broken_off())
         finally:
+            # The calls in progress get a moment to end with their own result or error, which says
+            # more than the cancellation that follows.
             if self._tasks:
                 await asyncio.wait(tuple(self._tasks), timeout=CALLS_S)
 
 
 @contextmanager
 def at_end_of_main(callback: Callable[[], object]) -> Iterator[None]:
-    """A block in which the running loop calls ``callback`` soon after the main thread has ended."""
+    """A block in which the running loop calls ``callback`` soon after the main thread has ended.
+
+    This polls, because ``atexit`` is too late: Python runs those handlers only after all threads
+    that are not daemons have ended, and such a thread may be waiting for this callback.
+    """
     timer: LazyTimer
 
     def check() -> None:
@@ -344,6 +381,9 @@ class _Within(AbstractContextManager[R], Generic[R]):
         try:
             self._thread.run(lambda: self._thread.leave(self._manager, error))
         except LoopEndedError as ended:
+            # The shutdown has exited the manager, so the block may have run on without its lock,
+            # for example. That is not so if this exit had begun, or in a fork, whose parent still
+            # holds the manager. And the block's own exception must not be hidden.
             if self._cut_short and error is None and not (ended.begun or self._thread.inherited):
                 raise self._cut_short() from ended
 

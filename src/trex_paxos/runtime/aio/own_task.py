@@ -54,7 +54,19 @@ def in_own_task(
 
 
 class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
+    """One block at a time. The *owner* is the task that has entered the block.
+
+    - Only ``_task`` enters and exits the wrapped manager.
+    - A failed entry and an exit both wait until ``_task`` has ended, even if they are cancelled. So
+      no work outlives the block.
+    - ``_leave`` is set once the block is ending. If ``_task`` ends before that, the block has lost
+      its resource, and the owner is cancelled.
+    - If the owner exits the block, that cancellation is taken back, and the failure is raised in
+      its place. A cancellation from elsewhere that has ended the block is passed on.
+    """
+
     _name = ""
+    """``__getattr__`` reads this, and would recurse on an object that has no name yet."""
 
     def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
         self._make = make
@@ -74,6 +86,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         def __enter__(self) -> NoReturn:
             raise TypeError(self._how())
 
+        # Without this, `with` would raise Python's own error before it calls `__enter__`.
         def __exit__(self, *_: object) -> None: ...
 
     def _how(self) -> str:
@@ -102,14 +115,17 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._leave = asyncio.Event()
         owner = asyncio.current_task()
         assert owner is not None
+        # With this count, `_close` can tell our cancellation from those of others.
         self._owner, self._cancelling = owner, owner.cancelling()
         self._cancelled_owner = False
         self._scope = anyio.CancelScope()
+        # A generator runs only once, so each further block needs a new manager.
         manager, self._next = self._next or self._make(), None
         self._task = asyncio.create_task(self._run(manager, opened))
         _tasks[self._task] = None
         self._task.add_done_callback(_tasks.pop)
         try:
+            # If opening fails, the task ends and `opened` is never set.
             await asyncio.wait((opened, self._task), return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
             await self._cancel()
@@ -117,6 +133,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         if not opened.done():
             self._leave.set()
             raise self._failure() or RuntimeError("the context manager did not yield")
+        # Only now, since a failure to open is raised above, and must not also cancel the owner.
         self._task.add_done_callback(self._ended)
         return opened.result()
 
@@ -130,6 +147,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Called when the task has ended. Cancels the block if that is still running."""
+        # A cancelled task, as at the loop's shutdown, has no failure to report. If the owner has
+        # ended, the task that exits the block gets the failure.
         if not self._leave.is_set() and not task.cancelled() and not self._owner.done():
             self._cancelled_owner = True
             self._owner.cancel()
@@ -142,6 +161,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
     ) -> None:
         if os.getpid() != self._process:
             return  # forked inside the block: only the parent may exit the block
+        # This loop can neither wake nor await a task of another. One that has ended needs neither.
         if self._task.get_loop() is not asyncio.get_running_loop() and not self._task.done():
             raise RuntimeError("This block began in another event loop. End it there.")
         try:
@@ -150,25 +170,31 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             self._is_open = False
 
     async def _close(self, error: BaseException | None) -> None:
+        # A task that has ended was removed, and nothing would remove it a second time.
         if self._task in _tasks:
             _tasks[self._task] = error
         self._leave.set()
         cancelled = isinstance(error, asyncio.CancelledError)
         if self._cancelled_owner and asyncio.current_task() is self._owner:
             if not cancelled:  # the block ended before the cancellation arrived
+                # Receive it here, or it would hit some await after the block.
                 with suppress(asyncio.CancelledError):
                     await asyncio.sleep(0)
+            # If ours was the only cancellation, the failure is raised below in its place.
             if self._owner.uncancel() <= self._cancelling and cancelled:
                 error = None
         if cancelled:
             await self._cancel()
         elif not self._task.done():
             try:
+                # `await self._task` would pass a cancellation on as `Task.cancel`, which breaks
+                # through the shields of the task's clean-up. `_cancel` uses the scope.
                 await asyncio.wait((self._task,))
             except asyncio.CancelledError:
                 await self._cancel()
                 raise
         failure = self._failure()
+        # The block's own exception goes first.
         if error is None and failure is not None:
             raise failure
 
@@ -178,6 +204,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._leave.set()
         self._scope.cancel()
         again: asyncio.CancelledError | None = None
+        # The shield holds against anyio, which would cancel each of these waits at once. The loop
+        # holds against `Task.cancel`, which ignores the shield.
         with anyio.CancelScope(shield=True):
             while not self._task.done():
                 try:
@@ -192,6 +220,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         if self._task.cancelled():
             return None
         failure = self._task.exception()
+        # Each task group wraps the error once, and a caller's `except` would not match the wrapper.
         while isinstance(failure, BaseExceptionGroup) and len(failure.exceptions) == 1:
             failure = failure.exceptions[0]
         return failure

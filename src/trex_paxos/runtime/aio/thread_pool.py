@@ -30,7 +30,12 @@ _Args = TypeVarTuple("_Args")
 
 class Workers:
     """A pool of ``count`` threads, started at once, that take jobs in order. They are daemon
-    threads, so a job that cannot be interrupted does not delay the program's exit."""
+    threads, so a job that cannot be interrupted does not delay the program's exit.
+
+    Until :meth:`close`, exactly ``count`` threads take jobs: a retired thread has a replacement,
+    and takes no more. So ``count`` end marks (None) in the queue end them all. With one thread that
+    is never retired, jobs never overlap, and what only they use needs no lock.
+    """
 
     def __init__(self, name: str, count: int = 1) -> None:
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -60,6 +65,8 @@ class Workers:
         """
         job = _Job(function, args)
         self.submit(job)
+        # A thread cannot be interrupted. A cancelled caller that left at once could close what the
+        # job is still using. So the cancellation is kept, and raised when the job has ended.
         cancelled: asyncio.CancelledError | None = None
         with anyio.CancelScope(shield=not abandon_on_cancel):
             while not job.done.is_set():
@@ -80,6 +87,7 @@ class Workers:
         The thread ends after that job, because only root may raise a priority. Call this before the
         job returns, and not on the event loop. Raises ``RuntimeError`` if no thread can be
         started."""
+        # First the replacement: if it cannot start, the old thread stays in the pool.
         threading.Thread(target=self._work, name=thread.name, daemon=True).start()
         self._retired.add(thread)
         assert thread.native_id is not None
@@ -105,7 +113,10 @@ class Workers:
 
 
 class _Job(Generic[_R, *_Args]):
-    """A call and the outcome. ``done`` is set in the event loop that created the job."""
+    """A call and the outcome. ``done`` is set in the event loop that created the job.
+
+    The thread stores the outcome before it tells the loop, which reads it only after ``done``.
+    """
 
     def __init__(self, function: Callable[[*_Args], _R], args: tuple[*_Args]) -> None:
         self.done: Final = asyncio.Event()
@@ -131,6 +142,7 @@ def tell(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> Non
         try:
             loop.call_soon_threadsafe(callback)
         except MemoryError:
+            # A query may soon free its memory. Without the callback, a task would wait for ever.
             time.sleep(TELL_AGAIN_S)
         except RuntimeError:
             return

@@ -7,7 +7,11 @@ import asyncio
 
 class Waker:
     """A signal that one task waits for and others set. If the signal is set while no task waits,
-    the next wait ends at once."""
+    the next wait ends at once.
+
+    Wake-ups are not counted: several of them end one wait. So after each wait, the task must look
+    at all its sources of work. Use this only in the loop's thread.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -19,6 +23,7 @@ class Waker:
     def wake(self) -> None:
         """End the current or the next :meth:`wait`."""
         self.woken = True
+        # The future is done already if the task was woken or cancelled, but has not run yet.
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -32,6 +37,7 @@ class Waker:
         """Wait for :meth:`wake`, or until ``until_s`` on the loop's clock. If already woken or
         ``is_ready``, only yield for one iteration of the loop."""
         if self.woken or is_ready:
+            # Otherwise a task that always has work would starve the loop's sockets and timers.
             await asyncio.sleep(0)
         else:
             self._waiter = self._loop.create_future()
@@ -43,4 +49,5 @@ class Waker:
                 if self._timer is not None:
                     self._timer.cancel()
                     self._timer = None
+        # Only now: the work that the caller does next covers every wake-up until here.
         self.woken = False
