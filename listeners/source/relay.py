@@ -102,13 +102,16 @@ def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
     if tip is None or not cache.chain:
         return AskOther(0, "this listener has no data yet")
     first = max(1, first)
+    # The client has all that is known to be committed. An empty answer with the tip says so.
     if first > tip.slot:
         return CatchupEntries(first, tip.chain, (), tip, tip)
+    # A tip can arrive before its slots, so this listener may know of slots that it lacks.
     if first > cache.last:
         return AskOther(0, f"this listener has only reached slot {cache.last}")
     if first < cache.first:
         return AskOther(0, f"this listener keeps slots from {cache.first} on only")
     bytes_max = min(max(1, message.bytes_max), RUN_BYTES_MAX)
+    # The client can verify only entries that end at a signed tip, and a listener cannot sign one.
     end = trust.proof.tip_within(first, cache.last_within(first, RUN_SLOTS_MAX, bytes_max))
     piece = cache.run(first, end.slot) if end is not None else None
     if end is None or piece is None:
@@ -122,7 +125,11 @@ def _helped(holder: Holder, revoked: Revoked) -> bool:
 
 class Relay:
     """A listener's catch-up server, which serves the slots cached in ``trust`` and the stream of
-    ``fanout``, on an ephemeral port at the present address of the stream's interface."""
+    ``fanout``, on an ephemeral port at the present address of the stream's interface.
+
+    One port accepts at a time, and ``address`` names the newest. ``_served`` holds only sessions
+    that were permitted when they began, so clients without rights cannot use up the places.
+    """
 
     def __init__(
         self,
@@ -144,12 +151,16 @@ class Relay:
         self._fanout = fanout
         self._counters = counters
         self._pace = asyncio.Lock()
+        """Held while an answer waits out its share of the rate, so the limit holds for all sessions
+        together."""
         self._served: set[CatchupPeer] = set()
         """Sessions that count against CONNECTIONS_MAX."""
         self._revoked: Revoked = frozenset
         self._socket: socket.socket | None = None
         self._host = ""
         self._trouble = ""
+        """Why the last attempt to bind has failed. Attempts repeat, so only a new reason is
+        logged."""
         self._closed = False
         self._bind_if_moved(START_WAIT_S)
 
@@ -198,9 +209,11 @@ class Relay:
         def protocol() -> asyncio.StreamReaderProtocol:
             return asyncio.StreamReaderProtocol(request_reader(), connected)
 
+        # The constructor could not bind, as on a machine whose network is not up yet.
         while self._socket is None:
             await self._until_moved()
         limits = HandshakeLimits(HANDSHAKES_PER_S)
+        # The group outlives each port, so a new address cancels no session's task.
         async with asyncio.TaskGroup() as tasks:
             while True:
                 port = TlsAcceptor(self._socket, protocol, gate.server, limits, self.count)
@@ -215,10 +228,12 @@ class Relay:
         """Register a session, and return True. If the relay is full, send a refusal and return
         False. A client that is not permitted is refused at the first request."""
         if _helped(session.holder, self._revoked):
+            # Also a session that is refused next: `release` follows in either case.
             self._served.add(session)
             if len(self._served) > CONNECTIONS_MAX:
                 self.count("too_many")
                 why = "this listener is busy: ask another"
+                # The refusal names other relays, so that the client knows where to ask.
                 relays = self._fanout.relays(has_rules=session.holder.is_outside)
                 await self._send(session.writer, AskOther(0, why, relays))
                 return False
@@ -233,6 +248,7 @@ class Relay:
         connection stays open for another request; False after a follower has left, or after
         refusing a client that is not permitted."""
         writer, holder, revoked = session.writer, session.holder, self._revoked
+        # At each request, since a certificate may be revoked while its connection is open.
         if not _helped(holder, revoked):
             self.count("denied")
             why = holder.refusal or f"role {holder.grant.role} may not use catch-up"
@@ -266,8 +282,10 @@ class Relay:
 
     async def _send(self, writer: asyncio.StreamWriter, answer: CatchupMessage) -> None:
         data = frame(self._identity, Channel.CATCHUP, encode_body(answer))
+        # The write is outside the lock, so that a client that reads slowly delays no other.
         async with self._pace:
             await asyncio.sleep(len(data) / BYTES_PER_S + ANSWER_S)
+        # The connection may have ended during that wait.
         if writer.is_closing():
             raise ConnectionResetError
         writer.write(data)
@@ -277,7 +295,11 @@ class Relay:
 
 class RepairSender:
     """Answers repair requests from the slots cached in ``trust``. ``multicast`` sends a datagram to
-    the stream's port."""
+    the stream's port.
+
+    Only slots up to ``streamed`` are queued. The queue is in the cache, and ``_next`` is the one
+    scheduled call that works on it, or None. So more requests make no more timers.
+    """
 
     def __init__(self, trust: Trust, sealer: Sealer, multicast: Callable[[bytes], None]) -> None:
         self._trust = trust
@@ -319,6 +341,8 @@ class RepairSender:
 
     def _resend(self, piece: Piece | PartPiece) -> int:
         tip = self._trust.proof.newest
+        # Each repair carries a signed tip. A piece is empty if its value is too large for a
+        # datagram.
         if tip is None or (isinstance(piece, Piece) and not piece.values):
             return 0
         body = encode_body(piece.message(tip, repair=True))

@@ -3,6 +3,12 @@
 The client asks at the follower's client port. The follower opens a connection to the leader's peer
 port, and copies bytes. Inside these two connections, the client and the leader make a handshake of
 their own. So the follower reads nothing, and the leader judges the client as on its client port.
+
+A relay opens in this order, so that frames and the bytes of the inner session never mix:
+
+- The client sends ``RelayRequest``, and the follower sends ``RelayOpen`` to the leader.
+- The leader stops reading frames on that connection, and sends READY.
+- The follower answers the client. From then on it only copies, and the client begins its handshake.
 """
 
 from __future__ import annotations
@@ -35,11 +41,18 @@ READY: Final = b"\0"
 
 class _ToLeader(FrameConnection):
     """A follower's connection to the leader, for ``client``. It takes a file, so it counts as a
-    second connection of that client."""
+    second connection of that client.
+
+    The relay has begun exactly if ``client.relayed_to`` is this object. From then on, the end of
+    either connection ends the other. Before that, the client keeps its connection and gets a
+    refusal.
+    """
 
     def __init__(self, client: ClientConnection, request_id: int) -> None:
         super().__init__(client.server)
         self.holder = client.holder
+        # No frame is ever decoded here. The server would close this as a connection that has not
+        # sent its first request.
         self.known = True
         self.settled: Final = asyncio.Event()
         """Set when the relay has begun, or the connection has ended."""
@@ -47,6 +60,7 @@ class _ToLeader(FrameConnection):
         self._request_id = request_id
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # Not the base method, which would identify and admit the leader as if it were a client.
         self.transport = transport  # type: ignore[assignment]  # uvloop's has its own class
         self.open = True
         keep_alive(transport)
@@ -55,10 +69,13 @@ class _ToLeader(FrameConnection):
 
     def data_received(self, data: bytes) -> None:
         client = self._client
+        # A full server closes its idlest connection, and a relay in use must not look idle.
         self.since = self.server.loop.time()
         if client.relayed_to is self:
             client.write(data)
         elif data == READY and self.open and client.open:
+            # The leader sends nothing more until the client speaks, so READY comes alone. The
+            # answer must leave first: once `relayed_to` is set, replies are dropped.
             client.reply(Answer(self._request_id, 0, b""))
             client.flush()
             client.relayed_to = self
@@ -69,6 +86,7 @@ class _ToLeader(FrameConnection):
             self.close("relay_failed")
 
     def pause_writing(self) -> None:
+        # The leader reads slowly. The backlog must stay at the client, not in this voter's memory.
         self._client.set_reading(False)
 
     def resume_writing(self) -> None:
@@ -83,7 +101,11 @@ class _ToLeader(FrameConnection):
 
 class Relays:
     """Both ends of a voter's relays. ``leader`` returns the leader if this voter has just heard it,
-    and else 0. ``address_of`` returns the peer port of a voter that takes relays."""
+    and else 0. ``address_of`` returns the peer port of a voter that takes relays.
+
+    A client is in ``_openings`` from its request until its relay has begun, it is refused, or it
+    has gone. An open relay needs no task and no entry here: the client server owns its connections.
+    """
 
     def __init__(
         self,
@@ -117,6 +139,7 @@ class Relays:
 
     def open(self, client: ClientConnection, request: RelayRequest) -> None:
         """Begin to carry the connection of ``client`` to the leader, or refuse ``request``."""
+        # A relayed connection is not relayed again, so relays form no chain or circle.
         if client.relayed_by or client.relayed_to or client in self._openings:
             why = "a connection can have only one relay"
             client.reply(Refusal(request.id, RefusalReason.MALFORMED, 0, why))
@@ -130,6 +153,8 @@ class Relays:
 
     async def _open(self, client: ClientConnection, request: RelayRequest) -> None:
         async with self._permits:
+            # Checked only with the permit, since the leader and the load may change during the
+            # wait.
             address = self._address_of(request.voter)
             if address is None or request.voter != self._leader():
                 why = f"voter {request.voter} is not a leader to which it can relay"
@@ -137,6 +162,7 @@ class Relays:
                 why = "it has too many client connections for a relay"
             else:
                 await self._connect(client, request, address)
+                # Used only if the relay has not begun, which `relayed_to` shows below.
                 why = f"it cannot connect to voter {request.voter}"
         self._openings.pop(client, None)
         if client.relayed_to is None:
@@ -159,10 +185,12 @@ class Relays:
                     )
                     session = onward.transport.get_extra_info("ssl_object")
                     holder = other_end(session, self._credentials)
+                    # TLS has proved only that the certificate is of this cluster, not whose it is.
                     if not why_not_voter(holder.grant, request.voter):
                         onward.write(self._first_frame)
                         await onward.settled.wait()
         finally:
+            # Also after a timeout or a cancellation, so that a late READY begins no relay.
             if client.relayed_to is None:
                 onward.close("relay_failed")
 
@@ -171,6 +199,8 @@ class Relays:
     def take(self, follower: int, outer: asyncio.Transport) -> None:
         """Serve the client whose connection ``follower`` carries on ``outer``."""
         clients = self._clients
+        # These handshakes bypass the client port's limit, so they need their own. The oldest makes
+        # way: otherwise clients that never finish would keep all others out.
         if len(self._greetings) >= HANDSHAKES_MAX:
             oldest = next(iter(self._greetings))
             self._greetings.pop(oldest).cancel()
@@ -181,6 +211,7 @@ class Relays:
         outer.write(READY)
 
     def _greeted(self, inner: InnerTls, greeted: asyncio.Future[OSError | None]) -> None:
+        # `take` has already removed a handshake that had to make way.
         if (timer := self._greetings.pop(inner, None)) is not None:
             timer.cancel()
         self._clients.count("relay.unfinished" if greeted.result() else "relay.taken")

@@ -18,7 +18,15 @@ _READ_BYTES: Final = 16 << 10
 
 class InnerTls(asyncio.Transport, asyncio.Protocol):
     """Takes over the connection ``outer``, and is the transport of ``protocol`` after a handshake.
-    Without ``server_hostname``, this end is the server."""
+    Without ``server_hostname``, this end is the server.
+
+    - ``protocol`` gets data and ``connection_lost`` only after ``connection_made`` (``_is_made``).
+      A handshake that fails is reported only by ``greeted``.
+    - ``_error`` keeps the first error, which is the cause. After it, writes are dropped, and the
+      outer connection is closed.
+    - Each call passes on all that it can, in both directions. So the outer connection's flow
+      control serves the inner one too.
+    """
 
     def __init__(
         self,
@@ -49,15 +57,19 @@ class InnerTls(asyncio.Transport, asyncio.Protocol):
         self._incoming.write(data)
         parts = []
         try:
+            # This exception is the usual way out: the session needs more bytes.
             with suppress(ssl.SSLWantReadError):
                 if not self._is_made:
                     self._greet()
+                # Also right after the handshake, whose last bytes may arrive with the first data.
                 while part := self._session.read(_READ_BYTES):
                     parts.append(part)
+                # An empty read means that the other end has sent TLS's close_notify.
                 raise ssl.SSLEOFError("the other end has closed the session")
         except ssl.SSLError as error:
             self._error = self._error or error
         self._flush()  # also an alert, which tells the other end why the session has failed
+        # Before the close: what has arrived ahead of an error is valid, and may be the last reply.
         if parts:
             self._protocol.data_received(b"".join(parts))
         if self._error is not None:
@@ -71,19 +83,25 @@ class InnerTls(asyncio.Transport, asyncio.Protocol):
         self._end_greeting(None)
 
     def _end_greeting(self, error: OSError | None) -> None:
+        # The first outcome counts. The error is a result, because asyncio logs an exception that no
+        # task has retrieved.
         if not self.greeted.done():
             self.greeted.set_result(error)
 
     def _flush(self) -> None:
         data = self._outgoing.read()
+        # The outer connection may be closing before `connection_lost` says so. It takes no data
+        # then.
         if data and not self._outer.is_closing():
             self._outer.write(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the end to the protocol, or as the result of the handshake."""
         self._end_greeting(ConnectionResetError("the relay has ended"))
+        # The replaced protocol must learn of the end too: a stream's `wait_closed` waits for it.
         self._below.connection_lost(None)
         if self._is_made:
+            # After a failure of the session, the outer connection reports only an ordinary close.
             self._protocol.connection_lost(self._error or exc)
 
     def pause_writing(self) -> None:
@@ -105,6 +123,8 @@ class InnerTls(asyncio.Transport, asyncio.Protocol):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:  # noqa: ANN401
         """The inner session for "ssl_object", and else what the outer connection knows."""
+        # Rights follow from this object's certificate. With the outer session, the leader would
+        # take the client for the follower.
         return self._session if name == "ssl_object" else self._outer.get_extra_info(name, default)
 
     def get_write_buffer_size(self) -> int:
