@@ -172,7 +172,9 @@ def format_journal(
     directory.mkdir(parents=True, exist_ok=True)
     lock = _lock(disk, directory)
     try:
+        # A journal with a disk of its own may be at the root of that file system.
         names = [name for name in disk.names(directory) if name != "lost+found"]
+        # Left by a format that has crashed before its rename, so no voter has run on it.
         if _FORMAT_NAME in names:
             disk.unlink(directory / _FORMAT_NAME)
             names.remove(_FORMAT_NAME)
@@ -182,6 +184,8 @@ def format_journal(
                 f"not empty ({min(names)} is there). A journal is formatted once in its life. If "
                 "this voter ran before, start it; if it is new, choose another directory",
             )
+        # First the snapshot: after a crash, a journal without it could neither start nor be
+        # formatted again.
         prepare()
         incarnation = incarnation or secrets.randbits(63) or 1
         identity = Identity(cluster_id, voter, incarnation, 0)
@@ -197,6 +201,8 @@ def format_journal(
             disk.fsync(fd)
         finally:
             disk.close(fd)
+        # The rename makes the journal appear whole or not at all. The parent is synced too, because
+        # the directory itself may be new.
         disk.rename(directory / _FORMAT_NAME, directory / segment_name(1))
         disk.sync_directory(directory)
         disk.sync_directory(directory.parent)
@@ -253,6 +259,21 @@ class Journal:
         journal.close()                                          # orderly stop
 
     Call all methods from the event loop's thread.
+
+    Invariants:
+
+    - Batches are numbered from 1, and become durable in that order. Only the loop raises
+      ``_handed``, and only the sync thread raises ``_done``, so neither needs a lock.
+    - Until ``close``, the sync thread has at most one batch. Records that come meanwhile gather in
+      ``_waiting`` and share a sync, so a slower disk gets larger batches.
+    - No write begins before the previous one is synced. Recovery relies on this to tell a torn
+      write from damage.
+    - ``_tail`` and ``_before`` are the position and the state after the last batch that was handed
+      over. So they can be ahead of the disk.
+    - At most one segment is prepared, and only after the header of the one before it is durable.
+    - ``_changed`` guards the changes of ``_kept``, ``_next_fd`` and ``_next_error``. No thread
+      holds it during a call to the disk, because the loop takes it too.
+    - ``_failure`` keeps the first failure, and is never cleared.
     """
 
     def __init__(self, directory: Path, disk: Disk, locks: ExitStack, found: Survey) -> None:
@@ -292,7 +313,10 @@ class Journal:
         # shared with the keeper thread
         self._changed = threading.Condition()
         self._kept: tuple[_Kept, ...] = ()
+        """The segments in use, oldest first. It is replaced as a whole, so a reader needs no
+        lock."""
         self._next_fd = -1
+        """The prepared segment; -1 while there is none."""
         self._next_error: OSError | None = None
         self._free_bytes = 0
         self._chores: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -317,6 +341,7 @@ class Journal:
             locks.callback(disk.close, _lock(disk, directory))
             if segment_numbers(disk.names(directory)):  # create nothing if the disk is not mounted
                 locks.callback(disk.close, _lock(disk, directory, file=True))
+            # Listed again: until the second lock, a voter on another machine could add segments.
             numbers = segment_numbers(disk.names(directory))
             read = lru_cache(maxsize=2)(_reader(disk, directory))
             found = survey(numbers, read, cluster_id, voter, directory)
@@ -374,10 +399,15 @@ class Journal:
         return self._identity
 
     def _open_next(self, state: State) -> Tail:
+        """Begin this boot's segment. All frames of a segment have the same boot number, so the last
+        one cannot be continued. A crash between any two steps leaves a journal that opens."""
         found, disk = self.survey, self._disk
         last = self.directory / segment_name(found.last.number)
+        # A crash may have left the prepared segment short or not synced, so it is made again.
         if found.unused:
             disk.unlink(self.directory / segment_name(found.unused))
+        # The torn write must be gone before the next segment has a header: in any segment but the
+        # last, it counts as damage. Zeros keep the file's size, which recovery checks too.
         if found.cut is not None:
             if found.cut.number == found.last.number:
                 disk.overwrite(last, bytes(found.cut.size_bytes), found.cut.offset)
@@ -428,18 +458,23 @@ class Journal:
             else:
                 self._waiting.append(_Waiting(records, after))
         self._start_batch(waits=may_wait and not self._quick_syncs_needed)
+        # Each waiting batch will get the next number. Without new records, this is the number of
+        # the last batch, since a vote may depend on records that an earlier call has submitted.
         return self._handed + len(self._waiting)
 
     def _start_batch(self, *, waits: bool = False) -> None:
+        # While the sync thread is busy, records gather. `completed` comes back here.
         if not self._waiting or self._done < self._handed:
             return
         try:
             job = self._next_job()
         except Exception as error:
+            # The batch has left `_waiting`. To go on would report its records as durable.
             self._fail(error)
             assert self._failure is not None
             raise self._failure from error
         waits = waits and not self._waiting  # only a wakeup starts the next batch
+        # Before the thread has the job, which it may finish at once.
         self._is_awaited = waits
         self._jobs.put(job)
         if not waits:
@@ -448,6 +483,7 @@ class Journal:
             # An item that came too late for an earlier wait only ends this one early.
             self._ended.get(timeout=QUICK_US / 1e6)
         except Empty:
+            # The disk is not fast now, so the next batches must not stop the loop again.
             self._quick_syncs_needed = QUICK_SYNCS
         # The thread sets `_done` before it reads this. So it wakes the loop, or `synced` is new.
         self._is_awaited = False
@@ -471,6 +507,7 @@ class Journal:
         batch. Call this whenever ``wakeup_fd`` is readable. After a failed write or sync, this and
         every later call raise :class:`JournalFailedError`, and the voter must stop.
         """
+        # Before `_done` is read. Otherwise a sync that ends in between would lose its wakeup.
         self._wakeup.clear()
         if self._failure is not None:
             raise self._failure
@@ -517,6 +554,7 @@ class Journal:
         """Median and 99th percentile of the newest syncs, none older than SYNC_AGE_S seconds, in
         microseconds; 0: not known."""
         since_s = time.monotonic() - SYNC_AGE_S
+        # A copy, because the sync thread may append meanwhile.
         young = sorted((each for each in self._sync_us.copy() if each[0] >= since_s), reverse=True)
         if not young:
             return 0, 0
@@ -534,12 +572,15 @@ class Journal:
         disk can hang.
         """
         free = self._free_bytes
+        # Only one request waits, or they would pile up while the disk hangs.
         if self._chores.empty():
             self._chores.put(lambda: None)  # the keeper measures after each chore
         with self._changed:
             if self._next_error is None:
                 return free
             if free >= self._segment_bytes:
+                # Whoever clears the error makes the next attempt: the keeper, or `_take_next`. So
+                # the two never create the same file.
                 self._next_error = None
                 self._chores.put(self._prepare_next)
         return 0
@@ -556,6 +597,7 @@ class Journal:
         if self._closed:
             return
         self._closed = True
+        # Without `start`, there are no threads and no batches.
         if self._tail is not None:
             try:
                 while self._waiting:
@@ -572,6 +614,7 @@ class Journal:
             if fd >= 0:
                 self._disk.close(fd)
         self._wakeup.close()
+        # Last, so that no other process opens the journal while a thread still writes.
         self._locks.close()
         if self._failure is not None:
             raise self._failure
@@ -596,6 +639,7 @@ class Journal:
                     self._ended.put(None)
                 else:
                     self._wakeup.set()
+            # A batch that could not be encoded was never written, so that is no clean stop.
             if not self._stop_in_order or self._done < self._handed:
                 return
             tail = self._tail
@@ -616,12 +660,15 @@ class Journal:
             self._fd = following
         write_all(self._disk, self._fd, write.data, write.offset)
         self._disk.fdatasync(self._fd)
+        # The list changes with a new segment, or if a large batch has made this one grow.
         if opened or end > self._segment_bytes:
             with self._changed:
                 kept = self._kept[:-1] if not opened else self._kept
                 before = job.last_slot_before if opened else self._kept[-1].last_slot_before
                 self._kept = (*kept, _Kept(write.number, max(end, self._segment_bytes), before))
             if opened:
+                # Only after the sync: to recovery, a prepared segment proves that the one before it
+                # has a durable header.
                 self._chores.put(self._prepare_next)
         now_s = time.monotonic()
         took_us = int((now_s - started_s) * 1e6)
@@ -631,6 +678,7 @@ class Journal:
             self._quick_syncs_needed = QUICK_SYNCS
         elif self._quick_syncs_needed:
             self._quick_syncs_needed -= 1
+        # From here on, the loop may send the votes that depend on this batch.
         self._done = job.batch
 
     def _take_next(self, number: int) -> int:
@@ -639,6 +687,7 @@ class Journal:
                 self._changed.wait()
             fd, self._next_fd = self._next_fd, -1
             self._next_error = None
+        # If the keeper has found no space, there may be some by now. If not, the journal fails.
         return fd if fd >= 0 else self._allocate(number, paced=False)
 
     def _fail(self, error: BaseException) -> None:
@@ -655,6 +704,7 @@ class Journal:
             if self._next_error is None:
                 self._next_error = OSError(errno.EIO, "the journal failed")
             self._changed.notify_all()
+        # The loop may be blocked in `_start_batch`, or be waiting for the wakeup.
         self._ended.put(None)
         self._wakeup.set()
 
@@ -673,6 +723,8 @@ class Journal:
         try:
             fd, error = self._allocate(self._kept[-1].number + 1, paced=True), None
         except OSError as caught:
+            # A full disk is not fatal here: no record is in doubt, and the present segment still
+            # takes writes. `free_bytes` reports it, and tries again.
             if caught.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             fd, error = -1, caught
@@ -689,6 +741,8 @@ class Journal:
         fd = disk.create(path)
         try:
             disk.reserve(fd, self._segment_bytes)
+            # Reserving is not enough: the first write to a reserved block changes metadata, which
+            # each batch's sync would then have to store too.
             for offset in range(0, self._segment_bytes, FILL_BYTES):
                 piece = bytes(min(FILL_BYTES, self._segment_bytes - offset))
                 disk.cache_in_pages(fd, offset, len(piece))
@@ -699,6 +753,7 @@ class Journal:
             disk.sync_directory(self.directory)
         except BaseException:
             disk.close(fd)
+            # The next attempt creates the file, and would fail if it existed.
             disk.unlink(path)
             raise
         return fd
@@ -706,6 +761,8 @@ class Journal:
     def _delete_below(self, slot: int) -> None:
         while True:
             with self._changed:
+                # The newest segment is being written, and always stays. The highest slot of the
+                # oldest is known from its successor, whose header also repeats the promise.
                 kept = self._kept
                 if (
                     len(kept) < 2
@@ -724,6 +781,7 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
         path = directory / segment_name(number)
         try:
             return disk.read(path)
+        # These are no sign of damage, so the advice to replace the voter would be wrong.
         except (FileNotFoundError, PermissionError):
             raise
         except OSError as error:

@@ -86,7 +86,6 @@ from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
 from trex_paxos.runtime.durable import SECTOR_BYTES, has_zero_sector
 
 SEGMENT_SUFFIX: Final = ".journal"
-"""The unit that a disk writes atomically, in bytes."""
 
 _GUARD_BYTES: Final = 4
 _END: Final = b"\xff"
@@ -230,6 +229,8 @@ def encode_batch(
         return data
     if len(records) == 1:
         raise ValueError(f"one record of {len(data)} bytes exceeds the limit of a frame")
+    # Both halves carry the same `synced`, because they are one write. The second must not pass for
+    # proof that the first was synced.
     half = len(records) // 2
     before = encode_batch(identity, number, offset, synced, records[:half])
     return before + encode_batch(identity, number, offset + len(before), synced, records[half:])
@@ -266,11 +267,14 @@ def place(
     last_slot = highest_slot(records, tail.last_slot)
     data = encode_batch(identity, tail.number, tail.offset, tail.offset, records)
     end = tail.offset + len(data)
+    # A batch that is too large for an empty segment would not fit into the next one either.
     if tail.fresh or end <= segment_bytes:
         return Write(tail.number, tail.offset, data), Tail(tail.number, end, last_slot, False)
     header, fresh = open_segment(
         identity, tail.number + 1, before, tail.last_slot, tail.offset, segment_bytes
     )
+    # Encoded again, since a frame names its segment and offset. `synced` is 0, because the header
+    # is part of this same write, and may be torn with it.
     data = encode_batch(identity, fresh.number, fresh.offset, 0, records)
     write = Write(fresh.number, 0, header.data + data)
     return write, Tail(fresh.number, len(write.data), last_slot, False)
@@ -298,6 +302,7 @@ def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]
     try:
         length = body_bytes(data[:HEADER_BYTES], cluster_id)
     except FrameError as error:
+        # Only the checksum tells another version's file from a damaged version byte.
         if error.reason == "version" and unframed_version(data):
             raise
         raise UnreadableError(error.reason) from error
@@ -316,6 +321,7 @@ def unframed_version(data: bytes) -> bool:
     """
     length = int.from_bytes(data[_LENGTH_AT : _LENGTH_AT + 4], "big")
     whole = data[: HEADER_BYTES + length]
+    # The checksum is in bytes 60 to 63, which count as zeros while it is computed.
     crc = zlib.crc32(whole[64:], zlib.crc32(bytes(4), zlib.crc32(whole[:60])))
     return len(whole) == HEADER_BYTES + length and whole[60:64] == crc.to_bytes(4, "big")
 
@@ -327,6 +333,8 @@ def read_entry(
     starts at byte ``base`` of segment ``number``, which ``identity`` wrote. Raises
     :class:`UnreadableError` if no intact entry of that writer is there.
     """
+    # All of the header before the length is known in advance. So an intact frame that belongs to
+    # another place, voter or boot is refused too.
     expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
     if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
         raise UnreadableError("not the header of a frame")
@@ -364,6 +372,8 @@ def _is_torn(data: bytes, at: int, end: int | None) -> bool:
     """True if the frame at ``at`` is cut off by the end of the file or has a sector that is still
     zero. ``end`` is the frame's end, or None if the frame's header cannot be trusted.
     """
+    # A damaged length could reach into the zeros after the last entry, and make damage look like a
+    # torn write. So only the bytes that every frame has are examined.
     if end is None:
         end = at + HEADER_BYTES + _OVERHEAD_BYTES
     if end > len(data):
@@ -376,6 +386,7 @@ def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int 
     there is no such frame. Any boot number is accepted, because the segment header that holds the
     boot number may be the damaged part.
     """
+    # The damaged frame's length cannot lead to the next frame, so search for a frame's first bytes.
     same = frame(Identity(cluster_id), Channel.JOURNAL, b"")[:_SAME_BYTES]
     found = data.find(same, at + 1)
     while found >= 0:
@@ -385,6 +396,8 @@ def _proof_of_sync(data: bytes, at: int, number: int, cluster_id: bytes) -> int 
         except UnreadableError:
             pass
         else:
+            # A user's value may hold a copy of a frame, so a frame counts only at its own place.
+            # And a later frame of the same write proves nothing: sectors are stored in any order.
             here = held.salt == number and held.counter == found
             if here and isinstance(entry, Batch | Stop) and entry.synced > at:
                 return found
@@ -454,12 +467,15 @@ def entries(
         raise
     yield 0, header, identity, at
     stopped = False
+    # A frame never begins with zero, so the first byte saves a scan for each entry. But only zeros
+    # up to the file's end are the end: data after a gap is a torn write, or damage.
     while at < len(data) and (data[at] or not _is_zero(data, at, len(data))):
         try:
             entry, end = read_entry(data, at, number, identity)
         except UnreadableError as error:
             _require_torn(data, at, number, cluster_id, error, is_last, stopped, path)
             raise
+        # The frame is intact, so no crash explains it, and a voter never writes such an entry.
         if stopped or isinstance(entry, SegmentHeader) or entry.synced > at:
             raise JournalError(path, f"an entry that cannot stand here. {KEEP}", at)
         stopped = isinstance(entry, Stop)
@@ -518,6 +534,8 @@ def survey(
     cut: Cut | None = None
     unused = 0
     newest = read(numbers[-1])
+    # A file of zeros is the prepared segment, and the one before it is the last, which may be torn.
+    # If it is the only file, the journal's content is lost, which the loop below reports.
     if len(numbers) > 1 and _is_zero(newest, 0, len(newest)):
         unused, numbers = numbers[-1], numbers[:-1]
         if unused != numbers[-1] + 1:
@@ -536,6 +554,9 @@ def survey(
             segment = _survey_segment(number, data, cluster_id, is_last, path)
         except _TornError as torn:
             cut = Cut(number, torn.offset, len(data.rstrip(b"\0")) - torn.offset)
+            # The header itself is unreadable. The file may be dropped only if that header can never
+            # have been synced. A voter prepares the next segment, and shortens or deletes the
+            # previous one, only after that sync.
             if torn.segment is None:
                 if unused or not found or found[-1].size_bytes < found[-1].header.size_bytes:
                     raise JournalError(
@@ -552,6 +573,8 @@ def survey(
 
 
 class _TornError(Exception):
+    """A torn write at ``offset``. ``segment`` is the part before it; None if the header is torn."""
+
     def __init__(self, offset: int, segment: Segment | None) -> None:
         super().__init__(offset)
         self.offset = offset
@@ -571,12 +594,14 @@ def _survey_segment(
                         number, identity, entry, end, len(data), entry.last_slot, False
                     )
                     last_slot, stopped = entry.last_slot, False
+                    # A start shortens the earlier segment. `_check_order` checks the ends of those.
                     filled_bytes = entry.size_bytes if is_last else 0
                 case Batch(records=records):
                     last_slot = max(last_slot, highest_slot(records))
                 case Stop():
                     stopped = True
     except UnreadableError as error:
+        # First, because a file that has lost its end would pass for a torn write.
         _check_size(data, filled_bytes, path)
         if segment is not None:
             segment = msgspec.structs.replace(segment, end=end, last_slot=last_slot)
@@ -614,11 +639,14 @@ def _check_order(
             "Check --id and the voter's directory",
             0,
         )
+    # The oldest segment can have any number, since those before it may have been deleted.
     if not found:
         return
     before = found[-1]
+    # The file is from another format of this voter, or from an older copy of its folder.
     if who.incarnation != before.identity.incarnation or who.boot < before.identity.boot:
         raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
+    # A segment that has lost whole entries at its end looks intact. Only its successor shows that.
     if segment.header.previous_end != before.end or segment.header.last_slot != before.last_slot:
         raise JournalError(
             path.with_name(segment_name(before.number)),
@@ -631,6 +659,8 @@ def _check_order(
 def first_needed(found: Survey, base_slot: int, directory: str | Path = "journal") -> int:
     """Index of the segment from which a journal is replayed onto a snapshot at ``base_slot`` (0:
     none). Raises :class:`JournalError` when slots above the snapshot were in deleted segments."""
+    # By `last_slot`, not `fixed`: a value that was accepted but is not committed must be replayed
+    # too, because this voter has voted for it.
     for index in range(len(found.segments) - 1, -1, -1):
         if found.segments[index].header.last_slot <= base_slot:
             return index
@@ -651,6 +681,7 @@ def records_of(
     ``base_slot`` were in deleted segments.
     """
     for segment in found.segments[first_needed(found, base_slot, directory) :]:
+        # Only up to `end`: a torn write stays in the file until the journal is started.
         data = read(segment.number)[: segment.end]
         for offset, entry, _, _ in entries(segment.number, data, segment.identity.cluster_id, True):
             match entry:
