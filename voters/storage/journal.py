@@ -580,7 +580,7 @@ class Journal:
                 return free
             if free >= self._segment_bytes:
                 # Whoever clears the error makes the next attempt: the keeper, or `_take_next`. So
-                # the two never create the same file.
+                # in a working journal, the two never create the same file.
                 self._next_error = None
                 self._chores.put(self._prepare_next)
         return 0
@@ -683,7 +683,8 @@ class Journal:
 
     def _take_next(self, number: int) -> int:
         with self._changed:
-            while self._next_fd < 0 and self._next_error is None:
+            # After a failure the keeper may have ended, and `close` would wait for it for ever.
+            while self._next_fd < 0 and self._next_error is None and self._failure is None:
                 self._changed.wait()
             fd, self._next_fd = self._next_fd, -1
             self._next_error = None

@@ -39,6 +39,7 @@ from trex_paxos.core.paxos.state import (
 )
 from trex_paxos.core.wire.frames import HEADER_BYTES, Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, Genesis
+from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
 from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import (
@@ -1058,6 +1059,32 @@ def test_a_frozen_disk_stops_no_call_and_loses_no_record(directory, monkeypatch,
         assert journal.sync_wait_s == 0
     journal.close()
     assert max(disk.written) <= SEGMENT_BYTES, "the backlog is written in parts"
+    again = Writer(opened(directory))
+    assert again.recovered == writer.state
+    again.journal.close()
+
+
+def test_a_backlog_does_not_wait_for_a_keeper_that_has_failed(directory, monkeypatch):
+    monkeypatch.setattr(trex_paxos.voters.storage.journal, "BATCH_BYTES", SEGMENT_BYTES // 2)
+    disk, thawed = Disk(), threading.Event()
+    writer = Writer(opened(directory, disk))
+    journal = writer.journal
+    wait_for_spare(journal)
+    monkeypatch.setattr(disk, "fdatasync", lambda _: thawed.wait(20))
+    for _ in range(40):  # several segments
+        writer.submit(*writer.records(1, SEGMENT_BYTES // 10))
+
+    def fail(_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(disk, "free_bytes", fail)
+    journal.free_bytes()
+    with pytest.raises(JournalFailedError):
+        await_batch(journal, 1)
+    thawed.set()
+    closing = DaemonExecutor("closing").submit(journal.close)
+    with pytest.raises(JournalFailedError, match="Input/output error"):
+        closing.result(20)
     again = Writer(opened(directory))
     assert again.recovered == writer.state
     again.journal.close()
