@@ -150,7 +150,10 @@ def dash(
     if replay is not None and record is not None:
         _end(USAGE, "--record and --replay: a replay is recorded already")
     if replay is not None and admin:
-        _end(USAGE, "--admin and --replay: nothing can be done in what is past")
+        _end(
+            USAGE,
+            "--admin does not work with --replay, because a recording cannot be changed. Omit one.",
+        )
     known = themes()
     if theme not in known:
         _end(USAGE, f"--theme {theme}: there are {', '.join(known)}")
