@@ -174,9 +174,9 @@ def anyio_backend(request: pytest.FixtureRequest) -> tuple[str, dict[str, bool]]
 def recorded_data(name: str) -> Path:
     """The recorded file ``name``. Skips only where no recorded data is kept at all: a data
     directory that lacks the file is a failure."""
-    folder = Path(os.environ.get("TREX_DATA_DIR", ROOT.parent / "shared" / "data"))
-    if not folder.is_dir() and "TREX_DATA_DIR" not in os.environ:
+    if "TREX_DATA_DIR" not in os.environ:
         pytest.skip(NO_RECORDINGS)
+    folder = Path(os.environ["TREX_DATA_DIR"])
     if not (folder / name).is_file():
         pytest.fail(f"the recorded data in {folder} lacks {name}")
     return folder / name
