@@ -9,7 +9,7 @@ Each round prints one JSON line: seconds until the first, the median and the las
 and p50 and p99 of a commit meanwhile, as a ratio to those while the same processes only keep their
 processor busy.
 
-    python -m benchmarks.crowd [--listeners 200] [--slots 50000] [--rounds 3]
+    python -m benchmarks.listeners.crowd [--listeners 200] [--slots 50000] [--rounds 3]
 """
 
 from __future__ import annotations
