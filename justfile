@@ -130,6 +130,10 @@ bench-engine *args:
 bench-links *args:
     .venv/bin/python -m benchmarks.links {{args}}
 
+# thousands of lease holders through failovers, restarts and breaks, beside the last release. It needs root
+bench-crowd *args:
+    .venv/bin/python -m benchmarks.crowd {{args}}
+
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution

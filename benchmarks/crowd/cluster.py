@@ -1,0 +1,152 @@
+"""Real voters, each on a host of its own, and the network between them and the holders."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from benchmarks.fleet.machines import ROUTER_HOST, WAIT_S, run, wait_until
+from benchmarks.links.network import make_hosts
+from trex_paxos import connect, read_cluster
+from trex_paxos.core.wire.messages import Status
+
+FOLDER = Path("cluster")
+LEAN_ADDRESSES = [f"10.80.0.{number}" for number in range(101, 141)]
+"""The lean holders take turns at these. With one, the kernel would search long for a free port."""
+REAL_ADDRESS = ROUTER_HOST
+CUT = """table bridge cut {{
+    chain sent {{
+        type filter hook postrouting priority 0; ip saddr {holders} ip daddr {voters} drop;
+    }}
+    chain received {{
+        type filter hook prerouting priority 0; ip saddr {voters} ip daddr {holders} drop;
+    }}
+}}
+"""
+"""The switch drops the packets, so that their sender gets no error."""
+
+
+def _log(voter: int) -> Path:
+    return Path(f"voter-{voter}.log")
+
+
+async def _statuses() -> list[object]:
+    async with connect() as client:
+        return list((await client.driver.statuses()).values())
+
+
+class Cluster:
+    """Running voters, with the product in the folder ``code``. This process must have namespaces
+    and a working folder of its own."""
+
+    def __init__(self, voters: int, code: str, stream: str = "unicast") -> None:
+        self.hosts = make_hosts(voters)
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._with_code = ["env", f"PYTHONPATH={code}"]
+        for address in LEAN_ADDRESSES:
+            run(f"ip address add {address}/24 dev switch")
+        FOLDER.mkdir()
+        run(f"mount -t tmpfs -o mode=700 none {FOLDER}")  # real voters do not share one disk
+        places = " ".join(f"--host {host.ip}" for host in self.hosts.values())
+        init = f"init {FOLDER} --voters {voters} {places} --stream {stream} --format"
+        self.trex(init).check_returncode()
+        os.environ["TREX_CONFIG"] = str(FOLDER.resolve() / "cluster.toml")
+        self.config, _ = read_cluster(FOLDER / "cluster.toml")
+        self.start_all()
+
+    def trex(self, words: str) -> subprocess.CompletedProcess[bytes]:
+        """Run a command of the voters' release."""
+        command = [*self._with_code, "trex", *words.split()]
+        with Path("trex.log").open("ab") as log:
+            return subprocess.run(
+                command, stdout=subprocess.PIPE, stderr=log, timeout=WAIT_S, check=False
+            )
+
+    def start(self, voter: int) -> None:
+        """Start a voter, without waiting for it."""
+        command = [*self._with_code, "trex-voter", "run", "--id", str(voter)]
+        self.processes[voter] = self.hosts[voter].spawn(command, _log(voter))
+
+    def start_all(self) -> None:
+        """Start all voters, and wait for their election."""
+        before = self.elections
+        for voter in self.hosts:
+            self.start(voter)
+        wait_until("a leader is elected", lambda: self.elections > before)
+
+    def send(self, voter: int, number: signal.Signals) -> None:
+        """Send a signal to all processes of a voter."""
+        os.killpg(self.processes[voter].pid, number)
+
+    def kill(self, voter: int) -> None:
+        """End a voter at once."""
+        self.send(voter, signal.SIGKILL)
+        self.processes.pop(voter).wait()
+
+    def stop(self, voter: int) -> None:
+        """Ask a voter to end, and wait until it has."""
+        self.processes[voter].terminate()
+        self.processes.pop(voter).wait(WAIT_S)
+
+    def may_stop(self, voter: int) -> bool:
+        """True if `trex status` allows that."""
+        rows = json.loads(self.trex("status --json").stdout or "[]")
+        return any(row["voter"] == voter and row["may_stop"] for row in rows)
+
+    def counts_clients(self) -> bool:
+        """True if clients learn the size of their fleet. They do not if either side is 0.9.0."""
+        return any(getattr(status, "clients", 0) for status in asyncio.run(_statuses()))
+
+    def is_calm(self) -> bool:
+        """True if all voters follow the leader, and none spares leases because of a crowd."""
+        return all(
+            isinstance(status, Status)
+            and status.leader == self.leader
+            and not getattr(status, "is_crowded", False)
+            for status in asyncio.run(_statuses())
+        )
+
+    def has_archives(self) -> bool:
+        """True once the archive of each voter has started."""
+        return all("voter.archive.ready" in _log(voter).read_text() for voter in self.hosts)
+
+    def _wins(self) -> list[tuple[datetime, int]]:
+        """The time and the winner of each election. Unlike a call, the logs add no load."""
+        return sorted(
+            (datetime.fromisoformat(json.loads(line)["time"]), voter)
+            for voter in self.hosts
+            if _log(voter).exists()
+            for line in _log(voter).read_text().splitlines()
+            if '"role": "leader", "was"' in line
+        )
+
+    @property
+    def elections(self) -> int:
+        """How many elections were won so far."""
+        return len(self._wins())
+
+    @property
+    def leader(self) -> int:
+        """The winner of the last election."""
+        return self._wins()[-1][1]
+
+    @property
+    def led_s(self) -> float:
+        """The time since the last election."""
+        return (datetime.now(UTC) - self._wins()[-1][0]).total_seconds()
+
+    @contextmanager
+    def cut(self, voters: Iterable[int], addresses: Iterable[str]) -> Iterator[None]:
+        """Drop all packets between these voters and these addresses during the block."""
+        hosts = ", ".join(self.hosts[voter].ip for voter in voters)
+        holders = ", ".join(addresses)
+        run("nft -f -", CUT.format(voters=f"{{ {hosts} }}", holders=f"{{ {holders} }}"))
+        yield
+        run("nft delete table bridge cut")

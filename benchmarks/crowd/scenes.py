@@ -1,0 +1,177 @@
+"""What happens to a crowd. A scene yields when its line is due, and then undoes its fault."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from benchmarks.crowd.cluster import LEAN_ADDRESSES, REAL_ADDRESS
+from benchmarks.crowd.holders import TTL_S
+from benchmarks.crowd.programs import Program, start_programs
+from benchmarks.crowd.stage import Stage
+from benchmarks.fleet.machines import unplugged
+from benchmarks.processes import resident_mib
+
+BREAK_S = 3
+NEW_LEADER_S = 60
+"""For so long, a new leader spares leases more readily."""
+STATUS_PAUSE_S = 2
+"""Each `trex status` is a new process, which takes its CPU time from the voters."""
+
+
+def ramp(stage: Stage) -> Iterator[None]:
+    """The holders join, as quickly as the leader answers. Each crowd begins with this."""
+    stage.order(f"ramp {stage.cluster.leader}")
+    stage.wait("all join", lambda: stage.have_all("joined"))
+    yield
+
+
+def rest(stage: Stage) -> Iterator[None]:
+    """Nothing happens: CPU time, memory and open files of the leader and of a follower."""
+    time.sleep(TTL_S)  # three renewals and one status request of each holder
+    cluster = stage.cluster
+    follower = cluster.leader % len(cluster.hosts) + 1
+    for role, voter in (("leader", cluster.leader), ("follower", follower)):
+        pid = cluster.processes[voter].pid
+        stage.figures |= {
+            f"{role}_cores": stage.cores(pid),
+            f"{role}_mib": resident_mib(pid),
+            f"{role}_files": len(list(Path(f"/proc/{pid}/fd").iterdir())),
+        }
+    yield
+
+
+def kill(stage: Stage) -> Iterator[None]:
+    """The leader's process is killed."""
+    leader = stage.cluster.leader
+    stage.cluster.kill(leader)
+    stage.wait_recovered()
+    yield
+    stage.cluster.start(leader)
+
+
+def hand_over(stage: Stage) -> Iterator[None]:
+    """The leader hands over to the voter before it, which a search tries last."""
+    cluster = stage.cluster
+    successor = cluster.leader - 1 or len(cluster.hosts)
+    stage.figures["exit_code"] = cluster.trex(f"leader handover --to {successor}").returncode
+    stage.wait("the successor leads", lambda: cluster.leader == successor)
+    stage.wait_recovered()
+    yield
+
+
+def cable(stage: Stage) -> Iterator[None]:
+    """The leader's cable is pulled."""
+    with unplugged(stage.cluster.hosts[stage.cluster.leader]):
+        stage.wait_recovered()
+        yield
+
+
+def freeze(stage: Stage) -> Iterator[None]:
+    """The leader's processes are stopped. Its machine still acknowledges bytes."""
+    leader = stage.cluster.leader
+    stage.cluster.send(leader, signal.SIGSTOP)
+    stage.wait_recovered()
+    yield
+    stage.cluster.send(leader, signal.SIGCONT)
+
+
+def rolling(stage: Stage) -> Iterator[None]:
+    """Each voter is restarted as soon as `trex status` allows it, the leader last."""
+    cluster = stage.cluster
+    stage.figures["stopped_s"] = stopped_s = []
+    for voter in sorted(cluster.hosts, key=lambda each: each == cluster.leader):
+        stage.wait(f"voter {voter} may stop", partial(cluster.may_stop, voter), STATUS_PAUSE_S)
+        stopped_s.append(stage.seconds)
+        cluster.stop(voter)
+        cluster.start(voter)
+    stage.wait_recovered()
+    yield
+
+
+def short_break(stage: Stage) -> Iterator[None]:
+    """For 3 s, no holder reaches any voter. The leader has led for over a minute."""
+    cluster = stage.cluster
+    time.sleep(max(0, NEW_LEADER_S - cluster.led_s))
+    stage.begin()
+    with cluster.cut(cluster.hosts, [*LEAN_ADDRESSES, REAL_ADDRESS]):
+        time.sleep(BREAK_S)
+    stage.wait_recovered()
+    yield
+
+
+def cut(stage: Stage) -> Iterator[None]:
+    """A tenth of the lean holders, and all real ones, are cut from only the leader."""
+    with stage.cluster.cut([stage.cluster.leader], [*LEAN_ADDRESSES[::10], REAL_ADDRESS]):
+        stage.wait_recovered()
+        yield
+
+
+def fleet_restart(stage: Stage) -> Iterator[None]:
+    """All holders are killed and start again at once, with an agent and `members join --keep`."""
+    return _restart(stage, with_voters=False)
+
+
+def cold_start(stage: Stage) -> Iterator[None]:
+    """The same after a power cut, which also kills the voters. Times count from their election."""
+    return _restart(stage, with_voters=True)
+
+
+def _restart(stage: Stage, *, with_voters: bool) -> Iterator[None]:
+    programs = start_programs()
+    successors = stage.lean.successors(), stage.real.successors()
+    stage.wait("the programs join", lambda: all(each.has_joined for each in programs))
+    if with_voters:
+        for voter in stage.cluster.hosts:
+            stage.cluster.kill(voter)
+    for each in (stage.lean, stage.real, *programs):
+        each.kill()
+    if with_voters:
+        stage.cluster.start_all()
+
+    stage.lean, stage.real = successors
+    stage.begin()
+    stage.order("start")
+    programs = start_programs()
+    _time_joins(stage, programs)
+    stage.wait_renewed()
+    yield
+    for each in programs:
+        each.process.terminate()
+    stage.wait("the programs end", lambda: all(each.has_ended for each in programs))
+
+
+def _time_joins(stage: Stage, programs: list[Program]) -> None:
+    """Wait until all holders have joined, and each program has joined or given up."""
+    stage.figures["joined_s"] = joined_s = {}
+    stage.figures["gave_up"] = gave_up = {}
+
+    def look() -> bool:
+        joined = {"lean": stage.lean.have_all("joined"), "real": stage.real.have_all("joined")}
+        for each in programs:
+            if each.has_ended:
+                gave_up[each.name] = each.process.returncode
+            else:
+                joined[each.name] = each.has_joined
+        for name in filter(joined.get, joined):
+            joined_s.setdefault(name, stage.seconds)
+        return all(joined.values())
+
+    stage.wait("all join", look)
+
+
+SCENES: dict[str, Callable[[Stage], Iterator[None]]] = {
+    "rest": rest,
+    "kill": kill,
+    "hand-over": hand_over,
+    "cable": cable,
+    "freeze": freeze,
+    "rolling": rolling,
+    "break": short_break,
+    "cut": cut,
+    "fleet-restart": fleet_restart,
+    "cold-start": cold_start,
+}
