@@ -75,7 +75,8 @@ def play(asked: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
     cluster = Cluster(asked.voters, asked.voters_code)
     lean = lean_holders(asked.holders, cluster.config, asked.lean)
     has_spares = asked.holders >= FLEET and cluster.counts_clients()
-    stage = Stage(cluster, lean, real_holders(asked.real), has_spares, asked.wait)
+    real = real_holders(asked.real)
+    stage = Stage(cluster, lean, real, has_spares, asked.break_seconds, asked.wait)
     line, steps = "ramp", ramp(stage)
     try:
         next(steps)
@@ -185,6 +186,7 @@ def main() -> int:
     parser.add_argument("--real", type=int, default=10, help="real clients beside them")
     parser.add_argument("--voters", type=int, choices=(3, 5, 7), default=3)
     parser.add_argument("--releases", nargs="+", choices=RELEASES, default=["this"])
+    parser.add_argument("--break-seconds", type=float, default=3)
     parser.add_argument("--wait", type=float, default=130, help="seconds until a wait times out")
     parser.add_argument("--logs", help="an existing folder in which the logs stay")
     parser.add_argument("--inside", type=json.loads, help=argparse.SUPPRESS)

@@ -15,7 +15,6 @@ from benchmarks.crowd.stage import Stage
 from benchmarks.fleet.machines import unplugged
 from benchmarks.processes import resident_mib
 
-BREAK_S = 3
 NEW_LEADER_S = 60
 """For so long, a new leader spares leases more readily."""
 STATUS_PAUSE_S = 2
@@ -93,12 +92,12 @@ def rolling(stage: Stage) -> Iterator[None]:
 
 
 def short_break(stage: Stage) -> Iterator[None]:
-    """For 3 s, no holder reaches any voter. The leader has led for over a minute."""
+    """For --break-seconds, no holder reaches any voter. The leader has led for over a minute."""
     cluster = stage.cluster
     time.sleep(max(0, NEW_LEADER_S - cluster.led_s))
     stage.begin()
     with cluster.cut(cluster.hosts, [*LEAN_ADDRESSES, REAL_ADDRESS]):
-        time.sleep(BREAK_S)
+        time.sleep(stage.break_s)
     stage.wait_recovered()
     yield
 

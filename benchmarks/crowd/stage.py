@@ -25,6 +25,7 @@ class Stage:
     real: Holders
     has_spares: bool
     """True if the holders are expected to keep a connection to each voter."""
+    break_s: float
     wait_s: float
     """The longest wait for anything."""
     figures: Figures = field(default_factory=dict)

@@ -9,6 +9,7 @@ type way int
 const (
 	direct way = iota
 	relayed
+	silent // on the connection that has just fallen silent (FL1)
 )
 
 type attempt struct {
@@ -23,9 +24,9 @@ type attempt struct {
 // A greeting returns a connection and the voter's status, or nil twice.
 type greeting func(s *scope, voter int) (*link, reply)
 
-func (a *attempt) close() {
+func (d *driver) drop(a *attempt) {
 	if a.link != nil {
-		a.link.close()
+		d.keepIfWanted(a.link)
 	}
 }
 
@@ -45,8 +46,8 @@ func (d *driver) dial(voter int) *attempt {
 
 // pauseSearch ends early when an attempt does.
 func (d *driver) pauseSearch(pause float64) {
-	before := d.refusedRelays
-	d.until(now()+pause, func() bool { return len(d.ended) > 0 || d.refusedRelays > before })
+	before := d.deadEnds
+	d.until(now()+pause, func() bool { return len(d.ended) > 0 || d.deadEnds > before })
 }
 
 func (d *driver) attempts(voter int, by way) []*attempt {
@@ -56,7 +57,7 @@ func (d *driver) attempts(voter int, by way) []*attempt {
 func (d *driver) begin(voter int, by way, greet greeting) {
 	waited := 0.0
 	if same := d.attempts(voter, by); len(same) > 0 {
-		if now() < same[len(same)-1].againAt {
+		if now() < same[len(same)-1].againAt && by != silent {
 			return
 		}
 		for _, surplus := range same[1:] {
@@ -75,15 +76,15 @@ func (d *driver) attempt(a *attempt, greet greeting) {
 	d.running = without(d.running, a)
 	switch {
 	case a.isCancelled:
-		a.close()
-	case a.link == nil && a.way == relayed:
-		d.refusedRelays++
+		d.drop(a)
+	case a.link == nil && a.way != direct:
+		d.deadEnds++
 	default:
 		d.ended = append(d.ended, a)
 		isTaken := func() bool { return !has(d.ended, func(each *attempt) bool { return each == a }) }
 		if !d.until(now()+usualSilence, isTaken) { // the status is too old then
 			d.ended = without(d.ended, a)
-			a.close()
+			d.drop(a)
 		}
 	}
 }
@@ -93,7 +94,7 @@ func (d *driver) cancelAttempts() {
 		each.isCancelled = true
 	}
 	for _, each := range d.ended {
-		each.close()
+		d.drop(each)
 	}
 	d.ended = nil
 }

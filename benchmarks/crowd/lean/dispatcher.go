@@ -14,12 +14,13 @@ const (
 
 type search struct {
 	running, ended      []*attempt
-	refusedRelays       int
-	followers           map[int]*link   // open connections that no task uses
-	isLost              map[int]bool    // since a leader was last found
-	avoidedUntil        map[int]float64 // hints at these voters are ignored
-	named               int             // the leader by the last status, until it is lost
-	carrier             int             // the follower that has relayed the last connection
+	deadEnds            int               // attempts whose failure says nothing about their voter
+	asked               map[*link]float64 // since when each awaited first status is due
+	reachedAt           map[int]float64   // when a knock last reached each voter
+	isLost              map[int]bool      // since a leader was last found
+	avoidedUntil        map[int]float64   // hints at these voters are ignored
+	named               int               // the leader by the last status, until it is lost
+	carrier             int               // the follower that has relayed the last connection
 	knockAt, knockPause float64
 	pause               float64
 	stretch             float64 // of the silence, after a leader that sent nothing but its status
@@ -27,7 +28,8 @@ type search struct {
 
 func newSearch() search {
 	return search{
-		followers:    map[int]*link{},
+		asked:        map[*link]float64{},
+		reachedAt:    map[int]float64{},
 		isLost:       map[int]bool{},
 		avoidedUntil: map[int]float64{},
 		pause:        pauseMin,
@@ -39,6 +41,9 @@ func newSearch() search {
 func (d *driver) visit(voter int) {
 	for hints := 0; ; {
 		d.waitForWork()
+		if d.isInLine(voter) {
+			voter = voter%len(plan.Voters) + 1
+		}
 		a, hint := d.dial(voter), 0
 		switch {
 		case a.link == nil:
@@ -47,6 +52,12 @@ func (d *driver) visit(voter int) {
 			hint, hints = d.atLeader(a), 0
 		default:
 			hint = d.atFollower(a)
+			if d.isInLine(hint) {
+				d.pauseSearch(math.Max(usualSilence, d.patience()))
+				voter = a.voter
+				continue
+			}
+			d.tryRelay(a, hint)
 		}
 		if hint != 0 && hint != a.voter && now() >= d.avoidedUntil[hint] {
 			voter, hints = hint, hints+1
@@ -54,7 +65,7 @@ func (d *driver) visit(voter int) {
 			voter, hints = d.after(a.voter), 0
 		}
 		if hints == 0 || hints > hintsMax {
-			d.pauseSearch(jittered(d.pause))
+			d.pauseSearch(jittered(math.Max(d.pause, d.patience()/8))) // FL5
 			d.pause = grown(d.pause, 1.5)
 		}
 	}
@@ -94,14 +105,17 @@ func (d *driver) atFollower(a *attempt) (hint int) {
 	if !d.isLost[hint] {
 		d.named = hint
 	}
-	d.keep(a.voter, a.link)
+	d.keep(a.link)
+	return hint
+}
+
+func (d *driver) tryRelay(a *attempt, hint int) {
 	if a.status.told("offers_relay") != 0 && d.isLost[hint] && now() >= d.knockAt {
 		d.begin(hint, relayed, func(s *scope, leader int) (*link, reply) {
 			return d.greetThrough(s, a.voter, leader)
 		})
 		d.pauseSearch(usualSilence)
 	}
-	return hint
 }
 
 func (d *driver) atLeader(a *attempt) (hint int) {
@@ -109,28 +123,39 @@ func (d *driver) atLeader(a *attempt) (hint int) {
 	d.knockAt, d.knockPause = 0, 0
 	d.cancelAttempts()
 	d.endSearch()
-	for l := a.link; l != nil; {
-		c := d.serve(l, a.voter)
-		l.close()
-		l, hint = c.successor, c.hint
+	c := d.serve(a.link, a.voter)
+	for c.successor != nil {
+		c.link.close()
+		c = d.serve(c.successor, a.voter)
 	}
-	return hint
+	isSilent := d.isLost[a.voter] && !c.link.hasEnded
+	if isSilent && !c.link.isRelayed && plan.KnowsFleets { // FL1
+		d.begin(a.voter, silent, func(s *scope, _ int) (*link, reply) {
+			return d.statusOn(s, c.link, c.silentSince)
+		})
+	} else {
+		d.keepIfWanted(c.link)
+	}
+	if !isSilent {
+		d.holdBack()
+	}
+	return c.hint
 }
 
 func (d *driver) serve(l *link, voter int) *leaderConnection {
 	c := &leaderConnection{d: d, link: l, voter: voter, backoff: pauseMin}
 	c.leastSilence = l.silence(usualSilence) * d.stretch
 	d.leader, d.isLost = c, map[int]bool{}
-	seeking := &scope{}
+	serving := &scope{}
+	go d.do(func() { c.keepSending(serving) })
 	if l.isRelayed {
-		go d.do(func() { c.seekDirectWay(seeking) })
+		go d.do(func() { c.seekDirectWay(serving) })
 	}
 	isLost := !c.run()
-	seeking.isCancelled = true
+	serving.isCancelled = true
 	c.end()
 	d.leader, d.pause = nil, c.backoff
 	if isLost {
-		c.hint = 0
 		d.lose(voter)
 	}
 	if l.hasEnded && !l.isRelayed {
@@ -143,20 +168,3 @@ func (d *driver) serve(l *link, voter int) *leaderConnection {
 	}
 	return c
 }
-
-func (d *driver) keep(voter int, l *link) {
-	if l.isRelayed || d.followers[voter] != nil {
-		l.close()
-	} else {
-		d.followers[voter] = l
-	}
-}
-
-func (d *driver) endSearch() {
-	for voter, l := range d.followers {
-		l.close()
-		delete(d.followers, voter)
-	}
-}
-
-func (d *driver) hasSpares() bool { return false }

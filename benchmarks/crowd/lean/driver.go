@@ -36,6 +36,8 @@ type driver struct {
 	loop
 	machine
 	search
+	spares
+	fleet
 	events   map[string]int
 	lastID   int
 	requests []*request        // all that are unanswered, the oldest first
@@ -46,7 +48,13 @@ type driver struct {
 }
 
 func newDriver(m machine) *driver {
-	return &driver{machine: m, search: newSearch(), events: map[string]int{}, lastID: relayID}
+	return &driver{
+		machine: m,
+		search:  newSearch(),
+		spares:  spares{kept: map[int]*link{}, openings: map[int]*scope{}},
+		events:  map[string]int{},
+		lastID:  relayID,
+	}
 }
 
 func (d *driver) newID() int {

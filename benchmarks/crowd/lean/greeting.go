@@ -17,27 +17,39 @@ func (d *driver) greeted(s *scope, l *link) (*link, reply) {
 	}
 	connected := now()
 	defer func() { l.roundTrip = math.Min(connected-began, now()-connected) }()
-	return d.statusOrClose(s, l)
+	return d.statusOn(s, l, connected)
 }
 
-func (d *driver) statusOrClose(s *scope, l *link) (*link, reply) {
+func (d *driver) statusOn(s *scope, l *link, silentSince float64) (*link, reply) {
 	d.events["statuses"]++
-	status := d.ask(s, l, now()+attemptMax, statusRequest(d.newID(), true))
-	if !status.isStatus() {
+	d.asked[l] = silentSince
+	defer delete(d.asked, l)
+	switch status := d.ask(s, l, now()+attemptMax, statusRequest(d.newID(), true)); {
+	case status.isStatus():
+		d.lookAt = now() + lookEvery
+		d.hear(status)
+		return l, status
+	case s.isCancelled:
+		d.keepIfWanted(l)
+	default:
 		l.close()
-		return nil, nil
 	}
-	d.lookAt = now() + lookEvery
-	return l, status
+	return nil, nil
 }
 
 // greetAgain prefers a connection that is open already.
 func (d *driver) greetAgain(s *scope, voter int) (*link, reply) {
-	if kept := d.followers[voter]; kept != nil {
-		delete(d.followers, voter)
-		if l, status := d.statusOrClose(s, kept); l != nil || s.isCancelled {
+	if spare := d.takeSpare(s, voter); spare != nil {
+		began := now()
+		if l, status := d.statusOn(s, spare, began); l != nil {
+			if plan.KnowsFleets {
+				l.roundTrip = math.Min(l.roundTrip, now()-began)
+			}
 			return l, status
 		}
+	}
+	if s.isCancelled {
+		return nil, nil
 	}
 	return d.greet(s, voter)
 }
@@ -51,6 +63,7 @@ func (d *driver) greetThrough(s *scope, follower, leader int) (*link, reply) {
 	if !isCutOff {
 		d.knockPause = math.Min(math.Max(2*d.knockPause, 1), 8)
 		d.knockAt = now() + jittered(d.knockPause)
+		d.reachedAt[leader] = now()
 		return nil, nil
 	}
 	l, _ := d.greetAgain(s, follower)
@@ -61,7 +74,7 @@ func (d *driver) greetThrough(s *scope, follower, leader int) (*link, reply) {
 	case got == nil:
 		l.close()
 	case got.isRefusal():
-		d.keep(follower, l)
+		d.keep(l)
 	default:
 		d.events["relays"]++
 		return d.greeted(s, l)

@@ -74,7 +74,12 @@ func (h *holder) holdOnNewLease() bool {
 func (h *holder) keepAlive(l *lease) {
 	for due := l.renewAt(); !h.until(due, func() bool { return l.hasEnded }); {
 		before := *l
-		if h.renew(l, plan.TTL/3) {
+		wait := plan.TTL / 3
+		if h.isLarge() { // FL3
+			wait *= 2
+		}
+		if h.renew(l, wait) {
+			h.renewals++
 			due = l.renewAt()
 		} else {
 			due = now() + jittered(math.Min(math.Max(plan.TTL/12, now()-l.sureUntil()), plan.TTL/3))

@@ -20,8 +20,10 @@ type leaderConnection struct {
 	silentSince  float64
 	hasPinged    bool // in this silence
 	hasAnswered  bool
-	isUnanswered bool // an answer is due for which no caller waits
-	endedWatches []int
+	isUnanswered bool    // an answer is due for which no caller waits
+	excusedAt    float64 // when the voter last turned out to be only busy
+	timedID      int     // of the newest status request
+	timedAt      float64
 	backoff      float64
 	pausedUntil  float64
 	leaveAt      float64 // 0 while the voter leads
@@ -31,60 +33,68 @@ type leaderConnection struct {
 
 // run works until the voter stops leading. It returns false if the link has ended or is silent.
 func (c *leaderConnection) run() bool {
-	for {
-		c.receive()
-		if c.link.hasEnded {
+	d := c.d
+	isOver := func() bool { return c.link.hasEnded || c.leaveAt != 0 }
+	for !isOver() {
+		if !c.hasPinged {
+			d.tend(c.voter)
+		}
+		switch {
+		case !c.isAnswerDue() && now() >= math.Max(d.lookAt, c.pausedUntil):
+			c.send()
+		case now() < c.doubtAt():
+			doubtAt := c.doubtAt()
+			d.until(math.Min(doubtAt, c.choreAt()), func() bool { return isOver() || c.doubtAt() != doubtAt })
+		case !c.hasPinged:
+			c.hasPinged = true
+			c.link.write(c.statusRequest())
+			d.until(now()+c.leastSilence/2, isOver) // even if this process was late
+		case !c.staysIfBusy():
 			return false
 		}
-		wakeAt, leaveAt := c.leaveAt, c.leaveAt
-		if leaveAt == 0 {
-			c.send()
-			if c.isSilent() {
-				return false
-			}
-			wakeAt = c.nextLook()
-		} else if !c.isAnswerDue() || now() >= leaveAt {
-			return true
+	}
+	d.until(c.leaveAt, func() bool { return c.link.hasEnded || !c.isAnswerDue() })
+	return !c.link.hasEnded
+}
+
+// doubtAt is when to ask for a status, or else when the silence has become too long.
+func (c *leaderConnection) doubtAt() float64 {
+	if !c.isAnswerDue() {
+		return never
+	}
+	silence := math.Max(c.leastSilence, c.d.patience())
+	if !c.hasPinged {
+		silence /= 2
+	}
+	return math.Max(c.silentSince, c.excusedAt) + silence
+}
+
+// choreAt is when to look for a due status request or a missing spare. The real client looks twice
+// in each silence. Thousands cannot afford that here, so this skips the looks that find nothing.
+func (c *leaderConnection) choreAt() float64 {
+	late := rand.Float64() * c.leastSilence / 2
+	due := c.d.lookAt + late
+	if c.d.wantsSpares() { // rounded, so that many holders share one wake of the process
+		due = math.Min(due, math.Ceil((c.d.tendAt+late)*10)/10)
+	}
+	if due < now() {
+		return now() + c.leastSilence/2
+	}
+	return due
+}
+
+// keepSending is a task of its own, since requests also leave while run waits for a follower.
+func (c *leaderConnection) keepSending(s *scope) {
+	for !s.isCancelled {
+		c.send()
+		pausedUntil, wakeAt := c.pausedUntil, never
+		if now() < pausedUntil {
+			wakeAt = pausedUntil
 		}
-		c.d.until(wakeAt, func() bool {
-			return len(c.link.replies) > 0 || c.link.hasEnded || c.leaveAt != leaveAt || c.hasUnsent()
+		c.d.within(s, wakeAt, func() bool {
+			return has(c.d.requests, c.maySend) || c.pausedUntil != pausedUntil
 		})
 	}
-}
-
-// isSilent asks for a status half-way through the silence, and returns true at its end.
-func (c *leaderConnection) isSilent() bool {
-	if now() < c.doubtAt() {
-		return false
-	}
-	if c.hasPinged {
-		return true
-	}
-	// If this process was late, the voter still gets half of the time.
-	c.hasPinged, c.silentSince = true, now()-c.leastSilence/2
-	c.link.write(c.statusRequest())
-	return false
-}
-
-func (c *leaderConnection) doubtAt() float64 {
-	switch {
-	case !c.isAnswerDue():
-		return never
-	case c.hasPinged:
-		return c.silentSince + c.leastSilence
-	}
-	return c.silentSince + c.leastSilence/2
-}
-
-func (c *leaderConnection) nextLook() float64 {
-	switch {
-	case now() < c.pausedUntil:
-		return math.Min(c.pausedUntil, c.doubtAt())
-	case c.isAnswerDue():
-		return c.doubtAt()
-	}
-	// The real client wakes twice in each silence to see whether a status request is due.
-	return c.d.lookAt + rand.Float64()*c.leastSilence/2
 }
 
 func (c *leaderConnection) isAnswerDue() bool {
@@ -98,12 +108,10 @@ func (c *leaderConnection) maySend(r *request) bool {
 	return r.isUrgent || now() >= c.pausedUntil
 }
 
-func (c *leaderConnection) hasUnsent() bool { return has(c.d.requests, c.maySend) }
-
 func (c *leaderConnection) statusRequest() message {
 	c.d.events["statuses"]++
-	c.isUnanswered = true
-	return statusRequest(c.d.newID(), false)
+	c.isUnanswered, c.timedID, c.timedAt = true, c.d.newID(), now()
+	return statusRequest(c.timedID, false)
 }
 
 func (c *leaderConnection) send() {
@@ -116,10 +124,10 @@ func (c *leaderConnection) send() {
 		batch = append(batch, append(message{r.tag, r.id}, r.fields...))
 	}
 	if now() >= c.pausedUntil {
-		for _, id := range c.endedWatches {
+		for _, id := range c.link.endedWatches {
 			batch = append(batch, message{awaitEndTag, id})
 		}
-		c.endedWatches = nil
+		c.link.endedWatches = nil
 		if now() >= c.d.lookAt {
 			c.d.lookAt = now() + lookEvery
 			batch = append(batch, c.statusRequest())
@@ -130,7 +138,7 @@ func (c *leaderConnection) send() {
 
 func (c *leaderConnection) withdraw(r *request) {
 	if r.isWatch() {
-		c.endedWatches = append(c.endedWatches, r.id)
+		c.link.endedWatches = append(c.link.endedWatches, r.id)
 	} else {
 		c.isUnanswered = true
 	}
@@ -146,20 +154,27 @@ func (c *leaderConnection) end() {
 	}
 }
 
-func (c *leaderConnection) receive() {
-	for _, got := range c.link.replies {
-		c.silentSince, c.hasAnswered = now(), true
-		c.hasPinged, c.isUnanswered = false, false
-		if got.isStatus() && !got.leads() {
-			c.leave(got.leader())
-		}
-		for _, r := range c.d.requests {
-			if r.id == got.id() {
-				c.settle(r, got)
-			}
+func (c *leaderConnection) receive(got reply) {
+	c.silentSince, c.hasAnswered = now(), true
+	c.hasPinged, c.isUnanswered = false, false
+	if got.isStatus() {
+		c.hear(got)
+	}
+	for _, r := range c.d.requests {
+		if r.id == got.id() {
+			c.settle(r, got)
 		}
 	}
-	c.link.replies = nil
+}
+
+func (c *leaderConnection) hear(status reply) {
+	c.d.hear(status)
+	if status.id() == c.timedID && c.d.isLarge() {
+		c.leastSilence = math.Min(c.leastSilence, math.Max(usualSilence, 4*(now()-c.timedAt)))
+	}
+	if !status.leads() {
+		c.leave(status.leader())
+	}
 }
 
 func (c *leaderConnection) settle(r *request, got reply) {

@@ -8,6 +8,7 @@ import (
 	"math"
 	"net"
 	"syscall"
+	"unsafe"
 )
 
 const (
@@ -19,13 +20,16 @@ const (
 
 // A link belongs to its driver's loop. Only its own goroutine reads the socket, outside that loop.
 type link struct {
-	socket    *net.TCPConn // nil until TCP has connected
-	session   *session     // nil during a handshake
-	stopDial  func()
-	hasEnded  bool
-	isRelayed bool
-	replies   []reply // those that nobody has taken yet
-	roundTrip float64
+	voter        int          // at the other end of the socket
+	socket       *net.TCPConn // nil until TCP has connected
+	session      *session     // nil during a handshake
+	stopDial     func()
+	hasEnded     bool
+	isRelayed    bool
+	replies      []reply // those that nobody has taken yet
+	isMute       bool    // nothing has come since the last ask
+	roundTrip    float64
+	endedWatches []int // the voter has yet to be told
 }
 
 func (l *link) silence(least float64) float64 { return math.Max(least, 4*l.roundTrip) }
@@ -52,7 +56,7 @@ func (l *link) write(batch ...message) {
 func (d *driver) connect(voter int, use func(*link)) *link {
 	d.events["connects"]++
 	dialing, stop := context.WithCancel(context.Background())
-	l := &link{stopDial: stop}
+	l := &link{voter: voter, stopDial: stop}
 	dialer := net.Dialer{
 		LocalAddr: &net.TCPAddr{IP: net.ParseIP(d.Address)},
 		KeepAlive: -1,
@@ -90,7 +94,12 @@ func (d *driver) read(l *link, under io.ReadWriter) {
 	for got := readReply(s); got != nil; got = readReply(s) {
 		opensRelay := got.id() == relayID && !got.isRefusal()
 		d.do(func() {
-			l.replies = append(l.replies, got)
+			l.isMute = false
+			if d.leader != nil && d.leader.link == l {
+				d.leader.receive(got)
+			} else {
+				l.replies = append(l.replies, got)
+			}
 			if opensRelay {
 				l.session, l.isRelayed = nil, true
 			}
@@ -112,9 +121,18 @@ func (l *link) keepAlive() {
 	})
 }
 
+func (l *link) isAcknowledged() bool {
+	waiting := int32(1)
+	must(l.socket.SyscallConn()).Control(func(file uintptr) {
+		syscall.Syscall(syscall.SYS_IOCTL, file, syscall.TIOCOUTQ, uintptr(unsafe.Pointer(&waiting)))
+	})
+	return waiting == 0
+}
+
 // ask returns the reply to one request, or nil. It drops the replies to earlier ones.
 func (d *driver) ask(s *scope, l *link, deadline float64, request message) reply {
 	l.write(request)
+	l.isMute = true
 	for d.within(s, deadline, func() bool { return len(l.replies) > 0 || l.hasEnded }) && !l.hasEnded {
 		got := l.replies[0]
 		l.replies = l.replies[1:]

@@ -78,6 +78,15 @@ func (l *loop) sleep(pause float64) { l.until(now()+pause, func() bool { return 
 // A scope is how one task cancels another, whose waits must look at it.
 type scope struct{ isCancelled bool }
 
+func (l *loop) cancelledAfter(wait float64) *scope {
+	s := &scope{}
+	go l.do(func() {
+		l.sleep(wait)
+		s.isCancelled = true
+	})
+	return s
+}
+
 // within is until for a task that can be cancelled.
 func (l *loop) within(s *scope, deadline float64, isDone func() bool) bool {
 	return l.until(deadline, func() bool { return s.isCancelled || isDone() }) && !s.isCancelled

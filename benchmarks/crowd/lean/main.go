@@ -56,7 +56,7 @@ func (r *report) add(h *holder, expected float64) {
 	count("joined", h.isJoined)
 	count("renewed", h.lease != nil && h.lease.asked > expected)
 	count("direct", h.leader != nil && !h.leader.link.isRelayed)
-	count("spares", h.hasSpares())
+	count("spares", h.hasAllSpares())
 	count("lapsed", h.hasLapsed || h.lease != nil && now() >= h.lease.sureUntil())
 	count("ended", h.hasEnded)
 	r.Gap = math.Max(r.Gap, h.gap)

@@ -10,6 +10,7 @@ from tests.readme import README
 FOLDER = README.parent / "benchmarks"
 PAGE = FOLDER / "README.md"
 STARTED_BY_OTHERS = {
+    "crowd.real",
     "fleet.plain_server",
     "links.disks",
     "peers.followers",

@@ -1,0 +1,116 @@
+// The rules of a fleet, as in voters/driver/fleet.py, which explains FL1 to FL5.
+//
+// The client of 0.9.0 never learns the number of clients, so it is never in a fleet.
+
+package main
+
+import (
+	"math"
+	"math/rand"
+)
+
+const (
+	fleetSize     = 256
+	patienceMax   = 3.0
+	deadlineShare = 0.6
+	busyMax       = 20.0
+	linger        = 60.0
+	followerWait  = 1.0
+	ackWait       = 0.2
+)
+
+type fleet struct {
+	clients    int
+	largeUntil float64
+	renewals   int
+}
+
+func (f *fleet) isLarge() bool     { return now() < f.largeUntil }
+func (f *fleet) wantsSpares() bool { return f.renewals >= 2 && f.isLarge() }
+
+func (f *fleet) hear(status reply) {
+	told := status.told("clients")
+	if status.leads() {
+		f.clients /= 2
+	}
+	if told > f.clients {
+		f.clients = told
+	}
+	if told >= fleetSize || told >= fleetSize/2 && f.isLarge() {
+		f.largeUntil = never
+	} else if status.leads() {
+		f.largeUntil = math.Min(f.largeUntil, now()+linger)
+	}
+}
+
+// patience is FL3. No call of a holder has a deadline so short that it would lower the result.
+func (f *fleet) patience() float64 {
+	if !f.isLarge() {
+		return 0
+	}
+	return math.Min(math.Min(float64(f.clients)/1000, patienceMax), deadlineShare/2*plan.TTL)
+}
+
+// holdBack is FL5.
+func (d *driver) holdBack() {
+	d.until(now()+jittered(d.patience()), func() bool {
+		return has(d.requests, func(r *request) bool { return !r.isWatch() })
+	})
+}
+
+// staysIfBusy is FL4 for a leader that has fallen silent.
+func (c *leaderConnection) staysIfBusy() bool {
+	if !c.d.isLarge() || c.link.isRelayed || now() >= c.silentSince+busyMax {
+		return false
+	}
+	c.d.events["doubts"]++
+	hasArrived := c.link.isAcknowledged()
+	named := c.d.askFollower(c.voter)
+	if named == c.voter && !hasArrived {
+		c.d.sleep(ackWait)
+		hasArrived = c.link.isAcknowledged()
+	}
+	if named == c.voter && hasArrived {
+		c.excusedAt = now()
+		return true
+	}
+	if c.hasPinged { // or else the voter has answered meanwhile
+		c.hint = named
+	}
+	return !c.hasPinged
+}
+
+// askFollower returns the leader that one follower names, or 0.
+func (d *driver) askFollower(leader int) int {
+	followers := without(allVoters(), leader)
+	if connected := only(followers, d.hasSpare); len(connected) > 0 {
+		followers = connected
+	}
+	voter := followers[rand.Intn(len(followers))]
+	d.openSpare(voter)
+	l, status := d.greetAgain(d.cancelledAfter(followerWait), voter)
+	if l == nil {
+		return 0
+	}
+	d.keep(l)
+	return status.leader()
+}
+
+// isInLine is FL4 during a search: a request or a connection waits at this voter's machine.
+func (d *driver) isInLine(voter int) bool {
+	if !d.isLarge() {
+		return false
+	}
+	oldest := now() - busyMax
+	for l, since := range d.asked {
+		if l.voter == voter && since > oldest && !l.isRelayed && l.isAcknowledged() {
+			return true
+		}
+	}
+	dialing := d.attempts(voter, direct)
+	if len(dialing) == 0 {
+		return false
+	}
+	began := dialing[len(dialing)-1].began
+	return oldest < began && began <= d.reachedAt[voter]
+}

@@ -1,0 +1,99 @@
+// Open connections to voters that do not lead, as in voters/driver/spares.py (FL2).
+// No voter of the benchmark is full, so the pause after a refusal is left out.
+
+package main
+
+const (
+	tendEvery  = 4.0
+	knockAfter = 5.0
+)
+
+type spares struct {
+	kept     map[int]*link // no task uses these
+	openings map[int]*scope
+	tendAt   float64
+}
+
+func (d *driver) hasSpare(voter int) bool { return d.kept[voter] != nil && !d.kept[voter].hasEnded }
+
+// hasAllSpares is for the report. A mute one does not count, since TCP may still be pausing on it.
+func (d *driver) hasAllSpares() bool {
+	for voter := 1; voter <= len(plan.Voters); voter++ {
+		if d.leader == nil || voter != d.leader.voter && (!d.hasSpare(voter) || d.kept[voter].isMute) {
+			return false
+		}
+	}
+	return true
+}
+
+// takeSpare waits for one that is being opened. It returns nil if there is none.
+func (d *driver) takeSpare(s *scope, voter int) *link {
+	if !d.within(s, never, func() bool { return d.openings[voter] == nil }) || !d.hasSpare(voter) {
+		return nil
+	}
+	defer delete(d.kept, voter)
+	return d.kept[voter]
+}
+
+// keep leaves a connection open at least until the search ends.
+func (d *driver) keep(l *link) {
+	if l.isRelayed || d.hasSpare(l.voter) {
+		l.close()
+	} else {
+		d.kept[l.voter] = l
+	}
+}
+
+func (d *driver) keepIfWanted(l *link) {
+	if d.wantsSpares() {
+		d.keep(l)
+	} else {
+		l.close()
+	}
+}
+
+func (d *driver) endSearch() {
+	if d.wantsSpares() {
+		return
+	}
+	for _, opening := range d.openings {
+		opening.isCancelled = true
+	}
+	for voter, l := range d.kept {
+		l.close()
+		delete(d.kept, voter)
+	}
+}
+
+func (d *driver) tend(leader int) {
+	if d.endSearch(); !d.wantsSpares() || now() < d.tendAt {
+		return
+	}
+	d.tendAt = now() + jittered(tendEvery)
+	if d.hasSpare(leader) {
+		d.kept[leader].close()
+	}
+	for _, voter := range without(allVoters(), leader) {
+		d.openSpare(voter)
+	}
+}
+
+func (d *driver) openSpare(voter int) {
+	if d.hasSpare(voter) || d.openings[voter] != nil {
+		return
+	}
+	opening := &scope{}
+	d.openings[voter] = opening
+	go d.do(func() {
+		if l, _ := d.greet(opening, voter); l != nil {
+			d.keep(l)
+		}
+		opening.isCancelled = true
+		delete(d.openings, voter)
+	})
+	go d.do(func() {
+		if d.sleep(knockAfter); !opening.isCancelled && d.isCutOff(opening, voter) {
+			opening.isCancelled = true
+		}
+	})
+}
