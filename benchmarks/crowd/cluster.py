@@ -22,15 +22,17 @@ LEAN_ADDRESSES = [f"10.80.0.{number}" for number in range(101, 141)]
 """The lean holders take turns at these. With one, the kernel would search long for a free port."""
 REAL_ADDRESS = ROUTER_HOST
 CUT = """table bridge cut {{
+    set holders {{ type ipv4_addr; timeout {ms}ms; elements = {{ {holders} }}; }}
     chain sent {{
-        type filter hook postrouting priority 0; ip saddr {holders} ip daddr {voters} drop;
+        type filter hook postrouting priority 0; ip saddr @holders ip daddr {voters} drop;
     }}
     chain received {{
-        type filter hook prerouting priority 0; ip saddr {voters} ip daddr {holders} drop;
+        type filter hook prerouting priority 0; ip saddr {voters} ip daddr @holders drop;
     }}
 }}
 """
-"""The switch drops the packets, so that their sender gets no error."""
+"""The switch drops the packets, so that their sender gets no error. The kernel ends the cut, since
+a command would be late on a busy machine."""
 
 
 def _log(voter: int) -> Path:
@@ -143,10 +145,15 @@ class Cluster:
         return (datetime.now(UTC) - self._wins()[-1][0]).total_seconds()
 
     @contextmanager
-    def cut(self, voters: Iterable[int], addresses: Iterable[str]) -> Iterator[None]:
-        """Drop all packets between these voters and these addresses during the block."""
+    def cut(
+        self, voters: Iterable[int], addresses: Iterable[str], seconds: float = 3600
+    ) -> Iterator[None]:
+        """Drop all packets between these voters and addresses for so long within the block."""
         hosts = ", ".join(self.hosts[voter].ip for voter in voters)
         holders = ", ".join(addresses)
-        run("nft -f -", CUT.format(voters=f"{{ {hosts} }}", holders=f"{{ {holders} }}"))
+        run(
+            "nft -f -",
+            CUT.format(voters=f"{{ {hosts} }}", holders=holders, ms=round(seconds * 1000)),
+        )
         yield
         run("nft delete table bridge cut")

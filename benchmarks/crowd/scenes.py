@@ -96,7 +96,7 @@ def short_break(stage: Stage) -> Iterator[None]:
     cluster = stage.cluster
     time.sleep(max(0, NEW_LEADER_S - cluster.led_s))
     stage.begin()
-    with cluster.cut(cluster.hosts, [*LEAN_ADDRESSES, REAL_ADDRESS]):
+    with cluster.cut(cluster.hosts, [*LEAN_ADDRESSES, REAL_ADDRESS], stage.break_s):
         time.sleep(stage.break_s)
     stage.wait_recovered()
     yield
