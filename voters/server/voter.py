@@ -29,7 +29,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 import msgspec
@@ -427,7 +427,8 @@ class Voter(OwnClients):
         try:
             if self.failure is None:
                 self._journal.append(self._gate.records)  # their votes are never sent
-                self._journal.submit(self.state)
+                with suppress(JournalFailedError):  # `close` raises it again, after unlocking
+                    self._journal.submit(self.state)
             await call_in_pool(self._journal.close)
         except JournalFailedError as error:
             if self.failure is None:

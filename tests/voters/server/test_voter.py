@@ -1570,3 +1570,12 @@ def test_the_difference_of_two_states_has_a_reason():
     told = difference(led, polling)
     assert (told.role, told.was) == ("polling", "follower")
     assert "no message from a leader" in told.why
+
+
+async def test_a_disk_error_during_a_stop_still_unlocks_the_journal(here):
+    await here.start(1)
+    voter = here.running[1]
+    voter._ports.callback(voter._journal._fail, OSError(5, "Input/output error"))
+    (failure,) = await here.crash(1)
+    assert "Input/output error" in str(failure)
+    await here.start(1)
