@@ -27,7 +27,8 @@ def counting_ticks(config: Config, state: State) -> int:
     if type(role) is Follower and state.leader != NO_BALLOT:
         # A paused process also counts the ticks that it meant to sleep through. Those must stay far
         # from an election, or a pause of all voters would depose their leader.
-        ticks = min(config.heartbeat_ticks + LATE_TICKS, config.election_ticks_min // 2)
+        # `heard_tick` is dated back to the round before the last heartbeat, hence two intervals.
+        ticks = min(2 * config.heartbeat_ticks + LATE_TICKS, config.election_ticks_min // 2)
         return min(state.heard_tick + ticks, state.deadline) - state.tick - 1
     if type(role) is Leader and role.beat_ticks and role.handover is None:
         next_round = role.beat_ticks[-1][1] + config.heartbeat_ticks - state.tick
