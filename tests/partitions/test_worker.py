@@ -313,7 +313,7 @@ async def test_a_name_is_not_called_taken_while_the_leader_is_crowded(client, cr
     answers = [True, True, False, False]
 
     async def leader_status(_driver):
-        return SimpleNamespace(is_crowded=answers.pop(0))
+        return SimpleNamespace(is_crowded=answers.pop(0), clients=0)
 
     monkeypatch.setattr(worker, "EXPIRY_S", -9.9)
     monkeypatch.setattr(crowd_waits, "leader_status", leader_status)

@@ -9,10 +9,17 @@ from typing import Final, TypeVar
 import anyio
 
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
+from trex_paxos.core.request_errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    Rejected,
+    TrexError,
+    Unauthorized,
+    Unavailable,
+)
 from trex_paxos.runtime.net.reachability import is_cut_off
 from trex_paxos.voters.client.leases import EXPIRY_S
-from trex_paxos.voters.driver.driver import Driver, contact_of, leader_status
+from trex_paxos.voters.driver.driver import Driver, contact_of, leader_status, lease_left_ms
 
 CROWD_S_MAX: Final = 120.0
 """The longest wait for a crowd."""
@@ -36,17 +43,27 @@ class OverdueLease:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._ends_s = math.inf
-        self._was_crowded = False
+        self._was_kept = False
 
-    async def further_wait_s(self) -> float:
-        """Ask the leader. Returns how much longer to wait; 0 if the lease's holder lives."""
+    async def further_wait_s(self, lease: int) -> float:
+        """Ask the leader. Returns how much longer to wait; 0 if the holder of ``lease`` lives."""
         now_s = anyio.current_time()
         self._ends_s = min(self._ends_s, now_s + CROWD_S_MAX)
-        is_crowded = now_s < self._ends_s and (await leader_status(self._driver)).is_crowded
-        was_crowded, self._was_crowded = self._was_crowded, is_crowded
-        if is_crowded:
+        is_kept = now_s < self._ends_s and await self._may_be_kept(lease)
+        was_kept, self._was_kept = self._was_kept, is_kept
+        if is_kept:
             return ASK_AGAIN_S
-        return EXPIRY_S if was_crowded else 0.0
+        return EXPIRY_S if was_kept else 0.0
+
+    async def _may_be_kept(self, lease: int) -> bool:
+        status = await leader_status(self._driver)
+        if status.is_crowded or not status.clients:  # an older leader reports no clients
+            return status.is_crowded
+        # A new leader also keeps leases for a crowd that is too small for its status.
+        try:
+            return await lease_left_ms(self._driver, lease, self._driver.deadline_s) == 0
+        except (Rejected, Unauthorized):  # by the feature level, or this client's rights
+            return False
 
 
 class CrowdedStart:

@@ -492,7 +492,8 @@ class Dispatcher:
                 is_full = isinstance(reply, Refusal) and reply.reason == RefusalReason.BUSY
                 raise (VoterFull if is_full else _LinkLost)(f"it refuses to send its status: {why}")
             now = self._contact.answered_at = loop_time()
-            self._contact.look_at = now + self._pacing.look_s
+            if not self._contact.has_leader:  # a spare's status does not confirm the leader
+                self._contact.look_at = now + self._pacing.look_s
             self._cut_off = False
             self._topology.update(reply)
             self._contact.fleet.hear(reply)

@@ -123,7 +123,7 @@ class Spares:
             return
         self._tend_at = now + self._jittered(TEND_S)
         for place, link in list(self._links.items()):
-            if place not in followers or not self.is_usable(link):
+            if place not in followers or not self.is_usable(link) or _is_stuck(link):
                 self._note_end(place, is_refused=link.has_refusal)
                 self._links.pop(place).close()
         for place in followers:
@@ -164,6 +164,13 @@ class Spares:
         if is_refused:
             pause_s = min(2 * pause_s, REFUSED_S_MAX)
             self._refused[place] = pause_s, loop_time() + self._jittered(pause_s)
+
+
+def _is_stuck(link: _Link) -> bool:
+    """True if bytes have waited since the last look. TCP repeats them ever more seldom, so this
+    spare would stay silent for many seconds after its voter's return."""
+    waited_bytes = link.outflow.waiting_bytes
+    return link.outflow.look() < waited_bytes
 
 
 async def _cancel_if_cut_off(place: VoterEntry, opening: anyio.CancelScope) -> None:

@@ -26,7 +26,9 @@ func (d *driver) statusOn(s *scope, l *link, silentSince float64) (*link, reply)
 	defer delete(d.asked, l)
 	switch status := d.ask(s, l, now()+attemptMax, statusRequest(d.newID(), true)); {
 	case status.isStatus():
-		d.lookAt = now() + lookEvery
+		if d.leader == nil {
+			d.lookAt = now() + lookEvery
+		}
 		d.hear(status)
 		return l, status
 	case s.isCancelled:

@@ -26,6 +26,7 @@ type link struct {
 	stopDial     func()
 	hasEnded     bool
 	isRelayed    bool
+	wasWaiting   bool    // as a spare, it had unacknowledged bytes at the last look
 	replies      []reply // those that nobody has taken yet
 	isMute       bool    // nothing has come since the last ask
 	roundTrip    float64

@@ -74,6 +74,13 @@ func (d *driver) tend(leader int) {
 		d.kept[leader].close()
 	}
 	for _, voter := range without(allVoters(), leader) {
+		if l := d.kept[voter]; d.hasSpare(voter) {
+			isWaiting := !l.isAcknowledged()
+			if isWaiting && l.wasWaiting {
+				l.close()
+			}
+			l.wasWaiting = isWaiting
+		}
 		d.openSpare(voter)
 	}
 }

@@ -142,6 +142,7 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
     """
     from trex_paxos.core.metadata.rings.specs import ring_name_of
     from trex_paxos.core.request_errors import TrexError
+    from trex_paxos.core.wire.messages import FLEET
     from trex_paxos.voters.client.plans.view import specs_of
 
     if state not in OWNING_STATES:
@@ -152,8 +153,10 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
         ring = next((each for each in infos if each.name == name), None)
         if ring is None or ring.members <= ring.replication_factor:
             return
-        members = await client.members(ring=name)
-        if sum(each.state in OWNING_STATES for each in members.rows) > ring.replication_factor:
+        owners = ring.members
+        if owners < FLEET:  # a starting fleet in which each reads all would stop the leader
+            owners = sum(each.state in OWNING_STATES for each in await client.members(ring=name))
+        if owners > ring.replication_factor:
             say(
                 f"Warning: {member} has taken ranges from other members at once, and no data was "
                 "copied. That is fine for a cache. For a store, use nodes, which copy first"

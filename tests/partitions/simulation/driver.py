@@ -93,7 +93,7 @@ class Driver:
 
     async def _leader_status(self):
         return await self._ask(
-            ("status",), lambda reply: reply(SimpleNamespace(is_crowded=False)), None
+            ("status",), lambda reply: reply(SimpleNamespace(is_crowded=False, clients=0)), None
         )
 
     async def _reach_level(self, level, _what, _deadline_s):

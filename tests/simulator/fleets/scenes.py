@@ -60,8 +60,11 @@ def hand_over(world):
 
 def cable(world):
     """FL2, and the limits of FL3."""
-    _cut(world, [world.leader()], [*world.voters.values(), *world.tenants], 100)
+    leader = world.leader()
+    _cut(world, [leader], [*world.voters.values(), *world.tenants], 100)
     _loses_nothing(world)
+    stuck = [link for each in world.tenants for link in each.connections if link.there.waiting]
+    world.expect("stuck spares", sum(link.voter is leader for link in stuck), 0)
 
 
 def freeze(world):

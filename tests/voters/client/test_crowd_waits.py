@@ -76,10 +76,12 @@ async def join(client, **options):
         return member.lease
 
 
+@pytest.mark.parametrize("is_reported", [True, False])
 @pytest.mark.parametrize("options", [{}, {"grace_s": 60, "linger_s": 0}])
 async def test_a_join_waits_for_a_dead_holders_lease_that_a_crowd_keeps(
-    crowd, asked, options, monkeypatch
+    crowd, asked, options, is_reported, monkeypatch
 ):
+    crowd.is_reported = lambda _: is_reported and crowd.waits
     monkeypatch.setattr(crowd_waits, "EXPIRY_S", 50)
     client = await crowd.cluster.client(deadline_s=50)
     dead = (await client.grant(500)).slot

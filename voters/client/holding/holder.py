@@ -297,7 +297,7 @@ class Holder:
         elif wait.state is not Id.IN_USE:
             left_s = wait.ends_s - anyio.current_time()
         elif self._is_awaited:
-            if not other or not (left_s := await self._overdue.further_wait_s()):
+            if not other or not (left_s := await self._overdue.further_wait_s(other)):
                 raise taken
             self._awaited = Wait(Id.EXPIRING, wait.seen, anyio.current_time() + left_s)
         else:

@@ -174,7 +174,7 @@ class Registrar:
                 version = await client.driver.changed("member", self._id, version, left_s)
             is_same_leader = awaited == client.driver.connections
             if version == found.updated_slot and (self._ends_s or is_same_leader):
-                if self._ends_s or not (further_s := await overdue.further_wait_s()):
+                if self._ends_s or not (further_s := await overdue.further_wait_s(found.lease)):
                     raise taken
                 until_s = anyio.current_time() + further_s
 

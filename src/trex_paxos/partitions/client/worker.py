@@ -312,8 +312,8 @@ class _Membership:
             why = "another process has this name. If it has died, its lease ends soon"
             self._log(logging.WARNING, "client.worker.waiting", why=why)
             slot = await client.wait_changed(key, entry.slot, deadline_s=patience_s)
-            overdue = OverdueLease(client.driver)
-            while slot == entry.slot and (further_s := await overdue.further_wait_s()):
+            overdue, held = OverdueLease(client.driver), _lease_in(entry)
+            while slot == entry.slot and (further_s := await overdue.further_wait_s(held)):
                 slot = await client.wait_changed(key, entry.slot, deadline_s=further_s)
             # A new leader gives each lease the whole time to live.
             if slot == entry.slot and connections == client.driver.connections:
