@@ -9,7 +9,7 @@ from typing import Final
 
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.evidence.heard import LogLine
-from trex_paxos.dashboard.tui.state.event_log import folded
+from trex_paxos.dashboard.tui.state.event_log import FOLD_GAP_MS, folded
 from trex_paxos.dashboard.tui.state.view import View
 
 EVENTS_BEFORE: Final = 3
@@ -46,7 +46,8 @@ def explain_time(view: View, clock: str) -> str:
         if span.role == "leader" and span.from_ms <= at_ms <= (span.to_ms or view.now_ms)
     ]
     before = folded([line for line in view.log if line.at_ms < at_ms])
-    after = folded([line for line in view.log if line.at_ms >= at_ms])
+    # A repeat of an hour later must not take an event away from the time that was asked for.
+    after = folded([line for line in view.log if line.at_ms >= at_ms], FOLD_GAP_MS)
     if before:
         parts += ["**Before**", _listed(before[-EVENTS_BEFORE:], at_ms)]
     else:

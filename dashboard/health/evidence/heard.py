@@ -6,6 +6,7 @@ by a monotonic clock so that it never goes back. The size is bounded, whatever e
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from typing import Final, TypeAlias
 
@@ -91,7 +92,7 @@ class LogLine(msgspec.Struct, frozen=True):
     subject: str
     words: str
     summary: str = ""
-    """What is said of many such lines, as in "25 members *joined*"; "" if the line stays alone."""
+    """What is said of many such lines, as in "25 members *joined*"; "" if they are no burst."""
     zone: str = ""
     is_gone: bool = False
     """True if the event has removed a member."""
@@ -101,6 +102,8 @@ class LogLine(msgspec.Struct, frozen=True):
     """True if the line is only of use until the history has been read."""
     parts: tuple[LogLine, ...] = ()
     """The like lines that this line stands for, the oldest first."""
+    topic: str = ""
+    """What a line without a summary shares with its repeats; "" if each must be shown."""
 
 
 # --- events -----------------------------------------------------------------------------------
@@ -460,7 +463,7 @@ def _seated(view: Heard, tip: StreamTip, at_ms: int) -> Heard:
         for each in ids
     )
     text = f"now has the voters {', '.join(map(str, ids))}, not {', '.join(map(str, known))}"
-    return _log(_with(view, voters=voters), at_ms, "info", "cluster", text)
+    return _add_line(_with(view, voters=voters), LogLine(at_ms, "info", "cluster", text))
 
 
 def _followed(view: Heard, event: Followed) -> Heard:
@@ -494,7 +497,10 @@ def _trouble(view: Heard, event: Trouble) -> Heard:
 def _log(
     view: Heard, at_ms: int, level: str, subject: str, text: str, *, is_provisional: bool = False
 ) -> Heard:
-    return _add_line(view, LogLine(at_ms, level, subject, text, is_provisional=is_provisional))
+    """Log an event that may repeat. Repeats have the same words up to the first figure."""
+    topic = re.split(r"\d", text, maxsplit=1)[0]
+    line = LogLine(at_ms, level, subject, text, is_provisional=is_provisional, topic=topic)
+    return _add_line(view, line)
 
 
 def _add_line(view: Heard, line: LogLine) -> Heard:
@@ -825,9 +831,10 @@ def _log_change(
             level, text = "warn", f"no longer leads{reason}"
     view = _set(view, _with(known, polled=polled, stood=stood))
     at_ms = max(span.from_ms, view.since_ms)
-    is_election = change.role == "leader" and not past
-    line = LogLine(at_ms, level, name, text, is_provisional=past, is_election=is_election)
-    return _add_line(view, line) if text else view
+    if change.role != "leader":
+        return _log(view, at_ms, level, name, text) if text else view
+    line = LogLine(at_ms, level, name, text, is_provisional=past, is_election=not past)
+    return _add_line(view, line)
 
 
 def _settled(view: Heard, voter: int, tip: StreamTip, at_ms: int) -> Heard:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from operator import attrgetter
 from typing import Final
 
@@ -19,6 +19,8 @@ FOLD_LINES_MIN: Final = 4
 """This many like lines are shown as one."""
 FOLD_GAP_MS: Final = 30_000
 """Like lines belong together until none has come for this long."""
+REPEAT_GAP_MS: Final = 3_600_000
+"""The same for the lines of one subject: a pause every few minutes would fill the screen too."""
 DROPPED: Final = "has dropped earlier events of members and listeners, because its list is full"
 
 _time_of: Final = attrgetter("at_ms")
@@ -43,15 +45,28 @@ def _without_oldest(log: list[LogLine]) -> list[LogLine]:
     return [*older, LogLine(log[end].at_ms, "info", "dashboard", DROPPED), *log[end:]]
 
 
-def folded(log: Sequence[LogLine]) -> list[LogLine]:
-    """``log`` with one line for each burst of like lines. That line takes the place of the burst's
-    newest line, so a burst stays in sight while it goes on."""
+def folded(log: Sequence[LogLine], repeat_gap_ms: int = REPEAT_GAP_MS) -> list[LogLine]:
+    """``log`` with one line for each burst of like lines, and for the repeats of one subject. That
+    line takes the place of the newest of them, so a burst stays in sight while it goes on."""
+    return _folded_by(_folded_by(log, attrgetter("summary"), FOLD_GAP_MS), _repeat, repeat_gap_ms)
+
+
+def _repeat(line: LogLine) -> str:
+    what = line.summary or line.topic
+    return f"{line.subject} {what}" if what else ""
+
+
+def _folded_by(
+    log: Sequence[LogLine], kind_of: Callable[[LogLine], str], gap_ms: int
+) -> list[LogLine]:
+    """Fold the lines of one kind that are at most ``gap_ms`` apart. The kind "" is never folded."""
     bursts: dict[str, list[LogLine]] = {}
     with_bursts = []
     for line in log:
-        burst = bursts.get(line.summary) if line.summary else None
-        if burst is None or line.at_ms - burst[-1].at_ms > FOLD_GAP_MS:
-            burst = bursts[line.summary] = []
+        kind = kind_of(line)
+        burst = bursts.get(kind) if kind else None
+        if burst is None or line.at_ms - burst[-1].at_ms > gap_ms:
+            burst = bursts[kind] = []
         burst.append(line)
         with_bursts.append((line, burst))
     shown = []
@@ -75,7 +90,7 @@ def _as_one(burst: Sequence[LogLine]) -> LogLine:
         notes.append(fmt.plural(len(burst), "time"))
     if (lasted_ms := newest.at_ms - burst[0].at_ms) >= 1_000:
         notes.append(f"in {fmt.age(lasted_ms)}")
-    words = f"{who} {newest.summary}"
+    words = f"{who} {newest.summary or newest.words}"
     if notes:
         words += f" ({' '.join(notes)})"
     return LogLine(newest.at_ms, newest.level, who, words, parts=tuple(burst))

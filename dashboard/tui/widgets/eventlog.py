@@ -45,7 +45,7 @@ def explain_events(title: str, log: Sequence[LogLine], now_ms: int) -> str:
     """The events of ``log`` in Markdown, the newest first."""
     lines = []
     for event in reversed(log[-LISTED_MAX:]):
-        _, _, name = event.subject.partition(" ")
+        name = event.subject.partition(" ")[2] if event.summary else event.subject
         zone = f" in {event.zone}" if event.zone not in event.words else ""
         text = f"{_other_day(event.at_ms, now_ms)}{name}{zone} {event.words}"
         lines.append(f"**{moment(event.at_ms)}** {as_markdown(text)}")
@@ -103,7 +103,8 @@ def _headlines(log: Sequence[LogLine]) -> list[LogLine]:
     """The last change of leader and the largest burst of faults, of the recent events."""
     recent = [line for line in log if log[-1].at_ms - line.at_ms <= HEADLINE_MS]
     elections = [line for line in recent if line.is_election]
-    faults = [line for line in recent if line.parts and line.level == "warn"]
+    bursts = [line for line in recent if line.parts and line.parts[0].summary]
+    faults = [line for line in bursts if line.level == "warn"]
     faults.sort(key=lambda line: len(line.parts))
     return [*elections[-1:], *faults[-1:]]
 

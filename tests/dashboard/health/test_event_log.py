@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from tests.dashboard.samples import fold, healthy, healthy_world
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.wire.messages import Ballot
-from trex_paxos.dashboard.health.evidence.heard import LogLine
+from trex_paxos.dashboard.health.evidence.heard import Clock, LogLine
 from trex_paxos.dashboard.tui.state.event_log import (
     DROPPED,
     FOLD_GAP_MS,
@@ -53,6 +54,32 @@ def test_a_member_that_repeats_itself_is_counted_once_and_a_pause_ends_the_burst
     assert [line.words for line in folded(log)] == ["member m left (4 times in 3.0 s)", "left"]
     assert folded(log[:3]) == log[:3]
     assert folded([LEADS] * 9) == [LEADS] * 9
+
+
+@pytest.mark.parametrize("every_ms", [5_000, 300_000])
+def test_the_pauses_of_the_dashboard_take_one_line(every_ms):
+    view = healthy()
+    view = fold(view, (Clock(view.now_ms + at * every_ms + 50 * at**2) for at in range(1, 19)))
+    (line,) = [each for each in folded(view.log) if "was paused" in each.words]
+    assert line.words.startswith("dashboard was paused for") and "(18 times in" in line.words
+    assert len({each.at_ms for each in line.parts}) == 18
+
+
+def test_the_repeats_of_a_voter_hide_no_other_voter_and_no_election():
+    world = healthy_world()
+    for at, voter in enumerate((4, 4, 5, 4, 4)):
+        world.restart(voter)
+        world.lead(3, 20 + at)
+        world.run(2_000)
+    log = folded(world.view.log)
+    restarts = [(each.subject, len(each.parts)) for each in log if "restarted" in each.words]
+    assert restarts == [("voter 5", 0), ("voter 4", 4)]
+    assert sum(each.is_election for each in log) >= 5
+
+
+def test_a_member_that_fails_every_few_minutes_takes_one_line():
+    (line,) = folded([left(at * 300_000, "m") for at in range(5)])
+    assert line.words == "member m left (5 times in 20 min)"
 
 
 def test_a_flood_keeps_the_change_of_leader_and_the_log_says_what_is_missing():
