@@ -67,8 +67,19 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
     The larger of median and 99th percentile counts: a voter reports the percentile only after
     enough recent syncs, and the median is the first to show that a disk has become slow. Both
     miss a disk that stands still now and then, so the longest recent sync counts too.
+
+    If all disks are slow, that is one finding, and only a voter that stands out is blamed.
     """
     took_us = {voter: max(each.fsync_p50_us, each.fsync_p99_us) for voter, each in reports.items()}
+    are_all_slow = len(took_us) > 1 and min(took_us.values()) >= SYNC_SLOW_US
+    if are_all_slow:
+        times = ", ".join(f"{micros(us)} at voter {voter}" for voter, us in sorted(took_us.items()))
+        yield Finding(
+            "disk speed", "warn", "cluster", f"the voters' disks are slow: a sync takes {times}",
+            "Every commit waits for them. Check what they share, such as a host or a storage "
+            "system, and whether other programs write to them.",
+            "slow_disk", "slow disks",
+        )  # fmt: skip
     for voter, own_us in took_us.items():
         others = [each for other, each in took_us.items() if other != voter and each]
         odd = bool(others) and own_us >= max(SYNC_ODD_US, SYNC_ODD_TIMES * median(others))
@@ -83,9 +94,11 @@ def _slow_voters(reports: Mapping[int, Report]) -> Iterator[Finding]:
                 _SLOW_ADVICE,
                 "slow_disk", "disk stalled lately",
             )  # fmt: skip
-        elif own_us >= SYNC_SLOW_US or odd:
+        elif odd or (own_us >= SYNC_SLOW_US and not are_all_slow):
             which = "median" if own_us == reports[voter].fsync_p50_us else "p99"
-            usual = f"; the others need {fmt.micros(int(median(others)))}" if others else ""
+            usual = ""
+            if others and own_us >= 2 * max(others):  # otherwise they are no example
+                usual = f"; the others need {fmt.micros(int(median(others)))}"
             yield Finding(
                 "disk speed", "warn", f"voter {voter}",
                 f"needs {fmt.micros(own_us)} ({which}) to sync its disk{usual}",
