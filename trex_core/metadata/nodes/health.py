@@ -176,11 +176,13 @@ def why_not_stop(view: NodeRing, names: Collection[str], silent: Collection[str]
     if not is_short:
         return ""
     why = f"Some keys would lack the {view.min_current} current owners that a write needs"
+    if not view.nodes:  # ordinary members, such as web servers, may hold no data
+        why = f"Some keys would have too few owners that are up: each needs {view.min_current}"
     if awaited := awaited.difference(names):
         reports = ((name, report_of(view, name)) for name in sorted(awaited))
         said = [faults.in_words(name, each) for name, each in reports if each and each.is_word]
         return ". ".join((why, f"Wait for {named(sorted(awaited))}", *said[:1]))
-    return f"{why}. Stop fewer nodes at once, or start more"
+    return f"{why}. Stop fewer {'nodes' if view.nodes else 'members'} at once, or start more"
 
 
 # --- who waits for whom ------------------------------------------------------------------------
