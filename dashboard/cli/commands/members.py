@@ -158,8 +158,8 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
             owners = sum(each.state in OWNING_STATES for each in await client.members(ring=name))
         if owners > ring.replication_factor:
             say(
-                f"Warning: {member} has taken ranges from other members at once, and no data was "
-                "copied. That is fine for a cache. For a store, use nodes, which copy first"
+                f"Warning: {member} has taken ranges from other members at once. That is fine for "
+                "web servers and caches. Whatever the others keep for those keys stays with them"
             )
 
 

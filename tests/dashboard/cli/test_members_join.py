@@ -10,7 +10,7 @@ from trex_paxos.voters import Client
 def warns(member, *options):
     ran = Ran("members", "join", member, "--json", *options)
     assert ran.code == 0 and [set(row) for row in ran.rows] == [{"member", "slot"}]
-    return "no data was copied" in ran.err
+    return "has taken ranges from other members" in ran.err
 
 
 def test_it_warns_only_if_another_member_of_the_ring_loses_ranges(trex_client, monkeypatch):
