@@ -32,7 +32,7 @@ from trex_paxos.dashboard.tui.feed import Feed, last_state
 from trex_paxos.dashboard.tui.frame_pacing import QUESTION, Delay
 from trex_paxos.dashboard.tui.ring_watch import RingWatch
 from trex_paxos.dashboard.tui.state import judgement
-from trex_paxos.dashboard.tui.state.view import Did, Event, RingsRead, View, reduce
+from trex_paxos.dashboard.tui.state.view import Did, Event, View, reduce
 from trex_paxos.dashboard.tui.tabs.keys import KeysPane
 from trex_paxos.dashboard.tui.tabs.listeners import ListenersPane
 from trex_paxos.dashboard.tui.tabs.locks import LocksPane
@@ -93,7 +93,7 @@ A_RECORDING: Final = "this is a recording: nothing can be done to what it shows"
 KEYS: Final = """
 | Key | What it does |
 |---|---|
-| 1 to 8 | Choose a tab. A tab with a dim name is empty. |
+| 1 to 8 | Choose a tab. A dim one is empty. The add-ons 7 and 8 are listed only when in use. |
 | tab, arrows | Go to the next panel, and select in it. |
 | e, Enter | Explain what is selected, or else the cluster. |
 | g | Explain a time of day (03:12), a ballot, a slot or a voter. |
@@ -165,7 +165,7 @@ class DashApp(App[None]):
         self._leaving = asyncio.Event()
         self._speed = 1.0
         self._live: Worker[None] | None = None
-        self._rings = RingWatch(lambda *found: self.tell(RingsRead(self.view.now_ms, *found)))
+        self._rings = RingWatch(self.tell)
         self._groups = GroupWatch(self.tell)
         self.theme = theme
         self.bind("h", "hand_over", description="Hand over", show=admin)
@@ -196,7 +196,8 @@ class DashApp(App[None]):
         panes = tuple(make() for make in PANES)
         yield Top(id="top")
         yield TroubleBanner(id="trouble")
-        yield Tabs(tuple(pane.TITLE for pane in panes), id="tabs")
+        add_ons = {PANES.index(ServicePane), PANES.index(PartitionsPane)}
+        yield Tabs(tuple(pane.TITLE for pane in panes), add_ons, id="tabs")
         for at, pane in enumerate(panes):
             pane.id = f"pane-{at}"
         with ContentSwitcher(initial="pane-0", id="panes"):
@@ -279,7 +280,7 @@ class DashApp(App[None]):
             self.view = reduce(self.view, event)
         state = last_state(self.feed.listener)
         if self._rings.takes(state):
-            self.run_worker(self._rings.judge(), group="rings", exit_on_error=True)
+            self.run_worker(self._rings.judge(self.view.now_ms), group="rings", exit_on_error=True)
         if self._groups.takes(state, self.view):
             judging = self._groups.judge(state, self.view.now_ms)
             self.run_worker(judging, group="groups", exit_on_error=True)
@@ -362,6 +363,11 @@ class DashApp(App[None]):
         self.show()
         self.call_after_refresh(self.show)
 
+    def action_open_ring(self, name: str) -> None:
+        """Show the ring ``name`` in the tab Members."""
+        self._main.query_one(MembersPane).open_ring(name)
+        self.action_tab(PANES.index(MembersPane))
+
     def on_tabs_chosen(self, event: Tabs.Chosen) -> None:
         """Switch to the tab that was clicked."""
         self.action_tab(event.at)
@@ -439,7 +445,8 @@ class DashApp(App[None]):
         """The entries of the command palette, which are the same on every screen."""
         del screen
         for at, pane in enumerate(self._panes()):
-            yield SystemCommand(pane.TITLE, "To this tab", partial(self.action_tab, at))
+            if self._tabs.is_listed(at):
+                yield SystemCommand(pane.TITLE, "To this tab", partial(self.action_tab, at))
         yield SystemCommand("Explain", "What is selected, or the cluster", self.action_explain)
         yield SystemCommand("Explain the cluster", "All findings", partial(self.explain, None))
         yield SystemCommand("Go to", "Explain a time, ballot, slot or voter", self.action_go_to)

@@ -425,14 +425,13 @@ def ranges_of(member: Member, ring: Ring) -> tuple[Range, ...]:
 
 
 MEANING: Final = {
-    "up": "It owns ranges of the ring and holds copies of others.",
+    "up": "It owns ranges of the ring, and gets requests.",
     "down": "It is known not to work, but **still owns its ranges**: the ring does not move for a "
     "short outage. If it will not come back, let it leave, so that others take over.",
     "standby": "Its strict check says no, so it gets no requests.",
-    "joining": "It owns nothing yet. Once it says that it is up, it takes its ranges; what it will "
-    "take is under *Moves*.",
-    "draining": "It owns nothing any more: others took its ranges. What it still has to hand over "
-    "is under *Moves*; when that is copied, it can leave.",
+    "joining": "It owns nothing yet. Once it says that it is up, it takes its ranges.",
+    "draining": "It owns nothing any more, and gets no new requests: others took its ranges. Once "
+    "it has finished its work, it can stop or leave.",
 }
 """What each state of a member means, as Markdown."""
 NODE_MEANING: Final = {
@@ -477,8 +476,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     if ring.members and owned > 2 * SPACE // ring.members and member.weight == 1:
         lines.append(
             "That is more than twice an equal share. Randomness does that with few tokens; a "
-            f"higher `{key_of(ring_name, 'tokens_per_weight')}` evens the shares out (and moves "
-            "much data once)."
+            f"higher `{key_of(ring_name, 'tokens_per_weight')}` evens the shares out (and gives "
+            "most keys other owners once)."
         )
     partners: dict[str, int] = {}
     for row in rows:
@@ -487,9 +486,12 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     if partners:
         best = sorted(partners.items(), key=lambda each: (-each[1], each[0]))[:6]
         copies = ", ".join(f"{as_markdown(other)} ({share(size)})" for other, size in best)
-        lines.append(f"Copies of what it owns are at: {copies}.")
-    elif rows:
+        label = "Copies of what it owns are at" if member.node else "The next owners of its keys"
+        lines.append(f"{label}: {copies}.")
+    elif rows and member.node:
         lines.append("**There is no other copy of what it owns.**")
+    elif rows:
+        lines.append("Its keys have no other owner.")
     lines.append("## Its life")
     lines.append(
         f"It joined in slot {count(member.joined_slot)} and changed last in slot "

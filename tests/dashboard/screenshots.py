@@ -1,4 +1,4 @@
-"""The screenshots in README and docs: SVG screens of real clusters, live or recorded.
+"""The screenshots in README and docs: SVG screens of live, recorded or staged clusters.
 
 ``just screenshots`` regenerates them in ``docs/screenshots``.
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 import anyio
 
 from tests.dashboard.record import START_S, Stage
+from tests.dashboard.tui.services import SICK, dashboard, services
 from trex_paxos import connect, read_cluster
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
@@ -112,7 +113,15 @@ async def live() -> None:
             tasks.cancel_scope.cancel()
 
 
+async def rings() -> None:
+    """A staged fleet of twelve services, one of them sick."""
+    async with dashboard(services(12, *SICK), (120, 46)) as (stage, pilot):
+        await settle(stage.app, pilot)
+        save(stage.app, "rings")
+
+
 async def main() -> None:
+    await rings()
     for each in SCREENS:
         await replayed(*each)
     await live()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -11,6 +11,7 @@ from trex_paxos.core.metadata.members.conditions import cause_of, condition_of
 from trex_paxos.core.metadata.members.marks import Cause
 from trex_paxos.core.metadata.members.restoring import is_missed
 from trex_paxos.core.metadata.members.serving import is_suspect
+from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 
 
@@ -23,6 +24,10 @@ class RingCount(NamedTuple):
     suspect: int
     causes: Mapping[Cause, tuple[int, str]]
     """For each cause, the number of members, and the error of the first."""
+    failing: int = 0
+    draining: int = 0
+    silent: int = 0
+    """This includes a store's nodes that are down."""
     missed: int = 0
     """How many members served at a backup, and are not back since its restore."""
 
@@ -45,5 +50,7 @@ def _count(ring: str, members: Sequence[Member]) -> RingCount:
         cause: (len(alike), condition_of(alike[0]).error or "") for cause, alike in by_cause.items()
     }
     up = len(members) - len(absent)
+    whys = Counter(status_of(each) if each.node else condition_of(each).why for each in absent)
+    shown = whys["failing"], whys["drained"], whys["silent"] + whys["down"]
     suspect, missed = sum(map(is_suspect, absent)), sum(map(is_missed, absent))
-    return RingCount(ring, len(members), up, suspect, causes, missed=missed)
+    return RingCount(ring, len(members), up, suspect, causes, *shown, missed=missed)

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.wire.messages import Ballot, VoterDigest
+from trex_paxos.core.wire.messages import Ballot, MemberTrouble, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.evidence.heard import (
     Clock,
@@ -91,6 +91,9 @@ class RingsRead(msgspec.Struct, frozen=True, tag=True):
     at_ms: int
     stores: RingVerdicts
     counts: tuple[RingCount, ...]
+    troubles: tuple[MemberTrouble, ...] = ()
+    """What the voters' rules find in the dashboard's own copy. A heartbeat has room for the
+    troubles of only a few rings."""
 
 
 class GroupsRead(msgspec.Struct, frozen=True, tag=True):
@@ -175,7 +178,7 @@ def reduce(view: View, event: Event) -> View:
             text = f"took slots {about} from a snapshot, so it lacks their details"
             is_start = not event.from_slot
             line = LogLine(event.at_ms, "info", "dashboard", text, is_provisional=is_start)
-            return _add_line(view, line)
+            return _add_line(view, _with(line, topic="took slots"))
         case MemberMoved():
             return _add_line(view, event.line(earliest_ms=view.since_ms))
         case PastAwaited():
@@ -217,9 +220,8 @@ def _add_line(view: View, line: LogLine) -> View:
         if had > VOTER_LINES_MAX + 1:
             return view
         if had > VOTER_LINES_MAX:
-            line = LogLine(
-                line.at_ms, "info", "dashboard", "omits further voter events this minute"
-            )
+            text = "omits further voter events this minute"
+            line = LogLine(line.at_ms, "info", "dashboard", text, topic=text)
     return _with(view, log=inserted(view.log, [line]))
 
 

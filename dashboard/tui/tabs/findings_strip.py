@@ -78,7 +78,8 @@ class FindingsStrip(Lines):
             self.put(_fitted(in_words(found, now_ms), width, lines_max))
         elif self.picture:  # hide outdated findings, but keep the height steady
             blank: list[Line] = [()] * (len(self.picture) - 1)
-            self.put([(("working out the current copies…", "dim"),), *blank])
+            what = "current copies" if placement.has_nodes else "findings"
+            self.put([((f"working out the {what}…", "dim"),), *blank])
 
 
 def _fitted(findings: Sequence[Piece], width: int, lines_max: int) -> list[Line]:

@@ -1,42 +1,24 @@
-"""The texts on the members that are up or down, and on the members of a key."""
+"""The texts on the members that are down, and on the members of a key."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from rich.cells import cell_len
 
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.members.conditions import condition_of
-from trex_paxos.core.metadata.members.marks import Cause
 from trex_paxos.core.metadata.members.routing import Routing
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.dashboard.fmt import count
-from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
 from trex_paxos.dashboard.tui.placement import ShownRing, token_text
-from trex_paxos.dashboard.tui.widgets.lines import Line, Piece, width_of
+from trex_paxos.dashboard.tui.widgets.lines import Line, width_of
 from trex_paxos.dashboard.tui.widgets.rows import Cell, line_of, short_name
 
 ZONES_SHOWN: Final = 3
 ROLE_WIDTH: Final = len("first owner")
-
-
-def up_of_all(counts: Sequence[RingCount], width: int) -> Line:
-    """How many members of each ring are up. Rings whose members should be up come first."""
-    line: list[Piece] = [(" ring members up", "")]
-    for at, each in enumerate(sorted(counts, key=_lacks_members, reverse=True)):
-        words = f"   {each.ring or 'default'} {count(each.up)} of {count(each.total)}"
-        more = f"   and {count(len(counts) - at)} more"
-        if width_of(line) + len(words) + len(more) > width:
-            return (*line, (more, "dim"))
-        line.append((words, "warn" if _lacks_members(each) else ""))
-    return tuple(line)
-
-
-def _lacks_members(ring: RingCount) -> bool:
-    return bool(ring.suspect) or any(not ring.up or each != Cause.STANDBY for each in ring.causes)
 
 
 def why_down(placement: ShownRing) -> str:

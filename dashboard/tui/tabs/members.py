@@ -7,7 +7,7 @@ the screen. Only the parts that a change touches are recomputed.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
 import msgspec
@@ -40,6 +40,7 @@ from trex_paxos.dashboard.tui.placement import (
     shown_state,
     token_text,
 )
+from trex_paxos.dashboard.tui.state.ring_standings import RingStanding, RingStandings
 from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.tabs.findings_strip import FindingsStrip
 from trex_paxos.dashboard.tui.tabs.gone_strip import GoneStrip
@@ -52,6 +53,7 @@ from trex_paxos.dashboard.tui.tabs.ring_findings import (
     report_style,
     why_waiting,
 )
+from trex_paxos.dashboard.tui.tabs.ring_list import RingList
 from trex_paxos.dashboard.tui.widgets.columns import Column, needed_width
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, cut, flowed, labelled, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
@@ -94,7 +96,7 @@ COLUMNS: Final = (
     Column("zone", "zone", 6, rank=3, grows=6, is_name=True),
     Column("share", "share", 7, right=True),
     Column("ranges", "ranges", 6, rank=4, right=True),
-    Column("held", "copies", 7, rank=5, right=True),
+    Column("held", "co-owns", 7, rank=5, right=True),
     Column("weight", "weight", 6, rank=6, right=True),
     Column("lease", "lease", 7, rank=7, right=True),
     Column("address", "address", 7, rank=9, grows=12, is_name=True),
@@ -141,21 +143,22 @@ class MembersPane(ListPane):
     ASCENDING = ("id", "state")
     HELP = """\
 A **member** is a server that the cluster's metadata knows: an id, perhaps an address and a zone, a
-weight, a state. The **ring** says which member keeps which data. Every listener derives the same
+weight, a state. The **ring** says which member gets which key. Every listener derives the same
 ring from the same members, so nobody has to be asked.
 
 ## How the ring works
 A key is hashed to a **token**, a number from 0 to 2^64 - 1. Each member has some tokens too, more
 with a higher weight. A key belongs to the first member's token at or above its own, and wraps
 round at the end: that member is the **first owner**. Going on upward, members of other zones follow
-until there are `ring/replication_factor` **owners**. Each has a copy of the key, a replica.
+until there are `ring/replication_factor` **owners**. In a store, each has a copy of the key.
 
 So a member that comes or goes only moves the ranges next to its tokens.
 
 ## Several rings
 The members whose ids begin with the prefix of a **named ring** form a ring of their own; all others
-form the ring `default`. This tab shows one ring at a time, and `n` goes to the next. It begins with
-the first ring that has nodes of a store, if there is one.
+form the ring `default`. This tab lists the rings by name, and shows one of them. `f` filters the
+list by a part of the name, and `n` goes to the next ring in it. The tab begins with the worst ring
+if one is sick, or else with the first that has nodes of a store.
 
 ## The picture
 Tokens run clockwise from the top. The band has the colour of the first owner, as in the table, and
@@ -164,10 +167,10 @@ A joining or draining member owns nothing, so it has no arc.
 
 The middle says *by range*, or *by share* if the ranges are too small to draw: then each member has
 one arc. More than 26 members all have one colour. `z` colours the band by zone. By range, the outer
-line then also shows where the selected member keeps copies.
+line then also shows the ranges that the selected member co-owns.
 
 With `NO_COLOR`, letters stand for the colours, and small letters for dim ones (`#` and `·` for more
-than 26). `●` marks the selected member, and `○` its copies.
+than 26). `●` marks the selected member, and `○` what it co-owns.
 
 ## States
 | State | |
@@ -177,7 +180,7 @@ than 26). `●` marks the selected member, and `○` its copies.
 | `✗ stopped`, `✗ silent`, `✗ failing` | down, because its process has stopped, its lease has \
 ended, or its check fails. The column **for** says for how long |
 | `◌ joining` | owns nothing yet; it takes its ranges when it says that it is up |
-| `◐ draining` | owns nothing any more; it hands over what it had, then leaves |
+| `◐ draining` | owns nothing any more, and gets no new requests |
 
 The **nodes of a store** have a status instead. The column **for** says how long they have had it.
 
@@ -192,15 +195,17 @@ A node that fails to store writes is **reported**, and steps down. An operator c
 out. While it is still current, it has the sign `✗`, or `!` if it is held out.
 
 ## Findings
-They say what share of the ring lacks current copies, who is reported and why, who is down, whom
+They say what share of the ring lacks working owners, who is reported and why, who is down, whom
 each return and each plan waits for, why an automatic removal is held back, who runs in another zone
-than its own, and what the loss of a zone would cost, for the zone where it costs most. A member
-that is no node counts as current while it is up. `e` lists all of these lines.
+than its own, and what the loss of a zone would cost, for the zone where it costs most.
+`e` lists all of these lines.
 
 *Gone in the last hour* counts the members of all rings that have left and are not back. `l` lists
 them, with the time and the reason.
 
 ## Moves
+The members that are drained or joining, and the last change. A ring with nodes or a plan has more:
+
 What every draining member has to hand over, and what every joining member will take once it is
 up: from whom, to whom, how much of the ring (a part that two members must copy counts twice; to
 `nobody`: there are fewer copies than before). *Last change* is the last time that ranges passed
@@ -209,13 +214,14 @@ from members to others while you looked. TRex says who must copy what; copying i
 ## The table
 Members that are down come first. The picture makes way for long ids, zones and addresses.
 **share** is the part of the ring of which the member is the first owner, and **ranges** is the
-number of ranges in that part. **copies** is the part of which it keeps any copy, so that column
+number of ranges in that part. **co-owns** is the part of which it is any owner, so that column
 adds up to the replication factor. For nodes it is called **stores**.
 **lease**: the member leaves by itself if that lease expires. A node goes down instead.
 
 ## Keys
 `o` sort by state, id or share, `r` reverse, `/` only ids that begin so, `k` who owns a key,
-`n` the next ring, `p` with or without the picture, `z` zones and copies, `escape` back, `enter` or
+`f` find a ring, `n` the next ring,
+`p` with or without the picture, `z` zones, `escape` back, `enter` or
 `e` explain the one selected. A click on the band selects the first owner there.
 
 `k` also shows the member that `pick` gives, which gets the requests for the key.
@@ -223,12 +229,13 @@ adds up to the replication factor. For nodes it is called **stores**.
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("n", "ring", "Ring", tooltip="Show the next ring"),
+        Binding("f", "find", "Find ring", show=False, tooltip="Filter the rings by name"),
         Binding("o", "sort", "Order", show=False, tooltip="By state, id or share"),
         Binding("r", "reverse", "Reverse", show=False, tooltip="Turn the order round"),
         Binding("slash", "filter", "Filter", key_display="/", tooltip="Only ids that begin so"),
         Binding("k", "key", "Key", tooltip="Who owns a key"),
         Binding("p", "picture", "Picture", tooltip="With or without the picture of the ring"),
-        Binding("z", "zones", "Zones", tooltip="Show zones and copies in the picture"),
+        Binding("z", "zones", "Zones", tooltip="Show the zones in the picture"),
         Binding("l", "gone", "Gone", show=False, tooltip="List the members that have gone"),
         Binding("escape", "back", "Back", show=False, tooltip="All ids again, no key"),
     ]
@@ -252,6 +259,9 @@ adds up to the replication factor. For nodes it is called **stores**.
         self._table_panel: Final = Panel("", self._summary, self._filter, self._table, id="roll")
         self._detail_panel: Final = Panel("", self._key, self._detail, id="member")
         self._findings_panel: Final = Panel("Findings", self._findings, id="findings")
+        self._ring_list: Final = RingList()
+        self._standings: Final = RingStandings()
+        self._rings: Mapping[str, RingStanding] = {}
         self._view = View()
         self._state: MetadataState = EMPTY
         self._placement: ShownRing = NOWHERE
@@ -271,7 +281,8 @@ adds up to the replication factor. For nodes it is called **stores**.
 
     def compose(self) -> ComposeResult:
         """Put the picture and the moves on the left, the table and the details on the right, and
-        the findings below both."""
+        the findings below both. The list of rings is above all."""
+        yield self._ring_list
         with Horizontal():
             yield self._left
             yield Vertical(self._table_panel, self._detail_panel, classes="members-right")
@@ -292,6 +303,12 @@ adds up to the replication factor. For nodes it is called **stores**.
     def show(self, view: View, feed: Feed) -> None:
         """Draw the members and the ring of the newest state, as soon as the layout is computed."""
         self._view = view
+        if (rings := self._standings.of(view)) is not self._rings:
+            # Only at the first look: later, the ring must not change under the reader's eyes.
+            if self._chosen is None and self._state is EMPTY:
+                self._chosen = next((name for name in rings if rings[name].is_sick), None)
+            self._rings = rings
+            self._draw_ring_list()
         if last_state(feed.listener) is not self._state:
             had_rings, self._state = bool(self._state.rings), last_state(feed.listener)
             if had_rings != bool(self._state.rings):
@@ -327,6 +344,16 @@ adds up to the replication factor. For nodes it is called **stores**.
             return next(name for name in names if has_nodes(state, name))
         return next((name for name in names if any(members_of(state, name))), "")
 
+    def _ring_names(self, state: MetadataState, shown: str) -> list[str]:
+        """The rings to choose from. An empty default ring is left out, unless it is ``shown``."""
+        has_default = not shown or any(members_of(state))
+        return ["", *state.rings] if has_default else list(state.rings)
+
+    def _draw_ring_list(self) -> None:
+        name = self._ring_name
+        width = max(20, self.size.width - self._ring_list.styles.gutter.width)
+        self._ring_list.show(self._ring_names(self._state, name), name, self._rings, width)
+
     def _work(self) -> None:
         """Compute the layout of the newest state in a thread, if the state has changed."""
         name = self._ring_name
@@ -356,6 +383,7 @@ adds up to the replication factor. For nodes it is called **stores**.
         if not self.is_mounted:
             return
         self._share_width()
+        self._draw_ring_list()
         self._draw_picture()
         self._fill_table()
         self._draw_summary()
@@ -483,7 +511,7 @@ adds up to the replication factor. For nodes it is called **stores**.
         name, rings = self._placement.name, self._placement.state.rings
         if not rings:
             return "Members"
-        names = ["", *rings]
+        names = self._ring_names(self._placement.state, name)
         ids = f"ids {line_of(rings[name].prefix)}…" if name else "all other ids"
         return f"Ring {names.index(name) + 1} of {len(names)}: {name or 'default'}, {ids}"
 
@@ -505,7 +533,8 @@ adds up to the replication factor. For nodes it is called **stores**.
         zones = sum(1 for zone in placement.zones if zone)
         if zones > 1:
             copies += ", in any zone" if ring.settings.spread == "none" else f", over {zones} zones"
-        return f"Tokens: {count(ring.tokens)}. Copies: {copies}."
+        label = "Copies" if placement.has_nodes else "Owners of a key"
+        return f"Tokens: {count(ring.tokens)}. {label}: {copies}."
 
     # --- what moves
 
@@ -518,9 +547,14 @@ adds up to the replication factor. For nodes it is called **stores**.
         moving = [(placement.leaving, "Draining"), (placement.joining, "Joining")]
         if (found := self._findings.of(placement)) and found.planned.ranges:
             moving = [(found.planned, "Plan")]  # joining nodes must wait for this plan
+        # Ordinary members hand data over only by a plan. Without one, a drain is done at once.
+        moves_data = placement.has_nodes or bool(found and found.plans)
         for passing, word in moving:
-            if passing.ranges:
+            if moves_data and passing.ranges:
                 lines += _flow_lines(passing, f"{word}: {_to_copy(passing)}", width)
+            elif not moves_data and (members := placement.states.get(word.lower())):
+                words = f"{count(members)} {word.lower()}: no new requests."
+                lines += [((text, ""),) for text in wrap(words, width, 2)]
         if not lines:
             lines.append((("No move is in progress.", "dim"),))
         newest = placement.newest
@@ -531,9 +565,11 @@ adds up to the replication factor. For nodes it is called **stores**.
             who = ", ".join(line_of(name) for name in newest.who)
             more = newest.members - len(newest.who)
             who += f" and {count(more)} more" if more else ""
-            head = f"Last change: {who} in {slots}, with {_to_copy(newest.passing)}."
+            head = f"Last change: {who} in {slots}"
+            head += f", with {_to_copy(newest.passing)}." if moves_data else "."
             lines += [((text, ""),) for text in wrap(head, width, 3)]
-            lines += _flow_lines(newest.passing, "", width)
+            if moves_data:
+                lines += _flow_lines(newest.passing, "", width)
         self._moves.put(lines[: self._moves_max()])
 
     def _moves_max(self) -> int:
@@ -600,11 +636,12 @@ adds up to the replication factor. For nodes it is called **stores**.
         moved = [line for line in self._view.log if line.subject == f"member {member.id}"]
         ranges = ranges_of(member, ring)[: self._right_width // RANGE_COLUMNS]
         attributes = own_attributes(member.attributes)
+        holds = "Has copies of" if member.node else "Co-owns"
         values = {
             "Address": member.address or "none",
             "Zone": member.zone or "none",
             "Owns": f"{share(held.owned)} in {plural(held.ranges, 'range')}" if held.owned else "",
-            "Has copies of": share(held.held) if held.held else "nothing",
+            holds: share(held.held) if held.held else "nothing",
             "Attributes": ", ".join(f"{name}={value}" for name, value in attributes.items()),
             "Tokens": f"{count(tokens)} {'from its id' if member.tokens is None else 'given'}",
             "Weight": str(member.weight),
@@ -635,7 +672,7 @@ adds up to the replication factor. For nodes it is called **stores**.
         if name != placement.name and subject.name in state.members:
             return (
                 f"# member {as_markdown(subject.name)}\n\nIt is in the ring `{name or 'default'}`. "
-                "Go to that ring with `n` to see what it owns."
+                "Go to that ring with `f` to see what it owns."
             )
         words = explain_member(state, placement.ring, subject.name)
         found = self._findings.of(placement)
@@ -659,15 +696,33 @@ adds up to the replication factor. For nodes it is called **stores**.
         self.call_after_refresh(self._draw)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """True if ``action`` is enabled. "Next ring" is enabled only if there are several rings."""
-        if action == "ring":
+        """True if ``action`` is enabled. Choosing a ring needs several rings."""
+        if action in ("ring", "find"):
             return bool(self._state.rings)
         return super().check_action(action, parameters)
 
     def action_ring(self) -> None:
-        """Show the next ring."""
-        names = ["", *self._state.rings]
-        self._chosen = names[(names.index(self._ring_name) + 1) % len(names)]
+        """Show the next ring of the list."""
+        shown = self._ring_name
+        if names := self._ring_list.matching(self._ring_names(self._state, shown)):
+            at = names.index(shown) + 1 if shown in names else 0
+            self._choose(names[at % len(names)])
+
+    def action_find(self) -> None:
+        """Open the input line that filters the rings."""
+        self._filter.forget()  # the ids of another ring begin differently
+        self._ring_list.display = True
+        self._ring_list.filter.ask()
+
+    def open_ring(self, name: str) -> None:
+        """Show all of the ring ``name`` from the next frame on, whatever was typed before."""
+        self._chosen = name
+        for typed in (self._filter, self._key, self._ring_list.filter):
+            typed.forget()
+
+    def _choose(self, name: str) -> None:
+        self._chosen = name
+        self._draw_ring_list()
         self._draw_summary()
         self._work()
 
@@ -693,20 +748,29 @@ adds up to the replication factor. For nodes it is called **stores**.
         self._draw()
 
     def action_back(self) -> None:
-        """Close an open key lookup; otherwise clear the filter."""
+        """Close an open key lookup; otherwise clear the filters."""
         if self._key.display:
             self._key.forget()
         else:
             self._filter.forget()
+            self._ring_list.filter.forget()
         self._table.focus()
         self._draw()
 
     @on(Input.Changed)
-    def _key_changed(self, event: Input.Changed) -> None:
+    def _typed(self, event: Input.Changed) -> None:
         if event.input is self._key:
             self._draw_detail()
+        elif event.input is self._ring_list.filter:
+            shown = self._ring_name
+            names = self._ring_list.matching(self._ring_names(self._state, shown))
+            if event.value and names:
+                self._choose(names[0])
+            else:
+                self._draw_ring_list()
 
     def _focus_list(self) -> None:
+        self._ring_list.filter.settle()
         self._table.focus()
 
 

@@ -1,4 +1,4 @@
-"""The Overview tab: the panels Voters, Leadership, Traffic and Events."""
+"""The Overview tab: the panels Voters, Rings, Leadership, Traffic and Events."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.tui.feed import Feed
 from trex_paxos.dashboard.tui.state import judgement
+from trex_paxos.dashboard.tui.state.ring_standings import RingStanding, RingStandings
 from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.member_words import up_of_all
+from trex_paxos.dashboard.tui.tabs import ring_table
 from trex_paxos.dashboard.tui.tabs.service import headline, service_name
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
 from trex_paxos.dashboard.tui.widgets.eventlog import EventLog
 from trex_paxos.dashboard.tui.widgets.graphs import Graphs
 from trex_paxos.dashboard.tui.widgets.header import NOW_MS, whole_age
-from trex_paxos.dashboard.tui.widgets.lines import Lines, Picture, width_of
+from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, width_of
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.dashboard.tui.widgets.panel import Panel
 from trex_paxos.dashboard.tui.widgets.rows import GUTTER, Cell, RowTable
@@ -57,6 +58,10 @@ ROLE_STYLES: Final = {"leader": "lead cursor", "candidate": "stand", "polling": 
 EVENTS_LINES_MIN: Final = 3
 MIDDLE_LINES_MIN: Final = 7
 """The least heights of Events, and of Leadership and Traffic, with their titles."""
+RINGS_HEIGHT_MIN: Final = 24
+"""In a lower tab the rings have one line, however few voters there are."""
+RING_ROWS_MIN: Final = 3
+"""A panel that had to scroll with fewer rows would say less than that line."""
 
 
 def is_silent(view: View, voter: VoterView) -> bool:
@@ -142,15 +147,13 @@ def voter_levels(view: View) -> Mapping[int, Level]:
     return levels
 
 
-def user_lines(view: View, width: int, *, is_tight: bool) -> Picture:
-    """The lines about the rings and the service, if there are any. With ``is_tight`` they share a
-    line."""
-    has_service = bool(service_name(view))
-    if is_tight and has_service and view.rings.counts:
-        rings = up_of_all(view.rings.counts, width * 2 // 3)
+def user_lines(view: View, rings: Line, width: int, *, is_shared: bool) -> Picture:
+    """The lines about the ``rings`` and the service, if there are any. With ``is_shared`` they
+    share a line."""
+    if is_shared and rings:
         return ((*rings, ("  ", ""), *headline(view, width - width_of(rings) - 2)),)
-    lines = [up_of_all(view.rings.counts, width)] if view.rings.counts else []
-    return (*lines, headline(view, width)) if has_service else tuple(lines)
+    lines = (rings,) if rings else ()
+    return (*lines, headline(view, width)) if service_name(view) else lines
 
 
 def leadership_title(health: Health) -> tuple[str, Level]:
@@ -186,8 +189,11 @@ state is. *fsync* is how long the voter's disk takes to make a vote durable: com
 quickest majority of these. *heard* over a second and a half is unusual: every voter speaks each
 900 ms, the leader each 80. *address*, in a wide window, is where clients reach the voter.
 
-Below the table, *ring members up* counts each ring's members. The tab Members says why some are
-down.
+**Rings.** A row for each ring, the worst first. Its members *serve* `■` (they are up), *fail* `✗`
+their check, *drain* `◐`, or are *silent* `□` because their lease has ended. The *other* ones `·`
+are stopped, starting, joining, set down or on standby. A ring is *sick* if it has a warning or a
+failure. Press tab to get here: Enter opens the ring in the tab Members. With one ring, or in a low
+window, one line names the sick rings, and says how many of their members are up.
 
 **Leadership.** A lane for each voter, now at the right. `━ 0.17.3` leads under that ballot, `▒`
 stands for election, `░` asks the others for a leader, `·` follows, `×` is silent. In a low window,
@@ -206,9 +212,10 @@ history says of members and leaders, and that line says how far back the history
 """
 
     def compose(self) -> ComposeResult:
-        """Create the four panels. The style sheet places them."""
+        """Create the panels. The style sheet places them."""
         table = VotersTable(COLUMNS, id="voters")
         yield Panel("Voters", table, Lines(id="users"), id="voters-panel")
+        yield Panel("Rings", ring_table.RingsTable(ring_table.COLUMNS), id="rings-panel")
         yield Panel("Leadership", Timeline(id="timeline"), id="leadership")
         yield Panel("Traffic", Graphs(id="graphs"), SlotLane(id="slots"), id="traffic")
         yield Panel("Events", EventLog(id="log"), id="events")
@@ -217,6 +224,11 @@ history says of members and leaders, and that line says how far back the history
         """Focus the voters' table."""
         self._view = View()
         self._grid = ""
+        self._standings = RingStandings()
+        self._rings: Mapping[str, RingStanding] = {}
+        self._ring_lines: dict[int, Line] = {}
+        """The one line for ``_rings``, by width, so that a frame need not build it again."""
+        self.query_one("#rings-panel").border_subtitle = f"{ring_table.BAR_LEGEND}   enter: open"
         self.query_one("#leadership").border_subtitle = "p n: previous, next change   \\[ ]: zoom"
         self.query_one("#traffic").border_subtitle = SLOT_LEGEND
         self.query_one("#events").border_subtitle = "↑ ↓: scroll   enter: details"
@@ -233,6 +245,7 @@ history says of members and leaders, and that line says how far back the history
     def show(self, view: View, feed: Feed) -> None:
         """Draw ``view``. Cheap when nothing changed."""
         self._view = view
+        self._show_rings(self._standings.of(view))
         self._lay_out()
         levels = voter_levels(view)
         well = sum(
@@ -260,11 +273,25 @@ history says of members and leaders, and that line says how far back the history
         self.query_one(Graphs).show(view)
         self.query_one(EventLog).show(view)
 
+    def _show_rings(self, rings: Mapping[str, RingStanding]) -> None:
+        if rings is self._rings:
+            return
+        self._rings, self._ring_lines = rings, {}
+        panel = self.query_one("#rings-panel", Panel)
+        panel.name_as(ring_table.rings_title(rings))
+        worst = next((each.level for each in rings.values()), "ok")
+        if not panel.has_class(f"-{worst}"):
+            panel.set_classes(f"-{worst}")
+        table = self.query_one(ring_table.RingsTable)
+        table.show(tuple(rings), lambda name: ring_table.ring_cells(rings[name]))
+
     def subject(self) -> Subject | None:
         """The selection in the widget that has the focus."""
         for part in (self.query_one(Timeline), self.query_one(SlotLane), self.query_one(EventLog)):
             if part.has_focus:
                 return part.subject()
+        if self.query_one(ring_table.RingsTable).has_focus:
+            return None  # the verdict's explanation has the advice on rings
         voter = self.query_one(VotersTable).selected
         return None if voter is None else Subject("voter", str(voter))
 
@@ -273,17 +300,38 @@ history says of members and leaders, and that line says how far back the history
         view, is_large = self._view, self.screen.has_class("-large")
         voters, edges = len(view.voters), 2 if is_large else 1
         left = self.size.height - (edges + 1 + voters)
-        spare = left - MIDDLE_LINES_MIN - EVENTS_LINES_MIN
-        users = user_lines(view, self.size.width - 2 * edges, is_tight=spare < 2)
-        self.query_one("#users", Lines).put(users)
-        left -= len(users)
         lanes = edges + voters + 2  # with the axis and the legend
+        has_service = bool(service_name(view))
+        # The focus has no part in this, or the key tab could make the panel come and go.
+        rings = self._rings_height(left - has_service - max(MIDDLE_LINES_MIN, lanes + edges), edges)
+        is_shared = has_service and left - MIDDLE_LINES_MIN - EVENTS_LINES_MIN < 2
+        width = self.size.width - 2 * edges
+        line = () if rings else self._rings_line(width * 2 // 3 if is_shared else width)
+        users = user_lines(view, line, width, is_shared=is_shared)
+        self.query_one("#users", Lines).put(users)
+        left -= len(users) + rings
         if not is_large and self.query_one(Timeline).has_focus:
             lanes += 1  # a description of two lines replaces the legend
         middle = lanes + 2 if is_large else max(lanes, left // 2 + 1)
         middle = max(MIDDLE_LINES_MIN, min(middle, left - EVENTS_LINES_MIN))
-        grid = f"{self.size.height - left} {middle} 1fr"
+        grid = f"{self.size.height - left - rings} {rings or ''} {middle} 1fr"
         if grid != self._grid:
             self._grid = grid
             self.query_one(VotersTable).styles.height = voters + 1
+            if not rings and self.query_one(ring_table.RingsTable).has_focus:
+                self.query_one(VotersTable).focus()
+            self.set_class(bool(rings), "-rings")
             self.set_styles(f"grid-rows: {grid};")
+
+    def _rings_height(self, room: int, edges: int) -> int:
+        """The lines that the panel Rings gets of the ``room`` that it shares with Events, which
+        keep a fifth of the tab. 0 means no panel."""
+        rings, frame = len(self._rings), edges + 1  # with the heading
+        rows = min(rings, room - self.size.height // 5 - frame)
+        fits = self.size.height >= RINGS_HEIGHT_MIN and rows >= min(rings, RING_ROWS_MIN)
+        return frame + rows if rings > 1 and fits else 0
+
+    def _rings_line(self, width: int) -> Line:
+        if self._rings and width not in self._ring_lines:
+            self._ring_lines[width] = ring_table.rings_line(self._rings, width)
+        return self._ring_lines.get(width, ())

@@ -234,7 +234,7 @@ def _zones(findings: RingFindings) -> Iterator[Piece]:
     is_costly = any(ring_sentences.stops_requests(each, has_nodes) for each in zones.values())
     yield ring_sentences.worst_zone(zones, has_nodes, _percent), "note" if is_costly else "ok"
     if crowded := findings.copies.crowded:
-        yield ring_sentences.crowded_zone(crowded, _percent), "warn"
+        yield ring_sentences.crowded_zone(crowded, has_nodes, _percent), "warn"
 
 
 def _percent(part: float) -> str:

@@ -30,8 +30,9 @@ COLUMNS: Final = (
     Column("busy", "busy", 6, rank=1, right=True),
 )
 NO_SERVICE: Final = (
-    "No voter reports a service. Its methods appear here once the voters are started with "
-    "`trex-voter run --service MODULE:CLASS`."
+    "No voter reports a service. This add-on replicates a Python class inside the voters: "
+    "`trex-voter run --service MODULE:CLASS`. For web services and other servers, see the tab "
+    "Members: press 3."
 )
 NO_ADD_ON: Final = "  this installation has no support for services"
 

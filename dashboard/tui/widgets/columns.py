@@ -28,6 +28,8 @@ class Column(msgspec.Struct, frozen=True):
     grows: int = 0
     is_name: bool = False
     """True for ids, zones and addresses. Columns of a higher rank make way for a long name."""
+    sign_styles: tuple[tuple[str, str], ...] = ()
+    """For a bar: the style of each of its signs, in place of the cell's style."""
 
 
 def arranged(

@@ -133,9 +133,10 @@ class Tabs(Lines):
             super().__init__()
             self.at: Final = at
 
-    def __init__(self, titles: tuple[str, ...], *, id: str) -> None:  # noqa: A002
+    def __init__(self, titles: tuple[str, ...], add_ons: set[int], *, id: str) -> None:  # noqa: A002
         super().__init__(id=id)
         self._titles = titles
+        self._add_ons = add_ons
         self.active = 0
         self.empty = set(range(len(titles)))
         """The tabs that have had no content so far.
@@ -158,14 +159,21 @@ class Tabs(Lines):
         room = width - 1 - sum(map(width_of, self._labels))
         needed = width_of(rights[-1]) if rights else 0
         for at in sorted(every, key=lambda at: (at not in self.empty, -at)):
-            if room < needed and at != self.active:
+            if room < needed and at != self.active and self.is_listed(at):
                 room += width_of(self._labels[at])
                 self._labels[at] = ((f" {at + 1}", "dim"),)
                 room -= width_of(self._labels[at])
         right = next((each for each in rights if width_of(each) <= room), ())
         self.put((spread(sum(self._labels, ()), right, width),))
 
+    def is_listed(self, at: int) -> bool:
+        """False for the tab of an add-on that is not in use, unless its key has opened it. An
+        empty tab "Service" would look like the place for web services."""
+        return at == self.active or at not in self._add_ons or at not in self.empty
+
     def _label(self, at: int, width: int) -> Line:
+        if not self.is_listed(at):
+            return ()
         style = "dim" if at in self.empty and self._rights else ""  # no rights: no feed yet
         if width < TIGHT_COLUMNS:
             words = str(at + 1).translate(RAISED) + self._titles[at]

@@ -193,11 +193,10 @@ class RingPicture(Lines):
         if idle := len(placement.not_up.keys() & placement.holdings.keys()):
             faint = ("a-z or ·:", "dim") if is_plain else ("■", "owner-0-dim")
             entries.append((faint, (f" {count(idle)} not serving", "dim")))
+        held = "copies" if placement.has_nodes else "co-owned"
         if not self.by_zone:
-            return [*entries, (("z", "key"), (" shows zones and copies", "dim"))]
-        entries.append(
-            (("○", "") if is_plain else ("━", "copy"), (" its copies, if by range", "dim"))
-        )
+            return [*entries, (("z", "key"), (" shows zones", "dim"))]
+        entries.append((("○", "") if is_plain else ("━", "copy"), (f" {held}, if by range", "dim")))
         for zone, tokens in sorted(placement.zones.items())[:ZONES_LISTED]:
             words = f" zone {line_of(zone)}" if zone else " no zone"
             sample = self._sample(self._zone_letters.of(zone))

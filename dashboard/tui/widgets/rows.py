@@ -58,9 +58,14 @@ def short_name(name: str, width: int) -> str:
     return fitted(name, width - width // 2) + end
 
 
-def _in_column(text: str, column: Column, width: int) -> str:
+def _in_column(cell: Cell, column: Column, width: int) -> list[Cell]:
+    """The pieces that fill ``width`` and the gap after it."""
+    text, style = cell
     line = short_name(line_of(text), width) if column.is_name else line_of(text)
-    return fitted(line, width, right=column.right)
+    line = fitted(line, width, right=column.right) + " " * GAP_COLUMNS
+    if styles := dict(column.sign_styles):
+        return [(sign, styles.get(sign, style)) for sign in line]
+    return [(line, style)]
 
 
 class RowTable(CursorTable, Generic[K]):
@@ -265,8 +270,9 @@ class RowTable(CursorTable, Generic[K]):
             cells = self._lines[at] = self._cells(self._rows[at])
         columns = self._columns
         pieces = [
-            (_in_column(cells[index][0], columns[index], space), cells[index][1])
+            piece
             for index, space in self._arranged
+            for piece in _in_column(cells[index], columns[index], space)
         ]
         if at == self._cursor:
             tint = "selected" if self.has_focus else ""
@@ -287,7 +293,7 @@ class RowTable(CursorTable, Generic[K]):
             title, style = column.title, "head"
             if column.name == name:
                 title, style = title + ("▾" if descending else "▴"), "strong"
-            pieces.append((fitted(title, space, right=column.right), style))
+            pieces.append((fitted(title, space, right=column.right) + " " * GAP_COLUMNS, style))
         return _strip(pieces, width, self._toned)
 
 
@@ -301,7 +307,7 @@ def _strip(pieces: Sequence[Cell], width: int, style_of: Callable[[str], Style])
         if tone != running:
             segments.append(Segment(run, style_of(running)))
             run, running = "", tone
-        run += text + " " * GAP_COLUMNS
-        used += cell_len(text) + GAP_COLUMNS
+        run += text
+        used += cell_len(text)
     segments.append(Segment(run, style_of(running)))
     return Strip(segments, used).adjust_cell_length(width, style_of(pieces[0][1]))

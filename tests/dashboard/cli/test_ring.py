@@ -85,7 +85,7 @@ def test_an_uneven_ring_names_the_command_that_evens_it_out(client):  # noqa: F8
     for number in range(1, 6):
         client.join(f"cache-{number}")
     *_, said, command, warning = Ran("ring").out.splitlines()
-    assert "2.3 to 1" in said and "moves data" in warning
+    assert "2.3 to 1" in said and "other owners at once" in warning
     assert Ran(*command.split()[1:]).code == 0
     assert "1.3 to 1 for equal weight. ring/tokens_per_weight is 64" in Ran("ring").out
 
@@ -134,9 +134,24 @@ def test_a_crowded_zone_is_named_with_the_command_that_spreads_it(client):  # no
     for number in range(6):
         client.join(f"n{number}", zone="abc"[number % 3])
     out = Ran("ring").out
-    assert "one zone holds more copies than it must" in out
+    assert "one zone has more owners than it must" in out
     assert Ran(*re.search("`trex (config put .*?)`", out)[1].split()).code == 0
     assert "than it must" not in Ran("ring").out
+
+
+def test_web_servers_are_described_without_the_words_of_stores(client):  # noqa: F811
+    said = [Ran("members", "join", f"n{at}", "--zone", "ab"[at % 2]) for at in range(4)]
+    assert Ran("ring", "may-stop", "n1").code == 0
+    together = Ran("ring", "may-stop", "n1", "n2", "n3")
+    assert together.code == 1 and "Stop fewer members at once" in together.err
+    client.update("n0", state="down")
+    early = Ran("ring", "may-stop", "n1")
+    assert early.code == 1 and "owners that are up: each needs 2. Wait for n0" in early.err
+    said += [together, early, Ran("ring"), Ran("ring", "health"), Ran("ring", "owner", "k")]
+    for ran in said:
+        assert not re.search("cop[yi]|current|writ|readable|store|node|data", ran.out + ran.err)
+    now = Ran("ring", "health", "--json").rows[0]
+    assert list(now) == ["failed_zone", "degraded", "unwritable", "unreadable", "crowded"]
 
 
 def test_json_has_no_keys_of_nodes_in_a_ring_without_them(client):  # noqa: F811 - the fixture

@@ -27,7 +27,7 @@ def test_owners_have_addresses_and_are_marked_if_not_current(client):  # noqa: F
     ]
     ran = Ran("ring", "owner", "k", "--local")
     head, _, row = (re.split(" {2,}", line.strip()) for line in ran.out.splitlines())
-    assert head == ["key", "token", "owner", "replicas", "addresses", "not current"]
+    assert head == ["key", "token", "owner", "replicas", "addresses", "not up"]
     assert (ran.code, row) == (0, ["k", str(TOKEN), "b", "b, a", "b:1, -", "b (down)"])
 
 

@@ -14,9 +14,7 @@ from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.dashboard.fmt import moment
 from trex_paxos.dashboard.health.evidence.heard import LogLine
-from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
 from trex_paxos.dashboard.tui.state.view import View
-from trex_paxos.dashboard.tui.tabs.member_words import up_of_all
 from trex_paxos.dashboard.tui.tabs.members import MembersPane
 from trex_paxos.dashboard.tui.time_of_day import explain_time, last_time_ms, time_of_day
 from trex_paxos.dashboard.tui.widgets.columns import Column, arranged
@@ -59,13 +57,7 @@ async def test_the_first_line_counts_the_members_that_are_down():
         await settled(stage, pilot)
         assert "Default ring: 101 of 300 members silent or failing" in stage.text().splitlines()[0]
         assert "degraded" in stage.text().splitlines()[0]
-        assert "members up   default 199 of 300" in stage.text()
-
-
-def test_of_many_rings_those_that_lack_members_are_shown():
-    counts = [RingCount(f"r{at}", 3, 3, 0, {}) for at in range(20)]
-    line = "".join(text for text, _ in up_of_all([*counts, RingCount("web", 3, 2, 1, {})], 52))
-    assert line == " ring members up   web 2 of 3   and 20 more"
+        assert "members up  ! default 199 of 300" in stage.text()
 
 
 async def test_a_key_shows_the_stand_in_and_all_addresses():

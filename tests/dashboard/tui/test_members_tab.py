@@ -317,7 +317,7 @@ async def test_a_member_is_explained_from_the_state():
     async with on_stage(MembersPane(), state=state) as (stage, _):
         subject = Subject("member", "node-001")
         told = stage.pane.explain(subject, stage.view, stage.feed)
-        assert "draining" in told and "hand over" in told
+        assert "draining" in told and "no new requests" in told
         assert stage.pane.explain(Subject("voter", "1"), stage.view, stage.feed) is None
 
 
@@ -355,8 +355,7 @@ async def test_moves_in_progress_are_told():
         stage.pane._next_s = 0
         await shown(stage, pilot)
         told = words(stage, "moves")
-        assert "Draining: " in told and "Joining: " in told and "% to copy" in told
-        assert "node-002 → " in told and "→ new" in told
+        assert " ".join(told.split()).startswith("1 draining: no new requests. 1 joining: no new")
 
 
 async def test_the_last_change_is_told_with_its_slot():
@@ -365,9 +364,7 @@ async def test_the_last_change_is_told_with_its_slot():
         stage.pane._next_s = 0
         await shown(stage, pilot)
         told = words(stage, "moves")
-        assert told.startswith("No move is in progress.\nLast change: new in slot 6, with ")
-        assert "to copy" in told
-        assert "→ new" in told
+        assert told == "No move is in progress.\nLast change: new in slot 6."
 
 
 async def test_a_setting_changes_the_ring_too():
@@ -375,9 +372,9 @@ async def test_a_setting_changes_the_ring_too():
         stage.listener.state = after(joined(5), ConfigPut("ring/replication_factor", "2"))
         stage.pane._next_s = 0
         await shown(stage, pilot)
-        assert "Copies: 2, over 3 zones" in words(stage, "summary")
+        assert "Owners of a key: 2, over 3 zones" in words(stage, "summary")
         told = " ".join(words(stage, "moves").split())
-        assert "ring/replication_factor in slot 6, with nothing to copy" in told
+        assert "ring/replication_factor in slot 6." in told
 
 
 # --- what it costs

@@ -202,7 +202,7 @@ def test_a_member_whose_id_is_markup_is_explained_as_text():
 @pytest.mark.parametrize("missing", ["zone", "address"])
 def test_a_member_without_everything_is_explained(missing):
     state = after(EMPTY, MemberJoin("a", **{missing: None}))
-    assert "There is no other copy" in explain_member(state, ring_of(state), "a")
+    assert "Its keys have no other owner" in explain_member(state, ring_of(state), "a")
 
 
 def test_the_recorded_cluster_is_placed(google_trace):

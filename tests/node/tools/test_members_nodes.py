@@ -131,13 +131,13 @@ def test_nothing_is_said_of_writes_to_ordinary_members():
     assert findings(joined(2, zones=0), "") == []
     state = after(joined(3), *(MemberUpdate(f"node-00{at}", state="down") for at in (0, 1)))
     assert findings(state, "") == [
-        "! 100 % of the ring has fewer than 3 current copies",
-        "· If zone zone-2 failed, 100 % would have no current copy",
+        "! 100 % of the ring has fewer than 3 owners that are up",
+        "· If zone zone-2 failed, 100 % would have no owner that is up",
     ]
 
 
 def test_a_zone_with_more_copies_than_it_must_have_is_reported():
-    crowded = "of the ring, one zone holds more copies than it must"
+    crowded = "of the ring, one zone has more owners than it must"
     assert crowded in findings(after(joined(6), ConfigPut("ring/spread", "none")), "")[-1]
     assert crowded not in findings(joined(6), "")[-1]
 

@@ -102,7 +102,7 @@ async def test_an_empty_tab_steps_back_is_reachable_and_returns_for_good():
         tabs = stage.app.query_one(Tabs)
         assert ("⁶Keys", "dim") in tabs.picture[0]
         assert "service" not in stage.text()
-        await pilot.click(Tabs, offset=(tabs.text().index("⁷"), 0))
+        await pilot.press("7")
         await settled(stage, pilot)
         assert "No voter reports a service" in stage.text()
         await pilot.press("1")

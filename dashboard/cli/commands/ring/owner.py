@@ -19,7 +19,7 @@ from trex_paxos.dashboard.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from trex_paxos.core.metadata.owners import Owner
+    from trex_paxos.core.metadata.commands import Member
     from trex_paxos.voters.client import Client
 
 app = typer.Typer()
@@ -40,12 +40,15 @@ async def ring_owner(
     The column owner has the first owner, and replicas has all owners.
 
     A member that is down or returning keeps its ranges, so it is listed too, and named under "not
-    current". Send no requests to such a member. In JSON, owners has each member's id, address,
-    zone, status and is_current.
+    up", or in a store "not current". Send no requests to such a member. In JSON, owners has each
+    member's id, address, zone, status and is_current.
     """
     import msgspec
 
-    token, owners = await _read_owners(client, key, name or "", linearizable=not local)
+    from trex_paxos.core.metadata.owners import as_owner
+
+    token, members = await _read_owners(client, key, name or "", linearizable=not local)
+    owners = [as_owner(each) for each in members]
     if not owners:
         end(REFUSED, await no_members(client, name))
     row: dict[str, object] = {
@@ -58,7 +61,7 @@ async def ring_owner(
         row["owners"] = msgspec.to_builtins(owners)
     else:  # more columns and not more lines, because scripts may read the last line
         row["addresses"] = [each.address or "-" for each in owners]
-        row["not_current"] = [
+        row["not_current" if members[0].node else "not_up"] = [
             f"{each.id} ({each.status})" for each in owners if not each.is_current
         ]
     return [row]
@@ -66,18 +69,17 @@ async def ring_owner(
 
 async def _read_owners(
     client: Client, key: str, ring: str, *, linearizable: bool
-) -> tuple[int, list[Owner]]:
+) -> tuple[int, list[Member]]:
     """The ring token of ``key``, and the key's owners. A voter's answer has only the owners' ids,
     so each member takes a further read. Starts again if an owner has left meanwhile, and exits
     after ATTEMPTS tries.
     """
-    from trex_paxos.core.metadata.owners import as_owner
     from trex_paxos.core.metadata.rings.places import place_of
 
     for _ in range(ATTEMPTS):
         placed = await client.owner(key, ring=ring, linearizable=linearizable)
         members = [await client.member(each, linearizable=linearizable) for each in placed.replicas]
-        owners = [as_owner(each) for each in members if each and place_of(each)]
+        owners = [each for each in members if each and place_of(each)]
         if len(owners) == len(members):
             break
     else:

@@ -38,13 +38,15 @@ ASK_AGAIN_S: Final = 0.5
 up to ASK_AGAIN_S_MAX.
 """
 ASK_AGAIN_S_MAX: Final = 4.0
+WITHOUT_STORE: Final = {"degraded": "too_few_up", "unreadable": "none_up", "crowded": "crowded"}
+"""The columns of `trex ring health` for a ring without nodes, where nothing is read or written."""
 
 
 @ring_app.callback(invoke_without_command=True)
 @on_cluster(only_reads=True)
 async def ring(client: Client, call: Call, name: RingName = None) -> None:
     """Show each member with its share of all keys, its zone and its status. Below that: how many
-    keys lack copies, which nodes are reported, what each plan waits for, and what the failure of a
+    keys lack owners, which nodes are reported, what each plan waits for, and what the failure of a
     zone would cost.
 
     The subcommands create rings, and change a ring in steps, so that data can move before its
@@ -101,17 +103,18 @@ def _evenness(view: NodeRing, ratio: float) -> str:
         return f"{text}; more would make them more even."
     return (
         f"{text}. To even them out:\n  trex config put {key} {most}\n"
-        "That moves data: most keys get other owners at once, without a plan."
+        "Most keys then get other owners at once, without a plan."
     )
 
 
 @ring_app.command("health")
 @on_cluster(only_reads=True)
 async def ring_health(client: Client, call: Call, name: RingName = None) -> None:
-    """Show what share of the keys lacks copies: now, and if a zone failed.
+    """Show what share of the keys lacks working owners: now, and if a zone failed.
 
-    degraded: fewer current copies than wanted. unwritable: too few for a write; only a ring of
-    nodes has this. unreadable: no current copy. crowded: one zone holds more copies than it must.
+    too few up: fewer owners are up than wanted. none up: no owner is up. crowded: one zone has more
+    owners than it must. For the nodes of a store, and in JSON, the first two are called degraded
+    and unreadable. Only nodes have unwritable: too few current copies for a write.
     In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is null, is for
     now.
     """
@@ -127,6 +130,8 @@ async def ring_health(client: Client, call: Call, name: RingName = None) -> None
             rows.append({"failed_zone": zone, **shares})
         else:
             shown = {key: None if each is None else percent(each) for key, each in shares.items()}
+            if not report.view.nodes:
+                shown = {title: shown[key] for key, title in WITHOUT_STORE.items()}
             rows.append({"failed_zone": zone or "(none)", **shown})
     call.show(rows)
 
@@ -147,9 +152,9 @@ async def ring_may_stop(
 ) -> None:
     """Ask whether these members of one ring may be stopped together now.
 
-    They may be stopped if every key that they own can still be written without them. A node counts
-    only if it shows now that it works. The answer reserves nothing, so let only one script stop
-    nodes at a time.
+    They may be stopped if every key that they own keeps enough owners that are up: by default a
+    majority of the ring's --replicas, but 1 of 2. A store's node counts only if it shows now that
+    it works. The answer reserves nothing, so let only one script stop members at a time.
 
     Exit code 0: yes; 1: no, or there is no such member; 4 or 5: too few voters answer.
     """

@@ -19,9 +19,11 @@ def copies_now(short: ShortShares, wanted: int, needed: int | None, percent: Per
     """A sentence on how much of a ring has fewer than ``wanted`` current (in-sync) copies.
 
     ``needed`` is the number of copies that a write needs. Only the ring of a data store has that
-    number.
+    number. Without it the sentence speaks of owners, which may hold no data.
     """
     copies = plural(wanted, "current copy", "current copies")
+    if needed is None:
+        copies = plural(wanted, "owner that is up", "owners that are up")
     if not short.degraded:
         words = f"Every range has {copies}"
         return words if needed is None else f"{words}. A write needs {needed}"
@@ -42,12 +44,13 @@ def worst_zone(zones: dict[str, ShortShares], has_nodes: bool, percent: PercentF
     if has_nodes and lost.unwritable:
         costs.append(f"{percent(lost.unwritable)} could not be written")
     if lost.unreadable:
-        costs.append(f"{percent(lost.unreadable)} would have no current copy")
+        what = "current copy" if has_nodes else "owner that is up"
+        costs.append(f"{percent(lost.unreadable)} would have no {what}")
     if costs:
         return f"If zone {zone} failed, {' and '.join(costs)}"
     if has_nodes:
         return "If any one zone failed, every range could still be written"
-    return "If any one zone failed, every range would still have a copy"
+    return "If any one zone failed, every range would still have an owner that is up"
 
 
 def stops_requests(short: ShortShares, has_nodes: bool) -> bool:
@@ -56,9 +59,10 @@ def stops_requests(short: ShortShares, has_nodes: bool) -> bool:
     return bool(short.unreadable or (has_nodes and short.unwritable))
 
 
-def crowded_zone(crowded: float, percent: PercentFormat) -> str:
+def crowded_zone(crowded: float, has_nodes: bool, percent: PercentFormat) -> str:
     """A sentence saying that the share ``crowded`` of a ring is badly spread over zones."""
-    return f"For {percent(crowded)} of the ring, one zone holds more copies than it must"
+    what = "holds more copies" if has_nodes else "has more owners"
+    return f"For {percent(crowded)} of the ring, one zone {what} than it must"
 
 
 def kept(view: NodeRing, now_ms: int) -> Iterator[str]:

@@ -158,7 +158,7 @@ def paragraphs(report: RingReport, now_ms: int) -> Iterator[tuple[str, str]]:
     if zones := health.zone_losses(view):
         yield ring_sentences.worst_zone(zones, report.knows_writes, percent), ""
     if crowded := health.crowded_share(view):
-        yield ring_sentences.crowded_zone(crowded, percent), _balance(view)
+        yield ring_sentences.crowded_zone(crowded, bool(view.nodes), percent), _balance(view)
 
 
 def _reports(report: RingReport, now_ms: int) -> Iterator[tuple[Level, str, str]]:
@@ -212,7 +212,7 @@ def _balance(view: NodeRing) -> str:
         )
     put = shlex.join(["trex", "config", "put", key_of(view.name, "spread"), "balanced"])
     return (
-        f"`{put}` spreads them, from feature level {NODES_LEVEL} on. That moves data: keys get "
+        f"`{put}` spreads them, from feature level {NODES_LEVEL} on. Keys then get "
         "other owners at once, without a plan."
     )
 

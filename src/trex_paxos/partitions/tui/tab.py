@@ -27,8 +27,8 @@ COLUMNS: Final = (
     Column("worker", "worker", 14, grows=40, is_name=True),
 )
 NO_GROUPS: Final = (
-    "There is no group of workers. One appears here once a worker has joined it: "
-    "see `trex partitions --help`."
+    "There is no group of workers. This add-on shares work among them: `trex partitions --help`. "
+    "For web services and other servers, see the tab Members: press 3."
 )
 STATE_ROWS_MAX: Final = 8
 """The most rows for the partitions in one state in a group of workers, so that a large group does
