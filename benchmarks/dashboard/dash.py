@@ -40,6 +40,7 @@ from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.voters.driver.driver import Driver, open_driver
 
 WIDTH, HEIGHT = 120, 40
+PROGRAMS = Path(sys.executable).parent
 VALUE = "v" * 128
 KEYS = 1000
 IN_FLIGHT = 128
@@ -52,13 +53,15 @@ LIMIT_PERCENT = 5.0
 class Dash:
     """trex-dash in a pty whose output is read and thrown away; counted in bytes."""
 
-    def __init__(self, config: Path) -> None:
+    def __init__(
+        self, config: Path, programs: Path = PROGRAMS, size: tuple[int, int] = (WIDTH, HEIGHT)
+    ) -> None:
         ours, theirs = os.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", HEIGHT, WIDTH, 0, 0))
+        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", size[1], size[0], 0, 0))
         self._ours = ours
         self.bytes = 0
         self.process = subprocess.Popen(
-            [Path(sys.executable).with_name("trex-dash"), "--config", config],
+            [programs / "trex-dash", "--config", config],
             stdin=theirs,
             stdout=theirs,
             stderr=theirs,
