@@ -83,6 +83,17 @@ def test_nodes_may_stop_while_each_of_their_keys_can_be_written():
     assert health.why_not_stop(log.view, "a").endswith("Wait for b")
 
 
+def test_ordinary_members_are_told_nothing_of_writes():
+    log = NodeLog("")
+    for name in "abc":
+        log.must(c.MemberJoin(name))
+    assert not health.why_not_stop(log.view, "a")
+    assert health.why_not_stop(log.view, "ab") == (
+        "Some keys would have too few owners that are up: each needs 2. "
+        "Stop fewer members at once, or start more"
+    )
+
+
 def test_each_plan_says_whom_it_waits_for():
     log = NodeLog()
     log.ask("leave", "a")
