@@ -306,7 +306,8 @@ history says of members and leaders, and that line says how far back the history
         rings = self._rings_height(left - has_service - max(MIDDLE_LINES_MIN, lanes + edges), edges)
         is_shared = has_service and left - MIDDLE_LINES_MIN - EVENTS_LINES_MIN < 2
         width = self.size.width - 2 * edges
-        line = () if rings else self._rings_line(width * 2 // 3 if is_shared else width)
+        line_width = width * 2 // 3 if is_shared else width
+        line = () if rings else self._rings_line(line_width)
         users = user_lines(view, line, width, is_shared=is_shared)
         self.query_one("#users", Lines).put(users)
         left -= len(users) + rings

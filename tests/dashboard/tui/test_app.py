@@ -173,6 +173,7 @@ async def test_a_small_screen_names_all_tabs_and_keeps_the_age():
         await settled(stage, pilot)
         tabs, panes = stage.app.query_one(Tabs), stage.app._panes()
         tabs.empty.clear()  # as if the add-ons were in use
+        await settled(stage, pilot)
         for key in "18":
             await pilot.press(key)
             assert all(pane.TITLE in tabs.text() for pane in panes)

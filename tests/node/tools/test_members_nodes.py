@@ -150,6 +150,16 @@ def test_a_plan_of_ordinary_members_waits_for_those_without_a_report():
     assert findings(state, "") == ["· Leave of node-000: Waiting for node-002 to copy"]
 
 
+async def test_ordinary_members_have_data_to_copy_while_they_have_a_plan():
+    plan = Plan("join", "started", (Move(0, 9, ("node-000",), ("new",)),), member="new")
+    state = after(
+        joined(4), MemberJoin("new", state="joining"), ConfigPut(plan.key, plan_text(plan))
+    )
+    async with on_stage(MembersPane(), LATER, state, (160, 48)) as (stage, pilot):
+        await update(stage, pilot, state)
+        assert "% to copy" in words(stage, "moves") and "→ new" in words(stage, "moves")
+
+
 def test_the_shares_are_kept_until_they_can_have_changed():
     feed, examiner = store("abc", ["s/a0"]), RingExaminer()
     placement = place(feed.metadata, None, "s")
