@@ -12,6 +12,7 @@ Times are counted in ticks, so that a pause of this voter is not blamed on anoth
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -52,22 +53,26 @@ class _Standstill:
 
     def __init__(self) -> None:
         self.ticks = 0
-        self._awaited = 0
+        self.awaited = 0
 
     def tick(self, awaited: int) -> None:
         """Count one more tick of waiting for ``awaited``, the number of a slot or a batch. The
         count starts again if that number has changed or is 0: nothing is waited for.
         """
-        is_same = awaited != 0 and awaited == self._awaited
+        is_same = awaited != 0 and awaited == self.awaited
         self.ticks = self.ticks + 1 if is_same else 0
-        self._awaited = awaited
+        self.awaited = awaited
 
 
 class StallWatch:
     """Measures the :class:`Waits` of ``voter``, whose ticks last ``tick_ms``."""
 
     def __init__(self, tick_ms: int, voter: int = 0) -> None:
-        self._tick_ms = tick_ms
+        self.tick_ms: Final = tick_ms
+        self.syncs: Final = Counter[int]()
+        """For each voter, a number that rises whenever its disk is seen to work: at each vote of
+        another voter, and at each tick at which this voter's own writes are done or move on."""
+        self._voter = voter
         self._disk = DiskStalls(voter, tick_ms)
         self._backoff = Backoff(max(1, REPEAT_MS // tick_ms), max(1, STALL_MS // tick_ms))
         self._commit = _Standstill()
@@ -87,6 +92,8 @@ class StallWatch:
         """Stop waiting for the vote of voter ``sender``, if ``message`` shows that the voter has
         accepted or committed the proposal that is being watched.
         """
+        if type(message) is Accepted:
+            self.syncs[sender] += 1
         kept = self._unanswered.get(sender)
         if kept is None:
             return
@@ -105,8 +112,10 @@ class StallWatch:
         proposals to send again, each with the receiver.
         """
         role = state.role
+        if state.has_room and (batch == 0 or 0 < self._sync.awaited < batch):
+            self.syncs[self._voter] += 1
         self._sync.tick(batch)
-        self._disk.tick(self._sync.ticks * self._tick_ms)
+        self._disk.tick(self._sync.ticks * self.tick_ms)
         if not isinstance(role, Leader):
             self._commit.tick(0)
             self._unanswered.clear()
@@ -116,7 +125,7 @@ class StallWatch:
         able = {
             ack.voter
             for ack in role.acks
-            if ack.has_room and (state.tick - ack.tick) * self._tick_ms <= ANSWERS_MS
+            if ack.has_room and (state.tick - ack.tick) * self.tick_ms <= ANSWERS_MS
         }
         repeats = []
         for voter, kept in self._unanswered.items():
@@ -137,7 +146,7 @@ class StallWatch:
     @property
     def waits(self) -> Waits:
         """What this voter waits for now."""
-        tick_ms = self._tick_ms
+        tick_ms = self.tick_ms
         missing = tuple(
             MissingVote(voter, kept.ticks * tick_ms, kept.size_bytes)
             for voter, kept in sorted(self._unanswered.items())

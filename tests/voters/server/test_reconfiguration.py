@@ -17,11 +17,13 @@ from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.metadata.machine import MetadataMachine
 from trex_paxos.core.paxos.state import Ack, Config, Leader, Propose, StartHandOver, first_state
 from trex_paxos.core.wire.messages import (
+    Accepted,
     Answer,
     Ballot,
     Era,
     EraChange,
     Eras,
+    Kind,
     Seat,
     VoterRequest,
     decode_value,
@@ -30,7 +32,9 @@ from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters.client import connect
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.admin import reconfiguration
+from trex_paxos.voters.server.admin.disk_trial import TRIAL_MS
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
+from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.server.startup import format_voter
 
 pytestmark = pytest.mark.anyio
@@ -327,8 +331,8 @@ def leads(voters=(1, 2, 3), heard=(2, 3), fixed=5000, **changes):
     )
 
 
-def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=()):
-    """What is done next, and what the admin is told."""
+def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=(), stalled=()):
+    """What is done after the trial of the disks, and what the admin is told."""
     with some_cluster() as cluster:
         seats = AddressBook(cluster, seat(1), state.eras)
         admin = Admin()
@@ -337,9 +341,17 @@ def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=())
         def refuse(_caller, _request, reason, detail=""):
             refused.append((reason, detail))
 
-        asked = Reconfiguration(CONFIG, cluster, seats, dict, lambda v: v in speaks, refuse)
+        stalls = StallWatch(TRIAL_MS, 1)  # a trial lasts one tick
+        asked = Reconfiguration(CONFIG, cluster, seats, dict, lambda v: v in speaks, refuse, stalls)
         asked.take(admin, VoterRequest(1, after, add, remove, learned[: len(add)]))
-        event = asked.go_on(state)
+        if event := asked.go_on(state):
+            assert [decode_value(value).kind for value in event.values] == [Kind.NOOP]
+            stalls.tick(state, 7, lambda _: False)
+            assert asked.go_on(state) is None and not refused, "slow disks get their time"
+            stalls.tick(state, 7 if 1 in stalled else 8, lambda _: False)
+            for voter in {ack.voter for ack in state.role.acks} - {*stalled}:
+                stalls.heard(voter, Accepted(state.leader, 5001, 5001))
+            event = asked.go_on(replace(state, tick=state.tick + 1))
     assert asked.waiting == (not refused)
     return event, [detail for _, detail in refused]
 
@@ -444,6 +456,41 @@ def test_a_leader_that_goes_hands_over_first_if_somebody_stays():
     assert answer(leads(), remove=(1,)) == (StartHandOver(2), [])
     event, _ = answer(leads(), add=(seat(4), seat(5)), remove=(1, 2, 3))
     assert isinstance(event, Propose), "nobody who could lead keeps a seat"
+
+
+@pytest.mark.parametrize(
+    ("stalled", "request_", "named"),
+    [
+        ((2,), {"remove": (3,)}, "voter 2"),
+        ((2,), {"remove": (1,)}, "voter 2"),
+        ((1,), {"remove": (3,)}, "voter 1"),
+        ((2, 3), {"remove": (2, 3)}, "voter 2 or voter 3"),
+        ((2, 3), {"add": (seat(4), seat(5))}, "voter 2 or voter 3"),
+    ],
+)
+def test_a_change_that_needs_a_stalled_disk_is_refused(stalled, request_, named):
+    event, (why,) = answer(leads(), stalled=stalled, **request_)
+    assert event is None and f"stored by {named} in" in why and "stalled" in why
+
+
+@pytest.mark.parametrize(
+    "request_", [{"remove": (2,)}, {"add": (seat(2, 99),)}, {"add": (seat(4),)}]
+)
+def test_a_change_that_needs_no_stalled_disk_is_proposed(request_):
+    event, _ = answer(leads(), stalled=(2,), **request_)
+    assert decode_value(event.values[0]).kind == Kind.ERA
+
+
+def test_a_voter_that_reports_a_stall_counts_if_its_syncs_finish():
+    state = leads()
+    acks = tuple(replace(ack, is_stalled=True) for ack in state.role.acks)
+    event, _ = answer(replace(state, role=replace(state.role, acks=acks)), remove=(3,))
+    assert decode_value(event.values[0]).kind == Kind.ERA
+
+
+def test_a_leader_that_goes_hands_over_to_a_disk_that_works():
+    assert answer(leads(), add=(seat(4),), remove=(1,), stalled=(2,)) == (StartHandOver(3), [])
+    assert answer(leads(), remove=(1,), stalled=(1,)) == (StartHandOver(2), [])
 
 
 def test_the_old_disk_does_not_answer_for_the_new_one():

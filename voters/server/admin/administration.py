@@ -38,8 +38,9 @@ class Administration:
         self._loop = asyncio.get_running_loop()
         self._report = report
         self._timeout_ms = config.election_ticks_min * cluster.timing.tick_ms
+        stalls = report.stalls
         self.reconfiguration = Reconfiguration(
-            config, cluster, seats, lambda: credentials.keys.public, self.is_heard, refuse
+            config, cluster, seats, lambda: credentials.keys.public, self.is_heard, refuse, stalls
         )
         self.levels = LevelRaiser(
             config, replica, seats, roster, self.is_heard, self._now_ms, refuse

@@ -47,7 +47,9 @@ from trex_paxos.core.wire.messages import (
     encode_value,
 )
 from trex_paxos.voters.net.address_book import AddressBook, why_no_seat
+from trex_paxos.voters.server.admin.disk_trial import DiskTrial, why_unproven
 from trex_paxos.voters.server.callers import Caller, Refuse
+from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.server.status import wall_ms
 
 MOVED_S: Final = 10.0
@@ -59,6 +61,8 @@ class _PendingChange(msgspec.Struct):
 
     caller: Caller
     request: VoterRequest
+    trial: DiskTrial | None = None
+    """Begins once nothing else speaks against the change."""
     handed: bool = False
     """True if leadership was offered to a voter that stays."""
     ballot: Ballot = NO_BALLOT
@@ -80,6 +84,7 @@ class Reconfiguration:
         public: Callable[[], dict[int, bytes]],
         is_heard: Callable[[int], bool],
         refuse: Refuse,
+        stalls: StallWatch,
     ) -> None:
         self._config = config
         self._cluster = cluster
@@ -87,6 +92,7 @@ class Reconfiguration:
         self._public = public
         self._is_heard = is_heard
         self._refuse = refuse
+        self._stalls = stalls
         self._asked: list[_PendingChange] = []
         self._moved_s: float | None = None
         """Since when some voter's address has differed from the address in the log."""
@@ -145,14 +151,30 @@ class Reconfiguration:
             return None, False
         if not self._heard_all(state, role, eras.now):
             return None, False
+        return self._begin(state, role, eras, asked)
+
+    def _begin(
+        self, state: State, role: Leader, eras: Eras, asked: _PendingChange
+    ) -> tuple[Propose | StartHandOver | None, bool]:
+        """As :meth:`_next`, for a change that has yet to be proposed. It is judged before the trial
+        of the disks, so that a mistake is refused at once, and again afterwards."""
+        request, trial = asked.request, asked.trial
+        missing = _missing(trial, eras.now, request) if trial else []
+        if trial and missing and not trial.is_over(state):
+            return trial.proposal(state, role), False
         change = EraChange(request.after, self._wanted(eras.now, request))
-        if why := self._why_not(state, role, eras, change, request):
+        why = self._why_not(state, role, eras, change, request)
+        if why or missing:
+            why = why_unproven(missing) if missing else why
             self._refuse(asked.caller, request.id, RefusalReason.MALFORMED, why)
             return None, True
+        if trial is None:
+            asked.trial = DiskTrial(self._stalls, state)
+            return asked.trial.proposal(state, role), False
         me = self._seats.me
         if not asked.handed and not any(_same(seat, me) for seat in change.seats):
             asked.handed = True
-            if successor := self._successor(state, role, change.seats):
+            if successor := self._successor(state, role, change.seats, trial):
                 return StartHandOver(successor), False
         if not window_left(state)[0]:
             return None, False
@@ -259,11 +281,14 @@ class Reconfiguration:
         """True if a voter answered one of the last two heartbeats."""
         return state.tick - ack.tick <= 2 * self._config.heartbeat_ticks
 
-    def _successor(self, state: State, role: Leader, seats: tuple[Seat, ...]) -> int:
-        """The most up to date voter that is reachable and stays a voter (is in ``seats``); 0 if
-        there is none."""
+    def _successor(
+        self, state: State, role: Leader, seats: tuple[Seat, ...], trial: DiskTrial
+    ) -> int:
+        """The most up to date voter that is reachable, has passed the ``trial`` and stays a voter
+        (is in ``seats``); 0 if there is none."""
         assert state.eras is not None
         stay = {seat.id for seat in seats if state.eras.now.has(seat.id, seat.incarnation)}
+        stay.difference_update(trial.unproven(stay))
         able = [
             ack
             for ack in role.acks
@@ -313,6 +338,18 @@ class Reconfiguration:
 
     def _has_moved(self, era: Era) -> bool:
         return any(self._seats.moved(seat) for seat in era.seats)
+
+
+def _missing(trial: DiskTrial, era: Era, request: VoterRequest) -> list[int]:
+    """The voters for whose disks the change has to wait. A majority of today's voters commits it,
+    and a majority of the new set goes on. New voters cannot vote yet, so the client checks them."""
+    new = {seat.id for seat in request.add}
+    stay = sorted(set(era.voters) - new - set(request.remove))
+    for tried, seats in ((era.voters, len(era.voters)), (stay, len(stay) + len(new))):
+        unproven = trial.unproven(tried)
+        if 2 * len(unproven) >= seats:
+            return unproven
+    return []
 
 
 def _lacks_addresses(era: Era) -> bool:
