@@ -1,0 +1,19 @@
+"""Why a leader commits nothing, in words for the error of a request that has waited for it."""
+
+from __future__ import annotations
+
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_MS
+from trex_paxos.core.wire.messages import Waits
+
+
+def with_holdup(error: str, waits: Waits) -> str:
+    """``error``, followed by the cause if the ``waits`` of the leader show one."""
+    if waits.commit_ms <= LONG_SYNC_MS:
+        return error
+    error += f". The leader has committed nothing for {waits.commit_ms / 1000:.0f} s"
+    if waits.sync_ms > LONG_SYNC_MS:
+        error += ". Its disk has stalled"
+    if waits.votes:
+        names = " or ".join(f"voter {each.voter}" for each in waits.votes)
+        error += f". No vote comes from {names}: a disk has stalled, or a link is broken"
+    return error
