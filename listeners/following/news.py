@@ -6,7 +6,7 @@ import math
 import time
 
 from trex_paxos.core.stream.roster import Roster
-from trex_paxos.core.wire.messages import StreamTip
+from trex_paxos.core.wire.messages import StreamTip, Waits
 
 
 class ClusterNews:
@@ -17,7 +17,8 @@ class ClusterNews:
         """Until when the cluster counts as having a leader: in a quiet stream, until the next tip
         is due.
         """
-        self.commit_wait_ms = 0
+        self.waits = Waits()
+        """What the leader waited for at its last heartbeat."""
         self.roster = Roster()
         """The listeners whose reports arrive here."""
         self._listeners_at_leader = 0
@@ -36,7 +37,7 @@ class ClusterNews:
         if heartbeat.leading:
             self._listeners_at_leader = max(digest.listeners.known, digest.listeners.expected)
             self._led_until_s = time.monotonic() + digest.pause_ms / 1000
-            self.commit_wait_ms = digest.waits.commit_ms
+            self.waits = digest.waits
         elif digest.role == "follower" and digest.quorum_age_ms >= 0:
             heard_s = time.monotonic() - digest.quorum_age_ms / 1000
             self._led_until_s = max(self._led_until_s, heard_s)

@@ -34,10 +34,13 @@ async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, S
     least = await driver.settled_slot(deadline_s)
     leader = await driver.find_leader(deadline_s)  # also updates the driver's list of voters
     voter = voter or leader.voter
-    status, slot = await driver.status(voter, deadline_s), 0
-    with anyio.move_on_after(deadline_s):
-        while (slot := await driver.snapshot_now(voter, deadline_s)) < least:
+    status = await driver.status(voter, deadline_s)
+    ends_s = anyio.current_time() + deadline_s
+    slot = await driver.snapshot_now(voter, deadline_s)  # its own error names a stalled disk
+    with anyio.CancelScope(deadline=ends_s):
+        while slot < least:
             await anyio.sleep(LOOK_AGAIN_S)
+            slot = await driver.snapshot_now(voter, deadline_s)
     if slot < least:
         raise Unavailable(
             f"voter {voter} is behind: it has slot {slot}, and the cluster {least}. Try again, or "

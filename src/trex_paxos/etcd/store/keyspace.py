@@ -145,7 +145,7 @@ class Keyspace:
     @property
     def is_stalled(self) -> bool:
         """True if there is a leader, but the leader commits none of its proposals."""
-        return self.has_leader and self._replica.news.commit_wait_ms > STALL_MS
+        return self.has_leader and self._replica.news.waits.commit_ms > STALL_MS
 
     def may_have_leader(self) -> bool:
         """True if a leader was heard recently (:attr:`has_leader`), or the endpoint is too new to
