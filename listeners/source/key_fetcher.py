@@ -40,7 +40,7 @@ from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import log_event, spell_out
 from trex_paxos.runtime.net.catchup_client import CatchupLink
-from trex_paxos.runtime.net.reachability import is_cut_off
+from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 
 LOG: Final = logging.getLogger("trex.listener").getChild("keys")
 LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
@@ -77,8 +77,8 @@ class KeyFetcher:
         self._waker = Waker()
         self._spread_s = 0.0
         self._leader = 0
-        self._failed: set[int] = set()
-        """The voters that have given no key since the last success."""
+        self._failed: dict[int, bool] = {}
+        """The voters that have given no key since the last success, and whether each hung up."""
         self._why_failed = ""
         self._logged = ""
         self._shown: Holder | None = None
@@ -166,7 +166,7 @@ class KeyFetcher:
                 if error.is_final:
                     return str(error)
                 failures[voter], self._leader = str(error), error.leader
-                self._failed.add(voter)
+                self._failed[voter] = has_hung_up(error.__cause__)
             else:
                 self._failed.clear()
                 return ""
@@ -212,7 +212,8 @@ class KeyFetcher:
         places = self._trust.voters.client_ports(leader) if leader in self._failed else ()
         if places:
             status = decode_reply((await follower.ask(StatusRequest(2), ANSWER_DEADLINE_S)).body)
-            if isinstance(status, Status) and status.offers_relay and await is_cut_off(*places[0]):
+            is_offered = isinstance(status, Status) and status.offers_relay
+            if is_offered and (self._failed[leader] or await is_cut_off(*places[0])):
                 reply = await follower.ask(RelayRequest(3, leader), ANSWER_DEADLINE_S)
                 if isinstance(decode_reply(reply.body), Answer):
                     check = partial(why_not_ask, leader, revoked)

@@ -1,11 +1,13 @@
 """Whether a port can be reached at all, which tells a cut from a busy server.
 
-The server's kernel completes a TCP connection, however busy the server is.
+The server's kernel completes a TCP connection, however busy the server is. But so does a proxy that
+cannot reach the server, and then hangs up.
 """
 
 from __future__ import annotations
 
 import socket
+import ssl
 from functools import partial
 from typing import Final
 
@@ -17,6 +19,15 @@ KNOCK_S: Final = 0.5
 """An address counts as cut off if no TCP connection is established in this time."""
 HOST_S: Final = 2.0
 """The time for looking up a host and trying all its addresses."""
+
+
+def has_hung_up(error: BaseException | None) -> bool:
+    """True if a TLS handshake has failed with ``error`` because the other end closed it. That is a
+    cut too: a busy server lets a handshake wait.
+
+    :func:`is_cut_off` cannot see this. A proxy may hang up only after the first bytes, or after
+    seconds, and a probe that stayed so long would take a client's place at a busy server."""
+    return isinstance(error, ConnectionResetError | BrokenPipeError | ssl.SSLEOFError)
 
 
 async def is_cut_off(host: str, port: int) -> bool:
