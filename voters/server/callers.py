@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Protocol
 
 from trex_paxos.core.access import Holder
 from trex_paxos.core.wire.messages import ClientReply
+
+LOST_AFTER_PROPOSAL: Final = "the leader had proposed the change when its leadership ended"
+"""The detail of LEADERSHIP_LOST for an admin. NOT_LEADER would promise that nothing was done."""
 
 
 class Caller(Protocol):

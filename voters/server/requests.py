@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.core.access.reading import levels_within, status_within
-from trex_paxos.core.paxos.state import Candidate, Event, Leader, State
+from trex_paxos.core.paxos.state import Candidate, Leader, State
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
     Answer,
@@ -44,6 +44,7 @@ from trex_paxos.voters.server.callers import Caller, Refuse
 from trex_paxos.voters.server.leadership import Leadership, Reply, answer_query
 from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.listener_waits import ListenerWaits
+from trex_paxos.voters.server.missed_rights import MAY_HAVE_MISSED, MissedRights
 from trex_paxos.voters.server.read_queue import READS_MAX, Read
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.sliced.ring_reads import RingReads
@@ -67,10 +68,7 @@ def answer_budget(clients: ClientServer) -> Callable[[], bool]:
 
 
 class RequestDispatcher:
-    """Answers the requests of ``clients``, or passes them to the object that will answer.
-
-    ``fold`` runs an event through the algorithm at once and returns the new state.
-    """
+    """Answers the requests of ``clients``, or passes them to the object that will answer."""
 
     def __init__(
         self,
@@ -82,7 +80,7 @@ class RequestDispatcher:
         listener_waits: ListenerWaits,
         status: Callable[[ClientConnection, StatusRequest], Status],
         refuse: Refuse,
-        fold: Callable[[Event], State],
+        missed: MissedRights,
         revoke: Callable[[ClientConnection, RevokeRequest], None],
         keys: KeyGiver,
         relay: Callable[[ClientConnection, RelayRequest], None],
@@ -98,14 +96,14 @@ class RequestDispatcher:
         self._snapshots_due: tuple[int, int] | None = None
         """How many of ``snapshot_requests`` wait for which slot to be applied."""
         self._replica = replica
-        self._handovers = admin.handovers
+        self._handovers = admin.handover_requests
         self._reconfiguration = admin.reconfiguration
         self._levels = admin.levels
         self._listener_pages = listener_pages
         self._listener_waits = listener_waits
         self._status = status
         self._refuse = refuse
-        self._fold = fold
+        self._missed = missed
         self._revoke = revoke
         self._keys = keys
         self._relay = relay
@@ -124,6 +122,8 @@ class RequestDispatcher:
             match request:
                 case StatusRequest():
                     client.reply(status_within(client.holder.grant, self._status(client, request)))
+                case Query(linearizable=False) if self._missed.is_possible():
+                    self._refuse(client, request.id, RefusalReason.NO_QUORUM, MAY_HAVE_MISSED)
                 case Query(linearizable=False):
                     answer_query(self._replica, client, request, self._refuse, self.ring_reads)
                 case KeysRequest(stream=False):
@@ -140,7 +140,7 @@ class RequestDispatcher:
                 ):
                     self._take_read(state, leadership, client, request)
                 case HandOverRequest():
-                    state = self._hand_over(state, client, request)
+                    self._handovers.take(state, client, request, self._reply_to(client, request.id))
                 case SnapshotNow():
                     self.snapshot_requests.append(self._reply_to(client, request.id))
                 case VoterRequest():
@@ -208,19 +208,6 @@ class RequestDispatcher:
                 self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
         else:
             leadership.take_read(state, role, caller, request)
-
-    def _hand_over(self, state: State, caller: Caller, request: HandOverRequest) -> State:
-        """Start a hand-over of leadership, or refuse the request if this voter does not lead or the
-        target is invalid. Returns the state afterwards.
-        """
-        if not isinstance(state.role, Leader):
-            self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
-            return state
-        if why := self._handovers.why_invalid(state, request.to):
-            self._refuse(caller, request.id, RefusalReason.MALFORMED, why)
-            return state
-        reply = self._reply_to(caller, request.id)
-        return self._fold(self._handovers.start(state, request.to, reply))
 
     def _reply_to(self, caller: Caller, request_id: int) -> Reply:
         def reply(done: bool, detail: str) -> None:

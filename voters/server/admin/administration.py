@@ -7,12 +7,13 @@ from __future__ import annotations
 import asyncio
 
 from trex_paxos.core.cluster import ClusterConfig
-from trex_paxos.core.paxos.state import Config
+from trex_paxos.core.paxos.state import Config, Event, State
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.server.admin.feature_levels import LevelRaiser
 from trex_paxos.voters.server.admin.handover import HandOvers
+from trex_paxos.voters.server.admin.handover_requests import HandOverRequests
 from trex_paxos.voters.server.admin.reconfiguration import Reconfiguration
 from trex_paxos.voters.server.callers import Refuse
 from trex_paxos.voters.server.replica import Replica
@@ -46,6 +47,12 @@ class Administration:
             config, replica, seats, roster, self.is_heard, self._now_ms, refuse
         )
         self.handovers = HandOvers(config, cluster.timing.tick_ms, self._heard_ms, self.is_heard)
+        self.handover_requests = HandOverRequests(config, self.handovers, stalls, refuse)
+
+    def go_on(self, state: State) -> Event | None:
+        """The next event for the requested changes of the voters or of the leader, if any."""
+        event = self.reconfiguration.go_on(state) if self.reconfiguration.waiting else None
+        return event or self.handover_requests.go_on(state)
 
     def _now_ms(self) -> int:
         return int(self._loop.time() * 1000)

@@ -26,7 +26,7 @@ class DiskTrial:
     def __init__(self, stalls: StallWatch, state: State) -> None:
         self._stalls = stalls
         self._syncs_before = stalls.syncs.copy()
-        self._began_tick = state.tick
+        self.began_tick: Final = state.tick
         self._next_ms = 0
 
     def unproven(self, voters: Iterable[int]) -> list[int]:
@@ -42,11 +42,13 @@ class DiskTrial:
         the committed slot, and never votes."""
         if self._age_ms(state) < self._next_ms or not window_left(state)[0]:
             return None
+        if self._next_ms and role.flights:
+            return None  # more work for slow disks would delay the change
         self._next_ms = 2 * self._age_ms(state) + REPEAT_MS
         return Propose((encode_value(Value(Kind.NOOP, role.ballot)),))
 
     def _age_ms(self, state: State) -> int:
-        return (state.tick - self._began_tick) * self._stalls.tick_ms
+        return (state.tick - self.began_tick) * self._stalls.tick_ms
 
 
 def why_unproven(voters: list[int]) -> str:
@@ -54,6 +56,5 @@ def why_unproven(voters: list[int]) -> str:
     names = " or ".join(f"voter {voter}" for voter in voters)
     return (
         f"No test write was stored by {names} in {TRIAL_MS / 1000:g} s, so too few voters could "
-        "vote. A disk has stalled or is full, or a link is broken. `trex doctor` says which. "
-        "Repair that first"
+        "vote. A disk has stalled or is full, or a link is broken. Repair that first"
     )

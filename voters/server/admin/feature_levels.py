@@ -41,7 +41,7 @@ from trex_paxos.core.wire.messages import (
     encode_value,
 )
 from trex_paxos.voters.net.address_book import AddressBook
-from trex_paxos.voters.server.callers import Caller, Refuse
+from trex_paxos.voters.server.callers import LOST_AFTER_PROPOSAL, Caller, Refuse
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import wall_ms
 
@@ -93,6 +93,8 @@ class LevelRaiser:
         """The ballot, level and slot of the newest proposal."""
         self._proposed_service = (NO_BALLOT, 0)
         """The ballot and level of the newest proposal for the service."""
+        self._slot = 0
+        """The slot of the newest proposal of either kind; 0 once no request waits."""
         self._view = (0, Levels(0, 0, ()))
         """The time until which the latest view may be reused, and that view."""
         seats.levels[config.voter] = replica.level_known
@@ -163,7 +165,9 @@ class LevelRaiser:
         """
         role, replica = state.role, self._replica
         wanted, service = replica.level_first, 0
-        if self._asked:
+        if not self._asked:
+            self._slot = 0
+        else:
             waiting, self._asked = self._asked, []
             for caller, request, until_ms in waiting:
                 if caller.open and self._is_due(state, caller, request, until_ms):
@@ -183,6 +187,7 @@ class LevelRaiser:
         else:
             self._proposed_service = (role.ballot, service)
             command = encode_request(ServiceRaise(service))
+        self._slot = role.next_slot
         return Propose((encode_value(Value(Kind.ENGINE, role.ballot, wall_ms(), command=command)),))
 
     def _is_due(self, state: State, caller: Caller, request: LevelRequest, until_ms: int) -> bool:
@@ -192,7 +197,10 @@ class LevelRaiser:
         """
         role, replica = state.role, self._replica
         if not isinstance(role, Leader | Candidate):
-            self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
+            if self._slot:
+                self._refuse(caller, request.id, RefusalReason.LEADERSHIP_LOST, LOST_AFTER_PROPOSAL)
+            else:
+                self._refuse(caller, request.id, RefusalReason.NOT_LEADER)
             return False
         service = self._service_wanted(request)
         if request.level <= replica.level and service <= replica.service_level:
@@ -200,6 +208,8 @@ class LevelRaiser:
             return False
         may_wait = request.level <= replica.level_known and self._now_ms() < until_ms
         waits = may_wait and not all(map(self._is_heard, self._seats.peers))
+        if isinstance(role, Leader) and replica.applied < self._slot < role.next_slot:
+            waits = True  # it is too late to refuse: the raise is proposed
         if isinstance(role, Leader) and not waits:
             why = self._why_not(role, request.level) or self._why_not_service(service)
             if why:

@@ -136,7 +136,7 @@ class HandOvers:
         if isinstance(role, Leader):
             if role.handover is not None:
                 return
-            done, detail = False, self._why_failed(state, role)
+            done, detail = False, self.why_failed(state, role, self._successor)
         elif state.leader == NO_BALLOT and state.tick < self._until_tick:
             return  # an election is running: wait, so that the reply can name the winner
         else:
@@ -145,13 +145,13 @@ class HandOvers:
         for reply in waiting:
             reply(done, detail)
 
-    def _why_failed(self, state: State, role: Leader) -> str:
-        """Why no voter took over, as far as this leader knows."""
+    def why_failed(self, state: State, role: Leader, to: int) -> str:
+        """Why voter ``to`` (0: any voter) did not take over, as far as this leader knows."""
         acks = {ack.voter: ack for ack in role.acks}
         timeout_ms = self._config.election_ticks_max * self._tick_ms
         found = []
         for voter in voters_now(self._config, state):
-            if voter == self._config.voter or self._successor not in (0, voter):
+            if voter == self._config.voter or to not in (0, voter):
                 continue
             heard_ms, ack = self._heard_ms(voter), acks.get(voter)
             if heard_ms < 0:
@@ -162,6 +162,8 @@ class HandOvers:
                 why = "has a full disk"
             elif ack is not None and ack.is_stalled:
                 why = "has a stalled disk"
+            elif ack is None and state.tick - role.since_tick < self._config.election_ticks_min:
+                why = "has lost the election. Its disk may be too slow"  # this voter has just won
             elif ack is None or ack.fixed < state.fixed:
                 why = "is behind and has to catch up first"
             else:

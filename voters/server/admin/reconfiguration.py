@@ -48,7 +48,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.voters.net.address_book import AddressBook, why_no_seat
 from trex_paxos.voters.server.admin.disk_trial import DiskTrial, why_unproven
-from trex_paxos.voters.server.callers import Caller, Refuse
+from trex_paxos.voters.server.callers import LOST_AFTER_PROPOSAL, Caller, Refuse
 from trex_paxos.voters.server.stalls import StallWatch
 from trex_paxos.voters.server.status import wall_ms
 
@@ -130,7 +130,7 @@ class Reconfiguration:
         """
         role, eras, request = state.role, state.eras, asked.request
         if eras is None or not isinstance(role, Leader | Candidate):
-            self._refuse(asked.caller, request.id, RefusalReason.NOT_LEADER)
+            self._decline(asked, RefusalReason.NOT_LEADER)
             return None, True
         if _is_done(request, eras.now):
             if state.fixed >= eras.now.first:
@@ -165,8 +165,9 @@ class Reconfiguration:
         change = EraChange(request.after, self._wanted(eras.now, request))
         why = self._why_not(state, role, eras, change, request)
         if why or missing:
-            why = why_unproven(missing) if missing else why
-            self._refuse(asked.caller, request.id, RefusalReason.MALFORMED, why)
+            if asked.slot <= state.fixed:
+                asked.slot = 0  # an earlier proposal is known to have had no effect
+            self._decline(asked, RefusalReason.MALFORMED, why_unproven(missing) if missing else why)
             return None, True
         if trial is None:
             asked.trial = DiskTrial(self._stalls, state)
@@ -180,6 +181,11 @@ class Reconfiguration:
             return None, False
         asked.ballot, asked.slot = role.ballot, role.next_slot
         return self._proposal(role, change), False
+
+    def _decline(self, asked: _PendingChange, reason: int, why: str = "") -> None:
+        if asked.slot:
+            reason, why = RefusalReason.LEADERSHIP_LOST, LOST_AFTER_PROPOSAL
+        self._refuse(asked.caller, asked.request.id, reason, why)
 
     @staticmethod
     def _proposal(role: Leader, change: EraChange) -> Propose:

@@ -9,6 +9,7 @@ from trex_paxos.core.monitoring.vitals import encode_vitals
 from trex_paxos.core.paxos.state import Event, State
 from trex_paxos.core.stream.roster import Roster
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.portable import clock_ms
 from trex_paxos.voters.net.address_book import AddressBook
 from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.net.peers import Transport
@@ -18,6 +19,7 @@ from trex_paxos.voters.server.checks import CredentialCheck, DiskCheck, SeatChec
 from trex_paxos.voters.server.leadership import Leadership
 from trex_paxos.voters.server.listener_pages import ListenerPages
 from trex_paxos.voters.server.loop.applying import Applying
+from trex_paxos.voters.server.missed_rights import MissedRights
 from trex_paxos.voters.server.publisher import StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.status import StatusReporter, wall_ms
@@ -33,6 +35,7 @@ class PeriodicWork:
     clients: ClientServer
     credentials: Credentials
     listener_pages: ListenerPages
+    missed: MissedRights
     replica: Replica
     report: StatusReporter
     roster: Roster
@@ -91,6 +94,7 @@ class PeriodicWork:
             state = self.fold_now(resignation)
         self.transport.use(self.credentials.keys)
         self.enforce_rights()
+        self.missed.note(self.replica.applied, self.report.age.confirmed, clock_ms())
         return state
 
     def _each_second_as_leader(self, state: State, leadership: Leadership, now_s: float) -> None:
