@@ -432,6 +432,8 @@ class VoterHooks(NamedTuple):
     not kept, and False if too many requests are waiting."""
     ready_renewals: Callable[[], int] = int
     """Returns how many renewals wait only for their answer to be written."""
+    followed: Callable[[], int] = int
+    """Returns the leader if this voter keeps up with one, and else 0."""
 
 
 class ClientServer(FrameServer):
@@ -573,13 +575,14 @@ class ClientServer(FrameServer):
 
     def _turn_away(self, client: ClientConnection, request_id: int) -> None:
         """Reply why the certificate is revoked or admitted by no rule, and close the connection.
-        Only the leader's refusal by the rules is final: another voter may lack the newest ones."""
+        Only the leader's refusal by the rules is final: another voter may lack the newest ones.
+        One that keeps up names the leader, and its word counts for a client cut off from there."""
         if not client.holder.refusal:
             client.turn_away(request_id)
             return
         why = self._last_refusal = client.holder.refusal
         reason = RefusalReason.UNAUTHORIZED if self.hooks.leads() else RefusalReason.NO_QUORUM
-        client.reply(Refusal(request_id, reason, 0, why))
+        client.reply(Refusal(request_id, reason, self.hooks.followed(), why))
         client.flush()
         client.dismiss("denied")
 

@@ -113,6 +113,7 @@ from trex_paxos.voters.server.loop.role_log import RoleLog
 from trex_paxos.voters.server.loop.scheduler import TurnScheduler
 from trex_paxos.voters.server.loop.sickness import Sickness
 from trex_paxos.voters.server.loop.waiters import TurnWaiters
+from trex_paxos.voters.server.missed_rights import MissedRights
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
 from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
@@ -238,6 +239,7 @@ class Voter(OwnClients):
         self._gate = VoteGate(config, state, self._transport.is_sending)
         tick_ms = cluster.timing.tick_ms
         self._sickness = Sickness(self._gate, tick_ms, journal, self._transport, self._report)
+        self._missed = MissedRights(self._gate)
         self._batcher = AcceptBatcher(self._send)
         self._publisher, self._stream = self._make_stream(signer)
         self._clients = self._report.port = self._make_clients()
@@ -295,6 +297,7 @@ class Voter(OwnClients):
             read_rules=lambda: self._rules.run(),  # noqa: PLW0108 - made after the server
             divert=divert,
             ready_renewals=lambda: self._leadership.renewals.ready if self._leadership else 0,
+            followed=self._missed.followed,
         )
         return ClientServer(
             self.identity, entry, self._credentials, names, self.count, self._seats.machine, hooks
@@ -329,7 +332,7 @@ class Voter(OwnClients):
             listener_waits=self._applied_waits,
             status=self._status_for,
             refuse=self._refuse,
-            fold=self._fold_now,
+            missed=self._missed,
             revoke=self._revocations.take,
             keys=self._key_giver,
             relay=self._relays.open,
@@ -343,6 +346,7 @@ class Voter(OwnClients):
             clients=self._clients,
             credentials=self._credentials,
             listener_pages=self._listener_pages,
+            missed=self._missed,
             replica=self.replica,
             report=self._report,
             roster=self._roster,
@@ -668,8 +672,8 @@ class Voter(OwnClients):
             if inbox and requests.dispatch(inbox, self.state, self._leadership):
                 self._turns.schedule()
         self._begin_round()
-        if self._admin.reconfiguration.waiting:
-            self._change_voters()
+        while event := self._admin.go_on(self.state):
+            self._fold_now(event)
 
     def _propose_and_apply(self) -> None:
         if self.replica.genesis is None and self._leadership is not None:
@@ -983,11 +987,6 @@ class Voter(OwnClients):
         self._revocations.run(self.replica.machine)
         self._rules.run()
         return self._clients.revoked
-
-    def _change_voters(self) -> None:
-        """Take the next steps for the requested changes of the voters."""
-        while event := self._admin.reconfiguration.go_on(self.state):
-            self._fold_now(event)
 
     async def hand_over(self, deadline_s: float = HAND_OVER_S) -> bool:
         """Hand leadership to the most up to date voter. Returns True if this voter no longer leads,
