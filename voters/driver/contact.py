@@ -105,7 +105,8 @@ class Contact:
         if self.answered_at >= since:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
-                "proposed. Repeat it when a majority of the voters is running (see `trex status`)"
+                "proposed. Repeat it when a majority of the voters is running, and this machine "
+                "reaches their leader (see `trex status`)"
             )
         return Unavailable(
             f"no voter could be reached in {waited_s:.1f} s: {self.trouble}. Check that the "

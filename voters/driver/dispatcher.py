@@ -35,7 +35,7 @@ from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.certificate_expiry import own_standing
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
-from trex_paxos.runtime.net.reachability import is_cut_off
+from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.voters.driver.connection import VoterFull, _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
@@ -102,6 +102,8 @@ class Dispatcher:
         """Why the driver last gave up on each voter, since a leader was last found."""
         self._named = 0
         """The leader according to the last status of a search, until that leader is lost."""
+        self._hung_up: set[VoterEntry] = set()
+        """The places that have hung up in a handshake, and have finished none since."""
         self._carrier = 0
         """The follower that has relayed the last connection to a leader. It may have died."""
         self._knock_at = self._knock_pause_s = 0.0
@@ -157,7 +159,14 @@ class Dispatcher:
         status. ``reports`` promises that the connection will report a renewed certificate. Raises
         ``_LinkLost`` if the voter cannot be reached."""
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
-        link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
+        try:
+            link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
+        except _LinkLost as lost:
+            if has_hung_up(lost.__cause__):
+                self._hung_up.add(place)
+                self._knock_at = 0.0
+            raise
+        self._hung_up.discard(place)
         return await self._greeted(link, place, began, reports=reports)
 
     async def _greeted(
@@ -225,7 +234,7 @@ class Dispatcher:
     async def _greet_through(self, follower: VoterEntry, place: VoterEntry) -> tuple[_Link, Status]:
         """As :meth:`greet`, for the leader at ``place``, through the voter at ``follower``. Raises
         :class:`NoRelay` if the leader is not cut off, or the follower does not relay."""
-        if not await is_cut_off(place.host, place.client_port):
+        if not await self._is_cut_off(place):
             self._knock_pause_s = min(2 * self._knock_pause_s or 1.0, KNOCK_AGAIN_S_MAX)
             self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause_s)
             self._reached_at[place.id] = loop_time()
@@ -241,6 +250,9 @@ class Dispatcher:
             self._spares.put(follower, outer)
             raise
         return await self._greeted(link, place, began, reports=True)
+
+    async def _is_cut_off(self, place: VoterEntry) -> bool:
+        return place in self._hung_up or await is_cut_off(place.host, place.client_port)
 
     async def _try_relay(self, dialer: Dialer, follower: VoterEntry, status: Status) -> None:
         """Begin an attempt through ``follower``, if it hears a leader that this client has lost."""
@@ -487,6 +499,12 @@ class Dispatcher:
             reply = await link.ask(request)
             if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:
                 raise _TurnedAway(reply.detail)  # every role may ask for a status
+            if isinstance(reply, Refusal):
+                # Only the leader's refusal by the rules is final, but no follower would carry this
+                # client there.
+                places = self._topology.places_of(reply.leader)
+                if places and await self._is_cut_off(places[0]):
+                    raise _TurnedAway(reply.detail)
             if not isinstance(reply, Status):
                 why = reply.detail if isinstance(reply, Refusal) else type(reply).__name__
                 is_full = isinstance(reply, Refusal) and reply.reason == RefusalReason.BUSY

@@ -1,8 +1,8 @@
 """Reaching the leader through a follower, which relays the connection (``voters.net.relay``).
 
 The direct way comes first. A client asks for a relay only if it gets no TCP connection to the
-leader, and a follower has just heard that leader. So a busy leader attracts none, until even its
-kernel's queue of connections is full.
+leader, or one that is closed in the handshake, and a follower has just heard that leader. So a busy
+leader attracts none, until even its queue of connections is full.
 """
 
 from __future__ import annotations
@@ -15,17 +15,19 @@ from typing import Final, cast
 import anyio
 
 from trex_paxos.core.cluster import ClusterConfig, VoterEntry
+from trex_paxos.core.request_errors import Unauthorized
 from trex_paxos.core.wire.messages import (
     Answer,
     ClientRequest,
     Outcome,
+    Refusal,
     RelayRequest,
     Status,
     StatusRequest,
 )
 from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.inner_tls import InnerTls
-from trex_paxos.runtime.net.reachability import is_cut_off
+from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 from trex_paxos.voters.driver.connection import _ask_at, _Link, _link_to, _LinkLost, _why_not_of
 
 NEXT_S: Final = 0.25
@@ -86,6 +88,7 @@ class _AnyWay:
         self._credentials = credentials
         self._link: _Link | None = None
         self._lost: _LinkLost | None = None
+        self._denied: Unauthorized | None = None
         self._has_failed = anyio.Event()
 
     async def open(self, timeout_s: float) -> _Link:
@@ -100,7 +103,7 @@ class _AnyWay:
                 self._link.close()
             raise
         if self._link is None:
-            raise self._lost or TimeoutError()
+            raise self._denied or self._lost or TimeoutError()
         return self._link
 
     def _found(self, link: _Link) -> None:
@@ -120,8 +123,12 @@ class _AnyWay:
     async def _go_round(self) -> None:
         with anyio.move_on_after(NEXT_S):
             await self._has_failed.wait()
-        if not self._others or not await is_cut_off(self._place.host, self._place.client_port):
+        if not self._others:
             return
+        if not await is_cut_off(self._place.host, self._place.client_port):
+            await self._has_failed.wait()
+            if not (self._lost and has_hung_up(self._lost.__cause__)):
+                return
         async with anyio.create_task_group() as asking:
             for other in self._others:
                 ended = anyio.Event()
@@ -136,6 +143,9 @@ class _AnyWay:
                 with anyio.fail_after(OFFER_S):
                     follower = await _link_to(other, self._cluster_id, self._credentials, OFFER_S)
                     status = await follower.ask(StatusRequest(1))
+                if isinstance(status, Refusal) and status.leader == self._place.id:
+                    self._denied = Unauthorized(status.detail)  # by the rules of that leader
+                    self._group.cancel_scope.cancel()
                 if not isinstance(status, Status) or not status.leader:
                     return
                 if status.leader != self._place.id:
