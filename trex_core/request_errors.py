@@ -36,7 +36,7 @@ class Unavailable(TrexError):
     """No voter could be reached by the deadline. Nothing was proposed."""
 
     retry_safe = True
-    ran = False
+    ran: ClassVar[bool | None] = False
 
 
 class NoQuorum(TrexError):

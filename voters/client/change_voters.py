@@ -8,6 +8,7 @@ the proposal changes nothing, and repeating the call does no step twice.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -17,8 +18,9 @@ from trex_paxos.core.addresses import split_port, why_no_host, with_port
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.machine import SERVICE_PREFIX
-from trex_paxos.core.request_errors import Rejected, TrexError, Unavailable
-from trex_paxos.core.wire.messages import Eras, Seat, Status
+from trex_paxos.core.monitoring.vitals import LONG_SYNC_MS
+from trex_paxos.core.request_errors import OutcomeUnknown, Rejected, TrexError, Unavailable
+from trex_paxos.core.wire.messages import Era, Eras, Seat, Status
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
@@ -116,6 +118,17 @@ async def change_voters(
         known = ", ".join(map(str, era.voters))
         raise _refused(f"There is no voter {unknown[0]}. The voters are {known}")
     seats = await _caught_up(driver, new, set(era.voters), copied, deadline_s)
+    return await _request(driver, seats, gone, era, deadline_s)
+
+
+async def _request(
+    driver: Driver,
+    seats: list[tuple[Seat, int]],
+    gone: tuple[int, ...],
+    era: Era,
+    deadline_s: float,
+) -> Eras:
+    """Ask the leader to change the voters of ``era``."""
     while True:
         try:
             return await driver.change_seats(seats, gone, era.slot, deadline_s)
@@ -124,6 +137,19 @@ async def change_voters(
             if eras is None or eras.now.slot == era.slot or eras.now.number != era.number:
                 raise
             era = eras.now  # meanwhile the leader only wrote addresses into the log
+        except OutcomeUnknown:
+            # A committed change is progress. It takes effect only after about ten more syncs.
+            with suppress(TrexError):  # no later error can say more than this one
+                if await _is_ending(driver, era):
+                    return await driver.change_seats(seats, gone, era.slot, deadline_s)
+            raise
+
+
+async def _is_ending(driver: Driver, era: Era) -> bool:
+    """True if some voter knows a set of voters that follows ``era``."""
+    found = (await driver.statuses(ANSWER_S)).values()
+    known = [each.eras for each in found if isinstance(each, Status) and each.eras]
+    return any((each.coming or each.now).number > era.number for each in known)
 
 
 def _refused(why: str) -> Rejected:
@@ -243,7 +269,9 @@ async def _caught_up(
                     f"directory, format it again (`trex-voter format --id {voter}`) and start it"
                 )
             now = anyio.current_time()
-            if status.fixed > before.fixed:
+            if status.waits.sync_ms > LONG_SYNC_MS:  # it copies only into its memory
+                trouble = f"the disk of voter {voter} has stalled"
+            elif status.fixed > before.fixed:
                 moved[voter] = now
             latest[voter] = status
             if copied is not None:
@@ -262,6 +290,6 @@ async def _caught_up(
 def _is_ready(first: Status, now: Status, leader: Status) -> bool:
     """True if a new voter is close enough to the leader, and surely holds the same log: the voter
     has copied more slots since the status ``first``, or the voter's log ends where the leader's
-    does."""
+    does. A long sync must end first, since it may be a stall."""
     same = now.fixed > first.fixed or now.fixed == leader.fixed
-    return same and leader.fixed - now.fixed <= ERA_SLOTS
+    return same and leader.fixed - now.fixed <= ERA_SLOTS and now.waits.sync_ms <= LONG_SYNC_MS

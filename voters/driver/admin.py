@@ -46,7 +46,7 @@ from trex_paxos.core.wire.messages import (
     VoterRequest,
 )
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.voters.driver.connection import answer_of, unreachable
+from trex_paxos.voters.driver.connection import Unanswered, answer_of, unreachable
 from trex_paxos.voters.driver.contact import Contact, revoked, too_late
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing, loop_time
 from trex_paxos.voters.driver.leader_connection import PendingRequest
@@ -181,12 +181,12 @@ class Admin:
                 if loop_time() - asked_at > poll_s / 2 and not self._is_enough(found):
                     poll_s *= 2
                 known = [answer for answer in found.values() if isinstance(answer, Status)]
+                leaders = [status for status in known if status.role == "leader"]
                 if known:
                     contact.answered_at = loop_time()
-                    contact.trouble = "no voter leads"
+                    contact.trouble = contact.trouble if leaders else "no voter leads"
                 else:
                     contact.trouble = str(next(iter(found.values()))).partition(". ")[0]
-                leaders = [status for status in known if status.role == "leader"]
                 if leaders:
                     leader = max(leaders, key=lambda status: status.ballot)
                     # Version 0.1.0 reports neither eras nor levels.
@@ -210,8 +210,12 @@ class Admin:
             raise _unknown(to, voters)
         if before.voter == to:
             return to
+        since = loop_time()
         try:
-            await self._ask_voter(before.voter, HandOverRequest(1, to), ends - loop_time())
+            while (leader := await self._hand_over_from(before, to, ends)) is None:
+                asked, before = before, await self.find_leader(max(0.0, ends - loop_time()))
+                if before.voter != asked.voter and to in (0, before.voter):
+                    return before.voter
         except Rejected as error:  # the leader explains why
             why = error.detail[:1].upper() + error.detail[1:]
             raise Rejected(
@@ -219,6 +223,23 @@ class Admin:
                 f"voter {before.voter} still leads. {why}. `trex doctor` checks the voters' disks "
                 "and connections",
             ) from error
+        except (NoQuorum, Unavailable) as error:
+            raise OutcomeUnknown(
+                f"voter {before.voter} was asked to hand over, but no new leader was seen in "
+                f"{loop_time() - since:.1f} s. Too few voters run, or a disk is slow or has "
+                "stalled. The leader may still change",
+                Ticket(PendingCommand(Kind.NOOP, b""), OneShot(), since),
+                "read who leads in the status of a voter",
+            ) from error
+        return leader
+
+    async def _hand_over_from(self, before: Status, to: int, ends: float) -> int | None:
+        """Ask the leader ``before``, and return its successor. None if the answer was lost, or
+        that voter leads no more."""
+        try:
+            await self._ask_voter(before.voter, HandOverRequest(1, to), ends - loop_time())
+        except (NoQuorum, Unavailable):
+            return None
         while True:
             after = await self.find_leader(max(0.0, ends - loop_time()))
             if after.ballot > before.ballot:
@@ -286,7 +307,8 @@ class Admin:
             try:
                 return await self._ask_at(place, request, (ends - loop_time()) / (len(places) + 1))
             except Unavailable as error:
-                first = first or error  # the first address is the current one, if that is known
+                if first is None or isinstance(error, Unanswered):
+                    first = error  # the first address is the current one, if that is known
                 if not places:
                     raise first from first.__cause__
             except asyncio.CancelledError:
@@ -362,11 +384,14 @@ class Admin:
         request = PendingRequest(make)
         try:
             return answer_of(await self._ask_leader(request, deadline_s))
-        except (NoQuorum, Unavailable, Unauthorized) as error:
+        except (NoQuorum, Unavailable, Unauthorized, Rejected) as error:
             if not request.maybe_done:
                 raise
+            why = f"no answer in {loop_time() - since:.1f} s ({self._contact.trouble})"
+            if isinstance(error, Rejected):  # a later leader may yet find the first proposal
+                why = f"the first attempt got no answer, and the next was refused ({error.detail})"
             raise OutcomeUnknown(
-                f"no answer in {loop_time() - since:.1f} s ({self._contact.trouble}). {doubt}",
+                f"{why}. {doubt}",
                 Ticket(PendingCommand(kind, b""), OneShot(), since),
                 advice,
             ) from error

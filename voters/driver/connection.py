@@ -44,6 +44,8 @@ from trex_paxos.core.wire.messages import (
     Outcome,
     Refusal,
     RefusalReason,
+    RevokeRequest,
+    SnapshotNow,
     Status,
 )
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
@@ -77,6 +79,12 @@ class NotTrusted(_LinkLost):
 
 class HungUp(NotTrusted):
     """The voter has closed the connection at the sight of a certificate of another authority."""
+
+
+class Unanswered(Unavailable):
+    """A voter was sent a request to store something, which it may still do."""
+
+    ran = None
 
 
 class _TurnedAway(_LinkLost):
@@ -361,7 +369,7 @@ async def _ask_at(
     time, in place of the direct way.
     """
     connect = connect or partial(_link_to, entry, cluster_id, credentials)
-    ends = anyio.current_time() + deadline_s
+    ends, link = anyio.current_time() + deadline_s, None
     try:
         with closing(await connect(deadline_s)) as link:
             with anyio.fail_after(ends - anyio.current_time()):
@@ -370,6 +378,13 @@ async def _ask_at(
         if why := credentials.why_invalid():
             raise Unavailable(why) from NotTrusted(str(error))
         why = str(error) or str(unknown_name(entry.host) or f"no answer in {deadline_s:.3g} s")
+        if link is not None and isinstance(request, SnapshotNow | RevokeRequest):
+            if isinstance(error, TimeoutError):
+                why += ". Its disk is probably slow or has stalled"
+            raise Unanswered(
+                f"voter {entry.id} was sent the request, and may still carry it out: {why}. Check "
+                "that voter with `trex doctor`, and repeat the request"
+            ) from error
         raise unreachable(entry, why) from error
     if isinstance(reply, Refusal):
         raise _refused(reply)

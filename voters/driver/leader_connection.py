@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from trex_paxos.core.monitoring.waits import with_holdup
 from trex_paxos.core.wire.messages import (
     AwaitEnd,
     ClientReply,
@@ -418,6 +419,10 @@ class LeaderConnection:
         return None
 
     def _hear(self, status: Status, now: float) -> None:
+        late = f"voter {self._voter} leads, but has not answered in time"
+        why = with_holdup(late, status.waits)
+        if why != late or self._contact.trouble.startswith(late):  # else keep a refusal's cause
+            self._contact.trouble = why
         if status.role == "leader" and status.id >= self._confirming and not self._leaving:
             self._contact.states.connected()
         self._topology.update(status)
