@@ -9,7 +9,7 @@ from tests.outside import authority
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
 from trex_paxos.core.access import REVOKED_KEY, ROLES, Grant
-from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
+from trex_paxos.core.access.outside import RULE_PREFIX, SHUT_OUT_PREFIX, rule_text
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import ConfigGet, ConfigPut, encode_command, encode_question
 from trex_paxos.core.wire import messages as m
@@ -124,6 +124,21 @@ async def test_a_client_that_is_revoked_while_relayed_is_told_so(trio):
         await revoke(trio, folder)
         with pytest.raises(Unauthorized, match="was revoked"):
             await client.get("a")
+
+
+async def test_a_client_that_is_shut_out_while_relayed_is_told_so(trio):
+    folder = trio.folder((await with_rule(trio)).issue(WEB_1))
+    await close_client_port(trio.leader)
+    async with connect(trio.config, folder, deadline_s=SOON_S) as client:
+        await client.get(KEYS[0])
+        await trio.client.put(SHUT_OUT_PREFIX + WEB_1, "")
+        gates = [each._clients.gate for each in trio.voters.values()]
+        await until_async(lambda: all(each.rules.shut_out and not each._watched for each in gates))
+        for read in ("linearizable", "local"):
+            with pytest.raises(Unauthorized, match="shut out"):
+                await client.get(KEYS[0], read=read)
+        with pytest.raises(Unauthorized, match="shut out"):
+            await client.driver.find_leader()
 
 
 async def test_a_client_notices_if_another_voter_answers_in_place_of_the_leader(trio):

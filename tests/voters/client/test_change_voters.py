@@ -10,7 +10,7 @@ from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
-from trex_paxos.core.wire.messages import Era, Eras, Refusal, RefusalReason, Status
+from trex_paxos.core.wire.messages import Era, Eras, Refusal, RefusalReason, Status, Waits
 from trex_paxos.voters.client import (
     Client,
     NoQuorum,
@@ -363,6 +363,51 @@ async def test_who_gets_no_answer_is_told_whether_it_was_asked(cluster):
             await anyio.lowlevel.checkpoint()
     with pytest.raises(NoQuorum, match="surely was not proposed"):
         await asked.change_seats((), (2,), 0, deadline_s=2)
+
+
+async def test_a_refusal_after_a_proposal_leaves_the_outcome_unknown(cluster):
+    reasons = [RefusalReason.MALFORMED, RefusalReason.LEADERSHIP_LOST]
+    cluster.fake.change = lambda request: Refusal(request.id, reasons.pop(), 1, "Start voter 2")
+    with pytest.raises(OutcomeUnknown, match=r"\(Start voter 2\)\. The voters may still change"):
+        await cluster.change(remove=(3,))
+
+
+async def test_a_committed_change_gets_more_time(cluster):
+    fake, change = cluster.fake, cluster.fake.change
+
+    def commit_only(_):
+        now, fake.change = fake.eras.now, change
+        fake.eras = Eras(now, msgspec.structs.replace(now, number=now.number + 1))
+
+    fake.change = commit_only
+    assert await cluster.change(remove=(3,), deadline_s=2) == (1, 2)
+
+
+async def test_a_new_voter_with_a_stalled_disk_gets_no_vote(cluster, monkeypatch):
+    status_at = driver.Driver.status_at
+
+    async def stalled(*arguments):
+        return msgspec.structs.replace(await status_at(*arguments), waits=Waits(sync_ms=9000))
+
+    monkeypatch.setattr(driver.Driver, "status_at", stalled)
+    with pytest.raises(Unavailable, match="the disk of voter 4 has stalled"):
+        await cluster.change(add=(4,), deadline_s=2)
+    assert not cluster.fake.changes
+
+
+async def test_a_hand_over_without_a_successor_in_time_has_an_unknown_outcome(cluster, monkeypatch):
+    admin = cluster.client.driver._admin
+    ask_voter = admin._ask_voter
+
+    async def without_successor(voter, request, deadline_s):
+        reply = await ask_voter(voter, request, deadline_s)
+        if not isinstance(reply, Status):
+            cluster.fake.leader = 0
+        return reply
+
+    monkeypatch.setattr(admin, "_ask_voter", without_successor)
+    with pytest.raises(OutcomeUnknown, match="The leader may still change"):
+        await cluster.client.hand_over(2, deadline_s=2)
 
 
 async def test_a_lost_answer_is_asked_for_again(cluster):

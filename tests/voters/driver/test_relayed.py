@@ -6,6 +6,7 @@ import asyncio
 import pytest
 
 from tests.outside import authority
+from tests.stream_server import StreamServer
 from tests.voters.cut_clients import SOON_S, close_client_port, trio  # noqa: F401
 from tests.waiting import until_async
 from trex_paxos.core.access.outside import RULE_PREFIX, rule_text
@@ -126,3 +127,20 @@ async def test_a_listener_fetches_the_stream_key_and_a_member_joins(trio):
     assert (await fresh.driver.find_leader()).relayed_by
     await fresh.join("web-1", address="127.0.0.1:80")
     assert await fresh.member("web-1")
+
+
+@pytest.mark.parametrize("read_bytes", [0, 1 << 16], ids=["at-once", "after-the-hello"])
+async def test_a_proxy_that_hangs_up_is_a_cut(trio, read_bytes):
+    async def hang_up(reader, writer):
+        await reader.read(read_bytes)
+        writer.close()
+
+    company = authority("company")
+    await close_client_port(trio.leader)
+    async with StreamServer(hang_up, trio.config.voter(trio.leader_id).client_port):
+        await trio.client.put(RULE_PREFIX + "a", rule_text(trio.rule("*.web.example.com", company)))
+        assert (await trio.client.driver.find_leader()).relayed_by
+        await until_async(lambda: all(v._clients.gate.rules.rules for v in trio.voters.values()))
+        machine = trio.folder(company.issue("web-1.web.example.com"))
+        async with open_listener(trio.config, machine, name="web-1") as listener:
+            await asyncio.wait_for(replica_of(listener).source.keys.has_stream_key.wait(), SOON_S)

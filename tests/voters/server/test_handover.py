@@ -53,6 +53,12 @@ def test_a_failed_hand_over_names_a_stalled_disk():
     assert replies == [(False, "no other voter took over: voter 3 has a stalled disk")]
 
 
+def test_a_leader_that_was_elected_again_says_that_its_target_has_lost():
+    handovers, replies = started(3)
+    handovers.answer(leading())
+    assert "voter 3 has lost the election" in replies[0][1]
+
+
 def test_the_reply_waits_two_election_timeouts_at_most():
     handovers, replies = started(3)
     handovers.answer(following(NO_BALLOT, 2 * CONFIG.election_ticks_max - 1))

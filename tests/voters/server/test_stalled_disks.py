@@ -3,11 +3,22 @@
 import asyncio
 import threading
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
+from tests.credentials import folder
+from tests.voters.asker import Asker
+from tests.voters.hanging import Hang
 from tests.voters.here import SOON_S, Here, some_cluster
+from tests.waiting import until_async
+from trex_paxos.core.access import REVOKED_KEY
+from trex_paxos.core.metadata.commands import ConfigGet, encode_question
+from trex_paxos.core.wire.messages import Answer, Query
+from trex_paxos.listeners.listener import DeadlineError, open_listener, replica_of
+from trex_paxos.voters import connect
 from trex_paxos.voters.storage import journal
+from trex_paxos.voters.storage.disk import Disk
 
 BOUND_BYTES = 50_000
 VALUE = "x" * 20_000
@@ -87,3 +98,47 @@ async def test_a_follower_with_a_stalled_disk_keeps_little_and_catches_up_afterw
                 await client.put("key", VALUE)
             assert before < follower.state.last_accepted == held < leader.state.fixed
         await here.until(lambda: follower.replica.applied == leader.state.fixed)
+
+
+async def test_a_follower_with_a_backlog_serves_no_local_read(here):
+    leader = await here.leader()
+    follower = next(each for each in here.running.values() if each is not leader)
+    read = partial(Query, query=encode_question(ConfigGet("key")), linearizable=False)
+    async with (
+        connect(here.cluster, folder(here.cluster), deadline_s=SOON_S) as client,
+        Asker(here.cluster, follower.config.voter) as reader,
+        asyncio.timeout(SOON_S),
+    ):
+        await client.put("key", VALUE)
+        with stalled(follower):
+            while follower._missed._blocked_ms is None:
+                await client.put("key", VALUE)
+            await client.put(REVOKED_KEY, '["a"]')
+            assert "may have missed a revocation" in (await reader.ask(read)).detail
+            places = [here.cluster.voter(each.config.voter) for each in (follower, leader)]
+            client.driver._local._places = lambda: places
+            assert await client.get(REVOKED_KEY, read="local"), "the next voter answers"
+        while not isinstance(await reader.ask(read), Answer):
+            pass
+        assert follower._clients.revoked == {"a"}
+
+
+async def test_a_linearizable_read_at_a_listener_names_the_stalled_disks(here, monkeypatch):
+    leader, own = await here.leader(), folder(here.cluster)
+    async with (
+        leader.connect(deadline_s=SOON_S) as client,
+        open_listener(here.cluster, own, name="reader") as listener,
+    ):
+        await client.put("key", "before")
+        await listener.barrier(SOON_S)
+        gates = [each._gate for each in here.running.values()]
+        await until_async(
+            lambda: not any(g.records or g.oldest_write or g.state.accepted for g in gates)
+        )
+        with Hang(monkeypatch, Disk, "fdatasync"):
+            write = asyncio.create_task(client.put("key", "after"))
+            await until_async(lambda: replica_of(listener).news.waits.votes)
+            with pytest.raises(DeadlineError, match=r"Its disk has stalled\. No vote comes from"):
+                await listener.barrier(0.5)
+        await write
+        await listener.barrier(SOON_S)

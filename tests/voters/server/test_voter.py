@@ -702,6 +702,7 @@ async def test_a_handover_moves_the_leader_and_fails_no_write(here):
         begun = [client.begin(put(session, n, "k", str(n))) for n in range(1, 101)]
         assert (await asyncio.wait_for(begun[0], SOON_S)).status == OutcomeStatus.APPLIED
         moved = client.begin(lambda i: HandOverRequest(i, to))
+        await old.until(lambda: bool(old._admin.handovers.waiting) or moved.done(), SOON_S)
         begun += [client.begin(put(session, n, "k", str(n))) for n in range(101, 201)]
         async with asyncio.timeout(SOON_S):
             replies = [await reply for reply in begun]
