@@ -26,6 +26,9 @@ IsSending: TypeAlias = Callable[[int], bool]
 large messages to a voter are being transmitted."""
 QUEUE_TICKS: Final = 2
 """A round trip that is this much longer than the quickest shows a queue. One tick is rounding."""
+HAND_OVER_SYNCS: Final = 4
+"""A hand-over pauses reads for this many syncs in a row: one that is running, the successor's
+promise, those of the others, and the first commit."""
 
 
 class _Fate(Enum):
@@ -80,6 +83,13 @@ class Feed:
         self._quickest_trip = self._patience_ticks
         self._owed: Heartbeat | None = None
         """The newest heartbeat, if the follower got it with an older tip."""
+        self._quick_ticks = config.election_ticks_max // HAND_OVER_SYNCS
+        """With votes as quick as this, a hand-over takes no longer than an election timeout."""
+        self._awaited: _Open | None = None
+        """The Accept whose vote is being timed. ``_sent`` cannot serve for that: it forgets an
+        Accept once the other followers have committed it."""
+        self.slow_until = 0
+        """Before this tick, the follower counts as slow, because a vote was not quick (RS2)."""
 
     def room(self, tick: int) -> int:
         """The bytes that a new Accept should have at most."""
@@ -96,6 +106,8 @@ class Feed:
     def add(self, accept: Accept, size: int, tick: int, out: list[Send]) -> None:
         """S1: send a new Accept with ``size`` bytes of values, or queue it."""
         entry = _Open(accept, accept.first + len(accept.values) - 1, size, tick)
+        if self._awaited is None:
+            self._awaited = entry
         if self._queued or 2 * (self._window.flying + size) > WINDOW_BYTES_MIN:
             self._queued.append(entry)
             self._queued_bytes += size
@@ -172,6 +184,8 @@ class Feed:
 
     def on_vote(self, first: int, last: int, tick: int, out: list[Send]) -> None:
         """S2: take a vote. Earlier Accepts without one were missed, and later ones wait again."""
+        if self._awaited is not None and last >= self._awaited.last:
+            self._awaited = None
         kept: list[_Open] = []
         has_progress, arrived, ticks = False, 0, None
         for entry in self._sent:
@@ -230,6 +244,8 @@ class Feed:
 
     def tick(self, fixed: int, tick: int, out: list[Send]) -> None:
         """Repeat or give up what is overdue."""
+        if self._awaited is not None and tick - self._awaited.first_tick > self._quick_ticks:
+            self.slow_until = tick + self._patience_ticks
         self._await_link(fixed, tick)
         self._repeat(fixed, tick, out)
         if self._queued:

@@ -3,9 +3,10 @@
 - RS1. A leader resigns only while the others are a working majority without it: they answer, have
   disk space, and report no stalled sync. Otherwise the election would fail, or bring a leader that
   can commit nothing and so renews no lease.
-- RS2. *Its disk has stalled:* one sync has not returned for a while, and the others still commit.
-  A leader that has stopped proposing because too much waits for its disk needs no commit, and waits
-  half as long.
+- RS2. *Its disk has stalled:* one sync has not returned for a while, and a majority of quick
+  voters still commits. Among slow ones, an election would pause reads and end leases, while staying
+  stops nothing. A leader that has stopped proposing because too much waits for its disk needs no
+  commit and no quick voters, and waits half as long.
 - RS3. *Its values do not arrive:* for a while nothing commits, and its links to a majority stand
   still. Answers to heartbeats prove nothing here, because small messages take another path.
 - RS4. Slowness is no reason. Each finished sync, and each byte that arrives, begins the time again.
@@ -41,6 +42,8 @@ class Symptoms(msgspec.Struct, frozen=True):
     still_links: Collection[int] = ()
     """The voters to which there is no connection, or one on which bytes wait, and none was
     acknowledged in this tick."""
+    slow_voters: Collection[int] = ()
+    """The voters whose votes have lately been slow, from ``Sender.slow_voters``."""
 
 
 class Resignation(msgspec.Struct, frozen=True):
@@ -101,9 +104,13 @@ class Resigning:
         self._disk_ticks = min(self._disk_ticks + 1, symptoms.sync_ticks)
         is_stuck = not has_committed and self._is_cut_off(state, role, able, symptoms)
         self._links_ticks = self._links_ticks + 1 if is_stuck else 0
-        reason = self._reason(has_committed, symptoms.has_backlog)
+        quick = [ack for ack in able if ack.voter not in symptoms.slow_voters]
+        are_quick = self._is_quorum(state, (ack.voter for ack in quick))
+        reason = self._reason(has_committed and are_quick, symptoms.has_backlog)
         if reason is None or role.handover is not None:
             return None
+        if are_quick:
+            able = quick  # RS2: an election waits for the successor's disk, whoever else is quick
         able.sort(key=lambda ack: ack.voter < self._config.voter)  # RS5
         successor = self._attempts[reason].successor(able, state.tick)
         if not successor:
@@ -111,10 +118,10 @@ class Resigning:
         # Without this voter's disk, open proposals still commit, and are worth the wait.
         return Resignation(reason, StartHandOver(successor, at_once=reason == "links"))
 
-    def _reason(self, has_committed: bool, has_backlog: bool) -> Reason | None:
+    def _reason(self, commits_quickly: bool, has_backlog: bool) -> Reason | None:
         if self._links_ticks >= self._patience_ticks:
             return "links"
-        if has_committed and self._disk_ticks >= self._patience_ticks:
+        if commits_quickly and self._disk_ticks >= self._patience_ticks:
             return "disk"
         if has_backlog and self._disk_ticks >= self._patience_ticks // 2:
             return "disk"

@@ -79,6 +79,10 @@ class Sender:
         feed = self._feeds.get(voter)
         return feed is not None and feed.is_crowded()
 
+    def slow_voters(self, tick: int) -> list[int]:
+        """The followers for whose votes this leader has lately had to wait (RS2)."""
+        return [voter for voter, feed in self._feeds.items() if tick < feed.slow_until]
+
     def pace(self, state: State, event: Event, sends: list[Send]) -> list[Send]:
         """The messages to send now, after a step in which ``event`` has led to ``state`` and to
         ``sends``, which has no votes."""

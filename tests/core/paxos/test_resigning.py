@@ -32,7 +32,7 @@ class Scene:
         self.commits = False
         self.flights = (Flight(1, 1, (), 50_000),)
         self.handover = None
-        self.down = self.full = self.stalled = self.behind = self.still = ()
+        self.down = self.full = self.stalled = self.behind = self.still = self.slow = ()
         self.stalled_since = None
         self.has_backlog = False
         vars(self).update(given)
@@ -44,7 +44,7 @@ class Scene:
             self.tick += 1
             self.fixed += self.commits
             sync_ticks = 0 if self.stalled_since is None else self.tick - self.stalled_since
-            symptoms = Symptoms(sync_ticks, self.has_backlog, self.still)
+            symptoms = Symptoms(sync_ticks, self.has_backlog, self.still, self.slow)
             if resignation := self.resigning.tick(self._state(), symptoms):
                 found[self.tick] = resignation
         return found
@@ -88,6 +88,9 @@ def test_a_sync_has_stalled_after_the_longest_election_timeout():
         ({"still": (3, 4, 5)}, {PATIENCE: links(2)}),
         ({"still": (4,), "down": (5,), "stalled_since": -50}, {PATIENCE: links(2)}),
         (DISK | {"stalled": (2,), "behind": (3,)}, {PATIENCE: disk(4)}),
+        (DISK | {"slow": (2,)}, {PATIENCE: disk(3)}),
+        (DISK | {"slow": OTHERS, "has_backlog": True}, {PATIENCE // 2: disk(2)}),
+        (LINKS | {"slow": OTHERS}, {PATIENCE: links(2)}),
         (LINKS | {"full": (2,)}, {PATIENCE: links(3)}),
         (LINKS | {"down": (2,)}, {PATIENCE: links(3)}),
     ],
@@ -108,6 +111,8 @@ def test_it_stays_unless_the_others_are_a_working_majority(sickness, unable):
         {},
         {"commits": True},
         {"stalled_since": 0, "flights": ()},  # nothing shows that the others' disks work
+        DISK | {"slow": (4, 5)},
+        DISK | {"slow": (4,), "down": (5,)},
         {"still": (4, 5)},
         LINKS | {"flights": ()},
         LINKS | {"commits": True},

@@ -55,7 +55,8 @@ class Sickness:
         """Count a tick. Returns the event that starts a hand-over, if this voter resigns now."""
         still = self._transport.still_links()
         self._note_links(still, now_s)
-        symptoms = Symptoms(self._sync_ticks(), self._gate.has_backlog, still)
+        slow = self._gate.sender.slow_voters(self._gate.state.tick)
+        symptoms = Symptoms(self._sync_ticks(), self._gate.has_backlog, still, slow)
         resignation = self._resigning.tick(self._gate.state, symptoms)
         if resignation is None:
             return None

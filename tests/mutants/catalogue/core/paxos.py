@@ -255,8 +255,8 @@ MUTANTS = (
         "resignation-without-a-commit",
         "RS2: only a commit shows that the others' disks work",
         "trex_core/paxos/resigning.py",
-        "if has_committed and self._disk_ticks",
-        "if self._disk_ticks",
+        "has_committed and are_quick",
+        "are_quick",
         "core/paxos/test_resigning.py::test_it_stays_without_evidence",
     ),
     one(
