@@ -34,7 +34,8 @@ R11 When the leader's process has ended, followers do not wait for an election t
     its next heartbeat stops this.
 R12 A voter without a leader neither starts nor gives up an election while its vote waits for its
     disk, nor for a few times as long afterwards. The disks of the others may be as slow, and a new
-    election would make all of them begin again.
+    election would make all of them begin again. A follower that waits so tests its disk now and
+    then, and a quicker sync shortens the wait.
 R13 A leader that hands over proposes nothing. Once its proposals are committed, it asks a successor
     that is up to date, and has no stalled disk, to start an election. A leader whose values do not
     arrive (``resigning``) does not wait for its proposals: the election recovers them, as after a

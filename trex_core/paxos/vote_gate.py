@@ -31,7 +31,9 @@ from trex_paxos.core.paxos.state import (
     Effects,
     Event,
     FixedRecord,
+    Follower,
     LearnedRecord,
+    PromiseRecord,
     Receive,
     Record,
     Send,
@@ -103,9 +105,13 @@ class VoteGate:
         self._due_tick = _NEVER_TICK
         """When to write the records if no vote needs them earlier."""
         self._sync_ticks = 0
-        """For how long the newest votes have waited for the disk while no leader was known."""
+        """For how long the newest votes or test have waited for the disk, without a leader."""
         self._patient_tick = 0
         """The last tick of R12's wait."""
+        self._test_tick = 0
+        """When the next test of the disk is due, during that wait."""
+        self._testing_since = 0
+        """When the unfinished test began; 0 if there is none."""
 
     def step(self, event: Event) -> Effects:
         """Run ``event`` through the algorithm, and return the effects that may be carried out at
@@ -151,12 +157,30 @@ class VoteGate:
         """R12: count this tick, and return True if an election may still wait for disks."""
         tick = self.state.tick + 1
         if self.state.leader != NO_BALLOT:
-            self._sync_ticks = self._patient_tick = 0
-        elif self._holds_votes():
+            self._sync_ticks = self._patient_tick = self._testing_since = 0
+        elif self._holds_votes() or (self._held and self.votes):
+            # An engine makes one write at a time, so its votes may also wait behind another one.
             self._sync_ticks += 1
             longest = PROMISE_TIMEOUTS_MAX * self.config.election_ticks_min
             self._patient_tick = tick + min(PROMISE_SYNCS * self._sync_ticks, longest)
+            self._test_tick = tick + self.config.election_ticks_max
+        elif tick <= self._patient_tick and not (self._held or self.records):
+            self._test_disk(tick)
         return tick <= self._patient_tick
+
+    def _test_disk(self, tick: int) -> None:
+        """R12: one long sync may have been a stall that is over, and only another sync can tell. So
+        a waiting follower stores its promise again, which changes nothing. The disk is idle now."""
+        if self._testing_since:
+            # A test only shortens the wait. Otherwise the tests of a slow disk would never end it.
+            self._sync_ticks = tick - self._testing_since
+            self._patient_tick = min(self._patient_tick, tick + PROMISE_SYNCS * self._sync_ticks)
+            self._testing_since, self._test_tick = 0, tick + self.config.election_ticks_max
+        elif tick >= self._test_tick and type(self.state.role) is Follower:
+            # A candidate's wait delays nobody, since it keeps asking. A test would delay its votes.
+            self._testing_since = tick
+            self.records.append(PromiseRecord(self.state.promised))
+            self.hurry()
 
     def _holds_votes(self) -> bool:
         return any(votes for _, votes, _ in self._held)
