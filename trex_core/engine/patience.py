@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from trex_paxos.core.paxos.algorithm import RESIGNED_TIMEOUTS, backoff_ticks
+from trex_paxos.core.paxos.state import State, above
 from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.wire.messages import NO_BALLOT
 
@@ -19,13 +20,22 @@ LARGE_BYTES: Final = 8 << 10
 DOUBLINGS_MAX: Final = 6
 
 
+def _last_committed(state: State) -> int:
+    """The last slot that the cluster is known to have committed. While an engine downloads, its own
+    ``fixed`` stands still, and it keeps accepted values that no leader will send again."""
+    # A goal of only the next slot may be a question (E7), which proves no commit.
+    if state.chase is not None and state.chase.goal > state.fixed + 1:
+        return state.chase.goal
+    return state.fixed
+
+
 class Patience:
-    """Doubles the timeout of ``gate`` with each election, until the next commit."""
+    """Doubles the timeout of ``gate`` with each election, until the cluster's next commit."""
 
     def __init__(self, gate: VoteGate) -> None:
         self._gate = gate
         self._usual = gate.config
-        self._fixed, self._promised = gate.state.fixed, gate.state.promised
+        self._committed, self._promised = gate.state.fixed, gate.state.promised
         self._elections = 0
 
     def hold_back(self) -> None:
@@ -39,15 +49,17 @@ class Patience:
     def tick(self) -> None:
         """Set the timeout for the next tick."""
         gate, state = self._gate, self._gate.state
-        is_idle = state.leader != NO_BALLOT and not state.accepted
-        if is_idle or state.fixed != self._fixed:
+        committed = _last_committed(state)
+        is_idle = state.leader != NO_BALLOT and state.last_accepted <= committed
+        if is_idle or committed > self._committed:
             self._elections = 0
         elif state.promised != self._promised:
             self._elections += 1
-        self._fixed, self._promised = state.fixed, state.promised
+        self._committed, self._promised = committed, state.promised
         doublings = min(self._elections, DOUBLINGS_MAX)
         if doublings:
-            size = sum(len(value) for run in state.accepted for value in run.values)
+            waiting = above(state.accepted, committed)
+            size = sum(len(value) for run in waiting for value in run.values)
             doublings = min(doublings, (size // LARGE_BYTES).bit_length())
         shortest = self._usual.election_ticks_min << doublings
         if shortest != gate.config.election_ticks_min:

@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.engine.group import MIB, Group, serving
+from tests.core.engine.test_network import downloading
 from trex_paxos.core.engine.leading import STALL_TICKS
 from trex_paxos.core.engine.node import ELECTION_TICKS_MAX, ELECTION_TICKS_MIN
 from trex_paxos.core.engine.patience import Patience
-from trex_paxos.core.paxos.state import Config, Run, State
+from trex_paxos.core.paxos.state import CatchupState, Config, Run, State
 from trex_paxos.core.paxos.vote_gate import VoteGate
 from trex_paxos.core.wire.messages import NO_BALLOT, Accepted, Ballot, Heartbeat, Poll, Prepare
 
@@ -99,6 +100,34 @@ def test_the_size_limits_the_back_off_and_a_commit_ends_it_while_further_values_
     gate.state = replace(gate.state, fixed=1)
     patience.tick()
     assert gate.config == usual
+
+
+@pytest.mark.parametrize(
+    ("slot", "goals", "factor"),
+    [(100, (10, 11, 12, 13), 1), (2, (10,) * 4, 1), (100, (10,) * 4, 8), (1, (1,) * 4, 16)],
+    ids=["the others commit", "its value is committed", "nobody commits", "it only asks"],
+)
+def test_an_engine_that_downloads_backs_off_only_while_the_cluster_is_stuck(slot, goals, factor):
+    usual = Config(1, (1, 2, 3), 1, 1)
+    waiting = (Run(slot, Ballot(0, 1, 2), (LARGE,)),)
+    gate = VoteGate(usual, State(NO_BALLOT, 0, bytes(32), waiting, None))
+    patience = Patience(gate)
+    for number, goal in enumerate(goals, 1):
+        chase = CatchupState(2, 2, goal, 1, 1000)
+        gate.state = replace(gate.state, promised=Ballot(0, number, 2), chase=chase)
+        patience.tick()
+    assert gate.config.election_ticks_min == factor * usual.election_ticks_min
+
+
+def test_a_failover_that_needs_a_downloading_engine_is_quick():
+    group = downloading()
+    for voter in (2, 1, 2, 1):
+        group.submit(voter, b"b".ljust(100_000))
+        group.result(voter, group[voter].hand_over(voter))
+        group.tick(5)
+    assert group.machines[3].data == b""
+    group.paused = {1}
+    group.until(lambda: group[2].leader == 2, 2 * FAILOVER_TICKS)
 
 
 def test_elections_without_large_values_leave_the_timeout_as_it_is():
