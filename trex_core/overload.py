@@ -11,6 +11,12 @@ commands that can still be answered:
   answers that it has delayed are not measured, and nothing is left out while it lasts.
 - OL3. In an overload, a command is left out if its time left is less than the latest answer took,
   plus a reserve. One that would be answered after a brief wait is always sent.
+- OL4. A missed deadline says nothing about callers with more patience, which is the time from a
+  submission to its deadline. An overload concerns only commands with about as much, or less. The
+  misses of less patient callers do not renew it, and a cancellation is no miss.
+- OL5. Slow disks make answers late without any queue, and then leaving out helps nobody. So the
+  reserve is at most the time that the command has waited to be sent. The exception is a *jam*: all
+  answers were too late for more than a brief time, as when the queue is at the leader.
 
 Times are in any one unit: seconds, or ticks.
 """
@@ -24,6 +30,11 @@ PAUSE_SHARE: Final = 1 / 3
 """A queue has not moved if a command has spent more than this part of its time in one pause."""
 SPANS_MAX: Final = 20
 """Answers that are slow but in time would otherwise keep an overload alive for ever."""
+TRUSTED_SPANS: Final = 4
+"""For this many times as long as a missed command took, its cause is assumed to last. Commands
+that are left out cannot show that it has gone."""
+SAME_PATIENCE: Final = 1.1
+"""Callers with the same timeout differ by up to this factor, since clocks and ticks are inexact."""
 
 
 class Overload:
@@ -35,6 +46,11 @@ class Overload:
         self._brief = brief
         self._span = self._missed = 0.0
         """How long the latest command that missed its deadline took, and when it was answered."""
+        self._patience = 0.0
+        """The most patience of a command that has missed its deadline in this overload."""
+        self._late_since = inf
+        """The first miss since the latest answer that took no longer than ``_patience``."""
+        self._jammed_until = -inf
         self._answered = -inf
         """When the latest answer came."""
         self._took = 0.0
@@ -46,20 +62,37 @@ class Overload:
         self._answer_time = 0.0
         """The time from sending to the answer, of the latest command that no pause has delayed."""
 
-    def answered(self, now: float, submitted: float, sent: float, is_missed: bool) -> None:
-        """Record the answer to a command. ``is_missed`` says that its caller has given up."""
+    def answered(self, now: float, submitted: float, sent: float, deadline: float) -> None:
+        """Record the answer to a command. ``deadline`` is infinite if its caller still waits."""
         took = now - submitted
+        if took < self._patience:
+            self._late_since = inf
         if took > self._brief:
             pause = self._pause(now, submitted)
             if pause > max(self._brief, PAUSE_SHARE * took):  # OL2
                 self._resumed, self._recovered = now, now + pause
-            elif is_missed and submitted >= self._recovered:  # OL1
-                self._span, self._missed, self.until = took, now, now + took
+            elif now >= deadline and submitted >= self._recovered:  # OL1
+                self._miss(now, took, deadline - submitted)
             if now < self.until:
                 self._prolong(now)
         self._answered, self._took = now, took
         if sent >= self._resumed:  # OL2
             self._answer_time = now - sent
+        elif now > self._missed + TRUSTED_SPANS * self._span:
+            # On slow disks, each command that is sent alone looks like a pause. Without this, the
+            # time of the worst moment would stay, and keep all other commands out.
+            self._answer_time = min(self._answer_time, now - sent)
+
+    def _miss(self, now: float, took: float, patience: float) -> None:
+        if now >= self.until:  # a new overload
+            self._patience, self._late_since = patience, now
+        if SAME_PATIENCE * patience < self._patience:  # OL4
+            return
+        self._patience = max(self._patience, patience)
+        self._span, self._missed, self.until = took, now, now + took
+        self._late_since = min(self._late_since, now)
+        if now - self._late_since > self._brief:  # OL5
+            self._jammed_until = now + TRUSTED_SPANS * took
 
     def _prolong(self, since: float) -> None:
         self.until = min(since + self._span, self._missed + SPANS_MAX * self._span)
@@ -72,16 +105,22 @@ class Overload:
             return took
         return min(now - self._answered, took - self._took)
 
+    def concerns(self, now: float, submitted: float, deadline: float) -> bool:
+        """OL1, OL4: true if there is an overload for a command with this deadline."""
+        return now < self.until and deadline - submitted <= SAME_PATIENCE * self._patience
+
     def leaves_out(self, now: float, submitted: float, deadline: float, is_alone: bool) -> bool:
         """True if a command that could be sent now must never be. ``is_alone`` says that no other
         waits or is in flight. Such a command is sent, since only an answer shows a recovery."""
         answer_time = self._answer_time
-        if now >= self.until or is_alone:  # OL1
+        if is_alone or not self.concerns(now, submitted, deadline):
             return False
         if now - self._answered > answer_time + self._brief:  # OL2
             return False
         # While answers are brief, a window doubles in each round trip, and so does their time.
         reserve = 2 * min(answer_time, self._brief)
+        if now > self._jammed_until:  # OL5
+            reserve = min(reserve, now - submitted)
         if now - submitted + answer_time <= self._brief or deadline - now >= answer_time + reserve:
             return False  # OL3
         self._prolong(self._answered)

@@ -249,7 +249,8 @@ class Pipeline:
                 if self._limit < COPIES_MAX:
                     self._limit *= 2
                 if call.kind != Kind.SKIP:
-                    self._overload.answered(now_s, call.submitted_s, call.sent_s, call.given_up)
+                    ends_s = call.ends_s if call.given_up else inf
+                    self._overload.answered(now_s, call.submitted_s, call.sent_s, ends_s)
                 self._finish(call, reply)
         return True
 

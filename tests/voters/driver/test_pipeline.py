@@ -289,7 +289,7 @@ def test_a_skip_refused_for_good_is_not_said_again():
 def overloaded(pipeline: Pipeline) -> Submit:
     """Let a command miss its deadline at 6 s, in a queue that moves. Returns the next command,
     which is in flight."""
-    calls = [PendingCommand(Kind.COMMAND, b"early") for _ in range(7)]
+    calls = [PendingCommand(Kind.COMMAND, b"early", ends_s=5) for _ in range(7)]
     for call in calls:
         pipeline.add(call)
     if not pipeline.session:
@@ -304,6 +304,7 @@ def overloaded(pipeline: Pipeline) -> Submit:
 def queued(pipeline: Pipeline, *ends_s: float) -> list[PendingCommand]:
     calls = [PendingCommand(Kind.COMMAND, b"%r" % each, ends_s=each) for each in ends_s]
     for call in calls:
+        call.submitted_s = 4
         pipeline.add(call)
     return calls
 

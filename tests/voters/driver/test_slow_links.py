@@ -99,7 +99,7 @@ async def test_a_client_has_more_patience_only_while_a_large_command_is_late(mon
 async def test_a_write_that_an_overload_leaves_out_fails_at_its_deadline_unsent(monkeypatch):
     judged = []
 
-    def answered(overload, now, submitted, sent, _is_missed):
+    def answered(overload, now, submitted, sent, _deadline):
         assert began_s <= submitted <= sent <= now <= loop_time()
         overload.until = now + NEVER_S
 
