@@ -16,6 +16,7 @@ from __future__ import annotations
 import struct
 from collections import OrderedDict
 from collections.abc import Iterable
+from math import inf
 from typing import Final
 
 import msgspec
@@ -70,6 +71,7 @@ class _Sent(msgspec.Struct, gc=False):
     size: int
     tick: int
     submitted_tick: int
+    deadline_tick: float
 
 
 class Commands:
@@ -159,13 +161,13 @@ class Commands:
             self._forwarding.begin_wait(self._tick)
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
-        # A leader needs no window to itself, except in an overload: then its commands must wait
-        # here, where they can still be left out.
-        is_free = leader.voter == self._me[0] and self._tick >= self._overload.until
         before = window.flying
-        limit = before + (SENT_BYTES_MAX if is_free else window.batch(self._tick))
-        while window.flying < limit and (size := self._size_of(end)) is not None:
-            if not (is_free or window.fits(self._tick, size)):
+        limit = before + window.batch(self._tick)
+        while (size := self._size_of(end)) is not None:
+            # A leader needs no window to itself, except in an overload: then its commands must wait
+            # here, where they can still be left out.
+            is_free = leader.voter == self._me[0] and not self._is_next_overloaded()
+            if not (is_free or (window.flying < limit and window.fits(self._tick, size))):
                 break
             if end == self._next:
                 self._number_next()
@@ -199,14 +201,22 @@ class Commands:
             self._unsent.popitem(last=False)  # OL3: its caller gives up, and learns "did not run"
         return None
 
+    def _is_next_overloaded(self) -> bool:
+        """OL4: true if an overload concerns the oldest unsent command."""
+        if self._tick >= self._overload.until or not self._unsent:
+            return False
+        _, submitted, deadline = next(iter(self._unsent.values()))
+        return self._overload.concerns(self._tick, submitted, deadline)
+
     def _leaves_out(self, submitted: int, deadline: float) -> bool:
         is_alone = len(self._unsent) == 1 and not self._sent
         return self._overload.leaves_out(self._tick, submitted, deadline, is_alone)
 
     def _number_next(self) -> None:
-        request, (command, submitted, _) = self._unsent.popitem(last=False)
-        self._sent[self._next] = _Sent(request, command, len(command), self._tick, submitted)
-        self._sent_bytes += len(command)
+        request, (command, submitted, deadline) = self._unsent.popitem(last=False)
+        size = len(command)
+        self._sent[self._next] = _Sent(request, command, size, self._tick, submitted, deadline)
+        self._sent_bytes += size
         self._next += 1
 
     def _forward(self, first: int, end: int) -> None:
@@ -231,7 +241,8 @@ class Commands:
         sent = self._sent.pop(sequence)
         self._sent_bytes -= sent.size
         self._forwarding.applied(self._tick, sequence, sent.tick)
-        self._overload.answered(self._tick, sent.submitted_tick, sent.tick, sent.command is None)
+        deadline = sent.deadline_tick if sent.command is None else inf
+        self._overload.answered(self._tick, sent.submitted_tick, sent.tick, deadline)
         if outcome.status == OutcomeStatus.APPLIED:
             self._requests.answer(sent.request, outcome.body)
         elif outcome.status == OutcomeStatus.FAILED:

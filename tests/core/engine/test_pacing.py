@@ -309,8 +309,8 @@ def test_a_large_command_waits_until_it_fits_the_window():
     assert forwarded(group) == 1
 
 
-@pytest.mark.parametrize("voter", [1, 2], ids=["leader", "follower"])
-def test_a_command_that_an_overload_leaves_out_never_runs_and_says_so(voter):
+def overloaded(voter):
+    """A group in which a command of ``voter`` has just missed its deadline of 50 ticks."""
     group = serving()
     group.hold(Accept)
     early = [group[voter].submit(LARGE, deadline_ticks=50) for _ in range(8)]
@@ -319,6 +319,20 @@ def test_a_command_that_an_overload_leaves_out_never_runs_and_says_so(voter):
         group.release()
         if early[4] not in group.answers[voter] and early[1] in group.answers[voter]:
             group[voter].give_up(early[4])
+    return group
+
+
+def test_a_leader_holds_back_no_patient_command_because_of_an_impatient_one():
+    group = overloaded(1)
+    *_, last = (group[1].submit(LARGE, deadline_ticks=500) for _ in range(8))
+    group.settle()
+    group[1].give_up(last)
+    assert "may have run" in str(group.answer(1, last).error)
+
+
+@pytest.mark.parametrize("voter", [1, 2], ids=["leader", "follower"])
+def test_a_command_that_an_overload_leaves_out_never_runs_and_says_so(voter):
+    group = overloaded(voter)
     late = group[voter].submit(b"b", deadline_ticks=5)
     timely = group[voter].submit(b"c")
     group.tick(10)

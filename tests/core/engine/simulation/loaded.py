@@ -1,5 +1,6 @@
 """Engines for a trial of ``tests.simulator.overload``: real limits, and diligent callers."""
 
+from bisect import insort
 from collections import Counter, deque
 from math import inf
 from random import Random
@@ -102,7 +103,7 @@ class LoadedEngines(World):
             number = host.engine.submit(data, (write.ends_s - self.now_s()) / TICK_S)
             self._writes.append((write, host.expect(number, request)))
             if write.ends_s < inf:
-                self._deadlines.append((write.ends_s, host, number))
+                insort(self._deadlines, (write.ends_s, host, number), key=lambda each: each[0])
 
     def _writing_host(self) -> Host:
         """The leader or a follower that is not slow. It changes only if its engine has stopped."""
