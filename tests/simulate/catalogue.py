@@ -23,6 +23,7 @@ from tests.simulator.members.older import older_release
 from tests.simulator.overload import scene, voters
 from tests.simulator.sickness import SickWorld
 from tests.simulator.staleness import world as staleness
+from tests.simulator.two_faults import TwoFaultsWorld
 from tests.simulator.world import World
 from tests.voters import chaos
 
@@ -65,8 +66,8 @@ def _paxos(draw, seed, events=2_000, *, trace=False) -> Played:
     return Played(counts, note=digest)
 
 
-def _sickness(seed) -> Played:
-    world = SickWorld(seed)
+def _sickness(world_type, seed) -> Played:
+    world = world_type(seed)
     world.run()
     return Played(Counter([world.name]), world.missed, world.name)
 
@@ -157,7 +158,7 @@ SIMULATORS = {
         options=OF_PAXOS,
     ),
     "stalls": Simulator(
-        "as paxos, with stalled disks and links without TCP",
+        "as paxos, with slow or stalled disks and links without TCP",
         partial(_paxos, options.draw_sick),
         short_seeds=50,
         night_seeds=10_000,
@@ -165,8 +166,14 @@ SIMULATORS = {
     ),
     "sickness": Simulator(
         "one part of a cluster is sick for long, and writes, reads and a lease must go on",
-        _sickness,
+        partial(_sickness, SickWorld),
         short_seeds=24,
+        night_seeds=1_000,
+    ),
+    "two-faults": Simulator(
+        "slow disks, stalls and changes of voters together, under callers with mixed deadlines",
+        partial(_sickness, TwoFaultsWorld),
+        short_seeds=32,
         night_seeds=1_000,
     ),
     "overload": Simulator(

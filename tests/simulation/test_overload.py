@@ -71,7 +71,7 @@ def test_small_accepts_do_not_overflow_the_queue_of_a_slow_link():
     assert not try_voters(draw(70)).failures
 
 
-def busy_links(seed):
+def busy_links(seed, deadlines_s=(5,)):
     """Links that carry ten values a second."""
     return replace(
         draw(10),
@@ -81,6 +81,7 @@ def busy_links(seed):
         value_bytes=50_000,
         delay_s=0.005,
         has_slow_follower=False,
+        deadlines_s=deadlines_s,
     )
 
 
@@ -96,7 +97,12 @@ def test_engines_answer_in_time_during_a_lasting_overload(seed):
 
 @pytest.mark.parametrize("seed", [54, 52], ids=["small values", "large values"])
 def test_probes_let_no_commands_queue_up_at_the_leader_during_a_lasting_overload(seed):
-    assert not overload_engines(draw(seed)).failures
+    assert not overload_engines(replace(draw(seed), deadlines_s=(5,))).failures
+
+
+@pytest.mark.parametrize("play", [overload_voters, overload_engines], ids=["voters", "engines"])
+def test_impatient_callers_do_not_hide_a_lasting_overload(play):
+    assert not play(busy_links(1, deadlines_s=(1, 5, 5, 5))).failures
 
 
 def test_the_judge_of_answers_in_time_notices_a_queue_that_sends_its_oldest(monkeypatch):

@@ -45,7 +45,7 @@ FAULTS = (
     "archives_down",
     "loss_burst",
 )
-SICK_FAULTS = ("stall_disks", "lose_large", "resign")
+SICK_FAULTS = ("stall_disks", "slow_disks", "lose_large", "resign")
 """The further faults of :func:`draw_sick`."""
 
 
@@ -232,7 +232,7 @@ def draw_parts(seed: int, events: int = 2_000) -> Options:
 
 
 def draw_sick(seed: int, events: int = 2_000) -> Options:
-    """Fewer of the same faults, and also disks that stall and links that lose large messages."""
+    """Fewer of the same faults, and also slow or stalled disks and links without TCP."""
     options = draw(seed, events)
     return msgspec.structs.replace(
         options,

@@ -24,6 +24,7 @@ from trex_paxos.voters.client import base, leases, locks
 from trex_paxos.voters.driver import connection as link
 from trex_paxos.voters.driver import connection_state, dialer, driver
 from trex_paxos.voters.server import leadership
+from trex_paxos.voters.server.admin import reconfiguration
 
 if TYPE_CHECKING:
     from tests.simulator.voter import Voter
@@ -67,6 +68,7 @@ def machines_of(world: World) -> Iterator[None]:
             (leases, "_random", Random(f"leases {world.seed}")),
             (leadership, "window_left", world.core.window_left),
             (leadership, "wall_ms", lambda: world.now // 1000),
+            (reconfiguration, "wall_ms", lambda: world.now // 1000),
             (link, "other_end", lambda session, _: session.other_end),
             (locks, "clock_s", clock_s),
             (locks, "holder_text", lambda *_: "tenant@world pid 1"),

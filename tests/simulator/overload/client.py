@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from functools import partial
 
@@ -25,7 +26,7 @@ class Client:
         self._pipeline = Pipeline()
         self._window = SendWindow()
         self._calls: deque[PendingCommand] = deque()
-        """The commands whose deadline has not come."""
+        """The commands whose deadline has not come, in the order of their deadlines."""
         self._never_run: set[PendingCommand] = set()
 
     @property
@@ -38,7 +39,7 @@ class Client:
         command = encode_command(ConfigPut(self.holder.grant.name, write.value.decode()))
         call = PendingCommand(Kind.COMMAND, command, partial(self._ended, write))
         call.submitted_s, call.ends_s = write.submitted_s, write.ends_s
-        self._calls.append(call)
+        insort(self._calls, call, key=lambda each: each.ends_s)
         self._pipeline.add(call)
 
     def outgoing(self) -> list[Submit]:

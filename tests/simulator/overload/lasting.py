@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 from tests.simulator.overload.trial import FILLER, SETTLE_S, STEP_S, Trial, Write
 
 LASTING_S = 40.0
 JUDGED_S = 10.0
 """Only the answers in this last part count."""
-DEADLINE_S = 5.0
 IN_TIME_SHARE_MIN = 0.8
 """Of the writes that the link can carry, at least this part is answered in time."""
 
@@ -21,9 +22,10 @@ class LastingTrial(Trial):
         self._start()
         value = FILLER * (scene.value_bytes // len(FILLER))
         writes: list[Write] = []
+        deadlines_s = cycle(scene.deadlines_s)
         for step in range(round(LASTING_S / STEP_S)):
             while len(writes) < 2 * scene.values_per_s * step * STEP_S:
-                writes.append(Write(value, cluster.now_s(), cluster.now_s() + DEADLINE_S))
+                writes.append(Write(value, cluster.now_s(), cluster.now_s() + next(deadlines_s)))
                 cluster.submit(writes[-1])
             cluster.step()
         since_s = cluster.now_s() - JUDGED_S

@@ -38,6 +38,8 @@ class Scene:
     """The time that a burst's values need, that a flood lasts, or that a voter is away."""
     loss: float
     """The share of messages that are lost during the faults."""
+    deadlines_s: tuple[float, ...] = (5,)
+    """In a lasting overload, the callers take these in turn."""
 
     @property
     def values_per_s(self) -> float:
@@ -68,4 +70,5 @@ def draw(seed: int) -> Scene:
         overload=overload,
         overload_s=choice((3, 5) if overload == "burst" else (3, 8)),
         loss=choice((0.0, 0.01, 0.05)),
+        deadlines_s=choice(((5,), (5,), (1, 5, 5, 5), (2, 5, 10))),
     )
