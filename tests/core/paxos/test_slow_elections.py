@@ -106,7 +106,7 @@ def test_a_stall_does_not_delay_the_election_after_the_next(seed):
     cluster.ticks_until(lambda: len(cluster.having(Candidate)) == 1)
     (best,) = cluster.having(Candidate)
     del cluster.voters[best]
-    assert cluster.elect() <= 2 * SECOND
+    assert cluster.elect() <= SECOND, "the quick promise has not ended the wait"
 
 
 def stalled_without_leader(seed):
