@@ -9,9 +9,14 @@ from itertools import pairwise
 
 from msgspec import NODEFAULT, structs
 
-from trex_paxos.dashboard.agent.settings import FileTable, MemberTable, TopTable
+from trex_paxos.dashboard.agent.settings import DnsTable, FileTable, MemberTable, TopTable
 
-TABLES = {"at the top": TopTable, "`[members.NAME]`": MemberTable, "`[files.NAME]`": FileTable}
+TABLES = {
+    "at the top": TopTable,
+    "`[members.NAME]`": MemberTable,
+    "`[files.NAME]`": FileTable,
+    "`[dns]`": DnsTable,
+}
 
 
 def keys() -> str:

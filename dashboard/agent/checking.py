@@ -19,6 +19,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.agent.following import load_modules
+from trex_paxos.dashboard.agent.handover import HELD_VARIABLE
 from trex_paxos.dashboard.agent.ignored import ADVICE, ignored_files
 from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
@@ -55,6 +56,12 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     if settings.http and held_port not in (None, settings.http):
         with listening(place("http"), settings.http):
             pass
+    if settings.dns and held_port is not None:
+        from trex_paxos.dashboard.agent.dns.sockets import bound
+
+        for key in settings.dns_sockets():
+            if key not in os.environ.get(HELD_VARIABLE, "").split():
+                bound(key, settings.places["dns"]).close()
     if settings.store and held_port is not None:
         nearest = next(each for each in (settings.store, *settings.store.parents) if each.exists())
         if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
@@ -66,7 +73,13 @@ def warnings_of(path: Path, settings: Settings) -> Iterator[Finding]:
     """What the agent of ``path`` can run with, but is probably a mistake."""
     for file, _ in ignored_files(path, settings):
         yield Finding(f"the agent ignores {file}, although it looks like one of its own. {ADVICE}")
-    if path.is_dir() and not (settings.members or settings.files):
+    for name, member in settings.members.items():
+        if settings.dns and settings.dns.ttl and settings.dns.ttl >= member.options.linger_s:
+            yield Finding(
+                f"the ttl of [dns] is not below the linger of members.{name}, so a cached answer "
+                "can name a server that has stopped. Lower ttl, or raise linger"
+            )
+    if path.is_dir() and not settings.has_tables():
         yield Finding(
             f"no *.toml file in {path} has a table, so the agent would hold no member and "
             "keep no file. Check the folder, and the names of its files"

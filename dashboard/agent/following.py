@@ -1,4 +1,4 @@
-"""The agent's listener, with its port and its files.
+"""The agent's listener, with its ports and its files.
 
 They have a thread and an event loop of their own. So health checks and lease renewals never queue
 behind requests and changes, however many of those wait.
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.render.kept_file import KeptFile
     from trex_paxos.dashboard.render.turns import SharedCommand
     from trex_paxos.listeners.listener import Listener
+    from trex_paxos.listeners.view import ListenerView
 
 END_S: Final = 15.0
 READY_S: Final = 5.0
@@ -51,6 +52,8 @@ def load_modules(settings: Settings) -> None:
         "listeners.store.storage": settings.store,
         "listeners.sql.unix_socket": settings.store,
         "dashboard.agent.port": settings.http,
+        "dashboard.agent.dns.port": settings.dns,
+        "dashboard.agent.dns.reports": settings.dns,
         "dashboard.agent.file_trial": settings.files,  # with all that keeps files
     }
     for module, is_needed in modules.items():
@@ -86,7 +89,7 @@ class Problems:
 
 
 class ListenerThread:
-    """Follows the cluster, and serves on ``sock``. The public methods are for other threads.
+    """Follows the cluster, and serves on ``sockets``. The public methods are for other threads.
 
     ``unjoined`` names the members that are not joined, and ``is_refused`` is true after a refused
     reload. ``folder`` is the agent's own, which survives a restart."""
@@ -95,7 +98,7 @@ class ListenerThread:
         self,
         settings: Settings,
         find: FindCluster,
-        sock: socket.socket | None,
+        sockets: dict[str, socket.socket],
         unjoined: Callable[[], list[str]],
         is_refused: Callable[[], bool],
         folder: Path,
@@ -105,7 +108,7 @@ class ListenerThread:
         self._trials = trials
         self._commands: dict[str, SharedCommand] = {}
         self._find = find
-        self._sock = sock
+        self._sockets = sockets
         self._unjoined = unjoined
         self._is_refused = is_refused
         self._problems = Problems(self._undone, folder)
@@ -148,7 +151,9 @@ class ListenerThread:
     def is_cut_off(self) -> bool:
         """True if the listener has a state but cannot reach the voters, so a new listener would get
         no state. This blocks."""
-        if (listener := self._listener) is None or not listener.ready:
+        listener = self._listener
+        view = self._dns_view() if self._settings.dns else None  # it may come from the store
+        if listener is None or not (listener.ready or (view and view.applied)):
             return False
         try:
             asyncio.run_coroutine_threadsafe(listener.barrier(), self._loop).result(END_S)
@@ -186,6 +191,28 @@ class ListenerThread:
         error = status.trouble or status.store_error or ""
         return {"slot": status.applied, "age_s": status.age_s, "error": error}
 
+    async def dns(self) -> Answer | None:
+        """The status of DNS, if the agent answers it."""
+        if not (table := self._settings.dns):
+            return None
+        rings: Answer = {"rings_without_label": [], "rings_with_host_names": []}
+        if view := self._dns_view():  # so the listener's thread has finished its imports
+            from trex_paxos.dashboard.agent.dns.reports import missed_rings
+
+            # In a thread, because many members must not delay a lease's renewal.
+            rings = await call_in_thread(partial(missed_rings, view.state))
+        return {"listen": table.addresses(), "domains": table.domains, **rings}
+
+    def _dns_view(self) -> ListenerView | None:
+        """What DNS answers from. Until the listener has caught up, only a store's state will do."""
+        if (listener := self._listener) is None:
+            return None
+        try:
+            view = listener.last_known()
+        except Exception:  # noqa: BLE001 - the listener's failure, which `_part` reports
+            return None
+        return view if listener.ready or (self._settings.store and not view.confirmed) else None
+
     def files(self) -> list[Answer]:
         """A row for each file."""
         files = self._files  # the other thread may replace them
@@ -218,12 +245,21 @@ class ListenerThread:
         collect_rarely()
         self._loop, stopping = asyncio.get_running_loop(), anyio.Event()
         asyncio.wrap_future(self._must_end).add_done_callback(lambda _: stopping.set())
-        async with AsyncExitStack() as stack:
-            port = None
-            if self._sock is not None:
+        # The port closes `stack` when it gets a listener, so DNS cannot be on it.
+        async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
+            settings, port, metrics = self._settings, None, []
+            if settings.dns:
+                from trex_paxos.dashboard.agent.dns.port import DnsPort
+                from trex_paxos.dashboard.agent.dns.reports import METRICS
+
+                dns = DnsPort(settings.dns, settings.name, self._dns_view)
+                sockets = [self._sockets[each] for each in settings.dns_sockets()]
+                tasks.start_soon(dns.run, sockets, stopping)
+                metrics.append((METRICS, dns.answers))
+            if sock := self._sockets.get(settings.http):
                 from trex_paxos.dashboard.agent.port import Port
 
-                port = Port(self._sock, stack)
+                port = Port(sock, stack, metrics)
             await self._part.run_with_retries(
                 partial(self._try_to_follow, port, stopping), stopping
             )

@@ -25,7 +25,7 @@ def check_limits(settings: Settings, path: Path) -> None:
     """Raise :class:`ConfigError` if ``settings``, read from ``path``, do more than keep files, or
     if another user can change them."""
     for key, place in settings.places.items():
-        if key in ("http", "store") or key.startswith("members."):
+        if key in ("http", "store", "dns") or key.startswith("members."):
             raise ConfigError(
                 f"{place}: {key}: the agent for proxies only keeps files, because it runs as root. "
                 "Move this to /etc/trex/agent.d, for trex-agent"

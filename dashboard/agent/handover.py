@@ -19,6 +19,8 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.voters.client.holding.agent_holder import HolderState
 
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
+HELD_VARIABLE: Final = "_TREX_AGENT_HELD"
+"""Tells ``trex agent check`` the agent's sockets of DNS. An older version would refuse a flag."""
 VARIABLE_BYTES_MAX: Final = 120_000
 """Linux refuses an ``exec`` with a variable of 128 KiB."""
 CHECK_S: Final = 60.0
@@ -66,13 +68,18 @@ def _program() -> list[str]:
     return [str(Path(sys.argv[0]).absolute())]
 
 
-def check_installed(file: Path, http: str) -> None:
+def check_installed(file: Path, http: str, dns_sockets: list[str]) -> None:
     """Raise :class:`ConfigError` unless the installed version can run ``file`` in place of an agent
-    that listens at ``http``. This blocks."""
+    that listens at ``http`` and ``dns_sockets``. This blocks."""
     command = [*_program(), "agent", "check", f"--held-port={http}", str(file.absolute())]
     try:
         ran = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=CHECK_S, check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=CHECK_S,
+            check=False,
+            env={**os.environ, HELD_VARIABLE: " ".join(dns_sockets)},
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ConfigError(f"the installed TRex does not run: {error}. Install it again") from error

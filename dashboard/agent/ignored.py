@@ -19,6 +19,7 @@ _ON_PURPOSE: Final = (".disabled", ".example", ".sample", ".md", ".j2", ".jinja"
 _BACKUP: Final = re.compile(r"[.#_]*(.+?)\.(?:toml(?!\.txt).*|bak|old|orig)")
 _TABLE: Final = re.compile(r"\[*(members|files)\.([^].=]+)(?:]|\.\w+[]=]|={)")
 """A table's header or a dotted key, in a line without its blanks and quotes."""
+_DNS_TABLE: Final = re.compile(r"^(\[+dns]|dns\.\w+=|dns={)", re.MULTILINE)
 
 
 def ignored_files(path: Path, settings: Settings) -> Iterator[tuple[Path, set[str]]]:
@@ -44,18 +45,22 @@ def ignored_files(path: Path, settings: Settings) -> Iterator[tuple[Path, set[st
         text = data.translate(None, b"\0 \t\"'").decode("utf-8-sig", errors="ignore")
         found = filter(None, map(_TABLE.match, text.splitlines()))
         tables = {f"{each[1]}.{each[2]}" for each in found}
+        if _DNS_TABLE.search(text):
+            tables.add("dns")
         if tables or _MISNAMED.search(file.name):
             yield file, tables
 
 
 def check_no_table_is_ignored(path: Path, old: Settings) -> None:
-    """Raise :class:`ConfigError` if a reload would remove a member or a file of ``old`` whose table
-    is now in an ignored file. This blocks."""
+    """Raise :class:`ConfigError` if a reload would remove a member, a file or the DNS of ``old``
+    whose table is now in an ignored file. This blocks."""
     new = read_settings(path)
     ids = {each.options.join.id for each in new.members.values()}
     paths = {each.to for each in new.files.values()}
     lost = {f"members.{n}" for n, each in old.members.items() if each.options.join.id not in ids}
     lost |= {f"files.{n}" for n, each in old.files.items() if each.to not in paths}
+    if old.dns and not new.dns:
+        lost.add("dns")
     for file, tables in ignored_files(path, new):
         if names := ", ".join(sorted(tables & lost)):
             raise ConfigError(f"a reload would remove {names}, since it ignores {file}. {ADVICE}")

@@ -93,10 +93,16 @@ def _listen(
     if not handover.sockets and ask(folder, "status", None, CONFIRM_S):
         raise ConfigError(f"another agent runs in {folder}. Stop it, or give another --run-dir")
     inherited, sockets = dict(handover.sockets), {}
-    for key, address in (("--run-dir", _address_in(folder)), ("http", settings.http)):
+    wanted = [("--run-dir", _address_in(folder)), ("http", settings.http)]
+    wanted += [("dns", each) for each in settings.dns_sockets()]
+    for key, address in wanted:
         if address in inherited:
             sockets[address] = stack.enter_context(socket.socket(fileno=inherited.pop(address)))
             sockets[address].set_inheritable(False)
+        elif key == "dns":
+            from trex_paxos.dashboard.agent.dns.sockets import bound
+
+            sockets[address] = stack.enter_context(bound(address, settings.places[key]))
         elif address:
             sockets[address], _ = stack.enter_context(listening(key, address))
     for descriptor in inherited.values():
@@ -136,7 +142,7 @@ class Agent:
         self._listener = ListenerThread(
             settings,
             find,
-            sockets.get(settings.http),
+            sockets,
             members.unjoined,
             lambda: bool(self._refusal),
             folder,
@@ -199,6 +205,7 @@ class Agent:
                 return {
                     "version": VERSION,
                     "pid": os.getpid(),
+                    "dns": await self._listener.dns(),
                     "ring": self._listener.ring(),
                     "members": self._members.status(),
                     "files": self._listener.files(),
@@ -252,16 +259,18 @@ class Agent:
         await call_in_thread(partial(check_no_table_is_ignored, self._file, self._settings))
         if new.files:
             self._tried = await self._listener.try_files(new)
-        elif self._settings.files and not new.members:
+        elif self._settings.files and not new.has_tables():
             raise ConfigError(f"it would keep no file, since there is no table at all. {ADVICE}")
+        elif self._settings.dns and not new.has_tables():
+            raise ConfigError(f"it would answer no DNS, since there is no table at all. {ADVICE}")
 
     def _check_reload(self) -> None:
         """Raise :class:`ConfigError` if the next program could not replace this one."""
-        check_installed(self._file, self._http)
+        check_installed(self._file, self._http, self._settings.dns_sockets())
         if self._members.client or self._listener.ring()["slot"] is not None:
             cluster, credentials = self._find()
             Credentials(credentials, cluster.cluster_id_bytes)
-        if self._http and self._listener.is_cut_off():
+        if (self._http or self._settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
                 "it does not hear the voters, so after a reload its port would have no ring to "
                 "answer from. Reload when the voters are back. A restart loses the ring too"

@@ -15,12 +15,12 @@ from trex_paxos.listeners.listener import Listener, replica_of, report_http
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard
-from trex_paxos.runtime.http.monitor import Monitor, open_to_all
+from trex_paxos.runtime.http.monitor import Monitor, Reports, open_to_all
 from trex_paxos.runtime.http.server import serving
 
 
-def _reads(listener: Listener) -> ASGIApp:
-    api, monitor = application(listener), Monitor()
+def _reads(listener: Listener, metrics: Reports) -> ASGIApp:
+    api, monitor = application(listener), Monitor(metrics)
     health = monitor.application(status=False)
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
@@ -49,8 +49,9 @@ class Port:
     """Serves on duplicates of ``sock``, so that it stays open from one server to the next. The
     stack ``refusing`` holds the server that answers with 503."""
 
-    def __init__(self, sock: socket.socket, refusing: AsyncExitStack) -> None:
+    def __init__(self, sock: socket.socket, refusing: AsyncExitStack, metrics: Reports) -> None:
         self._sock = sock
+        self._metrics = metrics
         self._refusing = refusing
         self._refuses = False
 
@@ -68,5 +69,6 @@ class Port:
         host = "" if self._sock.family == socket.AF_UNIX else self._sock.getsockname()[0]
         guard = Guard(replica_of(listener).cluster_id, lambda: None, host, is_local=True)
         report_http(listener, EtcdState.ONLY_READS)
-        async with serving(Guarded(_reads(listener), guard), self._sock.dup(), drains=True):
+        reads = _reads(listener, self._metrics)
+        async with serving(Guarded(reads, guard), self._sock.dup(), drains=True):
             await stopping.wait()

@@ -22,6 +22,7 @@ from trex_paxos.core.stream.roster import NAME_BYTES_MAX
 from trex_paxos.dashboard.agent import for_proxies
 from trex_paxos.dashboard.agent.control import check_name
 from trex_paxos.dashboard.agent.settings import (
+    DnsTable,
     FileTable,
     MemberSettings,
     MemberTable,
@@ -40,6 +41,7 @@ _FORMS: Final[dict[object, str]] = {
     float: 'a time, such as "5s"',
     dict: 'a table of texts, such as { name = "value" }',
     tuple: "a list of whole numbers",
+    tuple[str, ...]: 'a list of texts, such as ["a", "b"]',
 }
 
 
@@ -53,6 +55,9 @@ def read_settings(path: Path) -> Settings:
             _add(settings, file)
     if for_proxies.is_for_proxies():
         for_proxies.check_limits(settings, path)
+    if settings.dns and split_port(settings.http) in map(split_port, settings.dns.listen):
+        place = f"{settings.places['dns']}: dns: listen"
+        raise ConfigError(f"{place}: {settings.http} is the address of http. Choose another port")
     return settings
 
 
@@ -120,6 +125,12 @@ def _add(settings: Settings, file: Path) -> None:
     keys, folder = _parsed(file), file.absolute().parent
     settings.digest = hashlib.sha256(f"{settings.digest} {keys!a}".encode()).hexdigest()
     members, files = _take_tables(keys, "members"), _take_tables(keys, "files")
+    if "dns" in keys:
+        claim("dns")
+        with errors_at("dns"):
+            if not isinstance(keys["dns"], dict):
+                raise ConfigError("it must be one table. Begin it with [dns]")
+            settings.dns = _table(DnsTable, keys.pop("dns"))
     top = _table(TopTable, keys)
     for key in keys:
         claim(key)
@@ -186,7 +197,7 @@ def _table(kind: type[_Table], given: dict[str, Any]) -> _Table:
 def _advice(key: str, kind: type[msgspec.Struct]) -> str:
     from difflib import get_close_matches
 
-    known = [*kind.__struct_fields__, *(("members", "files") if kind is TopTable else ())]
+    known = [*kind.__struct_fields__, *(("members", "files", "dns") if kind is TopTable else ())]
     if key in TopTable.__struct_fields__:
         return f"Put it above the first table, or use one of: {', '.join(known)}"
     if nearest := get_close_matches(key.lower(), known, n=1):
@@ -200,6 +211,8 @@ def _value(value: object, hint: object) -> object:
         raise ValueError("it is empty. Give a value, or omit the key")
     if isinstance(value, dict):
         value = {key: _expanded(v) if isinstance(v, str) else v for key, v in value.items()}
+    elif isinstance(value, list) and hint == tuple[str, ...]:
+        value = [_value(each, str) for each in value]
     elif isinstance(value, str) and "shell" not in extras:
         value = _expanded(value)
         if value != value.strip() or not value.isprintable():
@@ -212,7 +225,7 @@ def _value(value: object, hint: object) -> object:
         return msgspec.convert(value, hint, strict=False)  # a variable gives a number as text
     except msgspec.ValidationError as error:
         limit = re.search(r"[<>]=? \d+", str(error))
-        form = f"a value {limit[0]}" if limit else _FORMS[kind]
+        form = f"a value {limit[0]}" if limit else _FORMS.get(hint, _FORMS[kind])
         raise ValueError(f"{value!r:.100} does not fit. Give {form}") from error
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct
 
+from trex_paxos.core.addresses import is_address, is_loopback, split_port, why_no_host, with_port
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, MemberJoin
 from trex_paxos.dashboard.render.options import FileOptions, as_keys
 from trex_paxos.voters.client.holding.checks import Check, Checker
@@ -24,6 +26,8 @@ from trex_paxos.voters.client.marked import (
 TTL_S_MIN: Final = 2
 """A lease must outlast the start of the next program at a reload."""
 DAY_S: Final = 86400.0
+DOMAIN_CHARS_MAX: Final = 200
+"""The target of an SRV record must fit below a domain."""
 
 # Each float is a time in seconds. The extras of ``Annotated`` are for ``reading``.
 Shell: TypeAlias = Annotated[str, "shell"]
@@ -42,6 +46,57 @@ class TopTable(Struct, frozen=True):
     """The folder of a DuckDB file, for `trex sql --dir`. The port answers no SQL."""
     name: str = "agent-${HOSTNAME}"
     """The name that `trex listeners` shows."""
+
+
+class DnsTable(Struct, frozen=True):
+    """The keys of ``[dns]``."""
+
+    listen: tuple[str, ...] = ("127.0.0.1:8600",)
+    """Answer over UDP and TCP at each IP:PORT. An address beyond loopback needs `allow`."""
+    allow: tuple[str, ...] = ()
+    """The networks that may ask besides loopback, such as `["172.17.0.0/16"]`."""
+    domains: tuple[str, ...] = ("trex.internal",)
+    """The domains of the names. The longest match counts."""
+    ttl: float = 0.0
+    """For how long an answer may be cached, in whole seconds. Keep it below each `linger`."""
+    zone: str = ""
+    """The zone whose members the names with `near` prefer."""
+
+    def __post_init__(self) -> None:
+        for key in ("listen", "domains"):
+            if not getattr(self, key):
+                raise ValueError(f"{key}: it is empty. Give a value, or omit the key")
+        if self.ttl % 1 or self.ttl > DAY_S:
+            raise ValueError('ttl: it does not fit. Give whole seconds up to a day, such as "2s"')
+        for network in self.allow:
+            try:
+                ip_network(network)
+            except ValueError as error:
+                raise ValueError(f"allow: {error}. Give networks such as 10.1.0.0/16") from error
+        for address in self.listen:
+            if fault := self._why_not_listen(address):
+                raise ValueError(f"listen: {address!r} {fault}")
+        for domain in self.domains:
+            if why_no_host(domain) or is_address(domain) or len(domain) > DOMAIN_CHARS_MAX:
+                raise ValueError(
+                    f"domains: {domain!r} is no usable domain. Give a name such as trex.internal, "
+                    f"with at most {DOMAIN_CHARS_MAX} characters"
+                )
+
+    def _why_not_listen(self, address: str) -> str:
+        host, _ = split_port(address) or ("", 0)
+        if not is_address(host) or why_no_host(host) or ip_address(host).is_multicast:
+            return "is no usable IP address with a port. Write 127.0.0.1:8600 or [::1]:8600"
+        if ip_address(host).is_unspecified:
+            return "is a wildcard, so replies could leave from another address. List each address"
+        if not (is_loopback(host) or self.allow):
+            return "is beyond loopback. List the networks that may ask in the key allow"
+        return ""
+
+    def addresses(self) -> list[str]:
+        """Each address of ``listen`` once, in one spelling, by which a reload finds its sockets."""
+        parts = filter(None, map(split_port, self.listen))
+        return [with_port(*each) for each in dict.fromkeys(parts)]
 
 
 class MemberTable(Struct, frozen=True):
@@ -172,9 +227,19 @@ class Settings(Struct):
     name: str
     http: str = ""
     store: Path | None = None
+    dns: DnsTable | None = None
     members: dict[str, MemberSettings] = {}
     files: dict[str, FileOptions] = {}
     places: dict[str, str] = {}
     """For error messages: the file that sets each key, table, id and path, which must be unique."""
     digest: str = ""
     """A hash of the settings in all files."""
+
+    def has_tables(self) -> bool:
+        """False if the agent would have no member, no file and no DNS."""
+        return bool(self.members or self.files or self.dns)
+
+    def dns_sockets(self) -> list[str]:
+        """The keys of the sockets of DNS in a handover, such as "udp:127.0.0.1:8600"."""
+        addresses = self.dns.addresses() if self.dns else []
+        return [f"{protocol}:{each}" for each in addresses for protocol in ("udp", "tcp")]

@@ -55,7 +55,7 @@ def is_settled(before: Answer, after: Answer, changed: list[str]) -> bool:
 
 
 def removals(before: Answer, after: Answer) -> Iterator[str]:
-    """A sentence for each member and each file that the agent no longer has."""
+    """A sentence for each member, file and address of DNS that the agent no longer has."""
     ids, files = {each["id"] for each in after["members"]}, {each["to"] for each in after["files"]}
     for member in before["members"]:
         if member["id"] not in ids:
@@ -63,6 +63,13 @@ def removals(before: Answer, after: Answer) -> Iterator[str]:
     for file in before["files"]:
         if file["to"] not in files:
             yield f"No longer updates {file['to']}, because it is no longer in the settings"
+    for address in _dns_addresses(before):
+        if address not in _dns_addresses(after):
+            yield f"No longer answers DNS at {address}, because it is no longer in the settings"
+
+
+def _dns_addresses(status: Answer) -> list[str]:
+    return list(status["dns"]["listen"]) if status.get("dns") else []
 
 
 def member_warnings(before: Answer, after: Answer, changed: list[str]) -> Iterator[Finding]:

@@ -36,7 +36,7 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
     async def try_member(name: str, old: MemberSettings) -> None:
         member_id = old.options.join.id
         changed = by_id.get(member_id) or new.members.get(name)
-        if not (new.members or new.files):
+        if not new.has_tables():
             reasons.append(f"{member_id}, since there is no table at all")
         elif changed is None or changed.digest == old.digest:
             return

@@ -171,6 +171,8 @@ def check(
         _print(f"member {name}: {join.id}", address=join.address)
     for name, options in settings.files.items():
         _print(f"file {name}: {options.to}")
+    if settings.dns:
+        _print_dns(settings.dns.addresses(), settings.dns.domains)
     if not _warn(warnings_of(file, settings)):
         _print("No fault was found.")
     elif fail_on_warning:
@@ -353,8 +355,24 @@ def _print_status(answer: Answer) -> None:
         pending = PENDING if each.get("pending") and not each["error"] else ""
         line, notes = f"file {each['name']}: {each['to']}", "\n".join(each.get("notes", ()))
         _print(line, error=each["error"], pending=pending, note=notes)
+    if dns := answer.get("dns"):
+        _print_dns(dns["listen"], dns["domains"])
+        for name in dns["rings_without_label"]:
+            _print(
+                f"dns: the ring {name} has no label, so no lookup finds it. Its name is too long, "
+                "or gives the same label as another ring's. Create it under another name"
+            )
+        for name in dns["rings_with_host_names"]:
+            _print(
+                f"dns: members of the ring {name} have host names, which most programs do not "
+                "find by A or AAAA. Give them IP addresses, or ask for SRV"
+            )
     if refusal := answer.get("refused_reload"):
         _print("reload: refused, so the agent runs with its old settings", error=refusal)
+
+
+def _print_dns(addresses: Iterable[str], domains: Iterable[str]) -> None:
+    _print(f"dns: {', '.join(addresses)}", domains=", ".join(domains))
 
 
 def _print(line: str, **details: str | None) -> None:

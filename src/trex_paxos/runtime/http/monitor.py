@@ -11,9 +11,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
@@ -59,11 +59,16 @@ _KINDS: Final[Mapping[str, Any]] = {
     "histogram": HistogramMetricFamily,
 }
 
+Reports: TypeAlias = Sequence[tuple[Iterable[Metric], object]]
+"""Metrics, with the object from which they are computed."""
+
 
 class Monitor:
-    """The handlers of these endpoints. The owner stores the newest report in ``vitals``."""
+    """The handlers of these endpoints. The owner stores the newest report in ``vitals``. A
+    listener's metrics are followed by ``more``."""
 
-    def __init__(self) -> None:
+    def __init__(self, more: Reports = ()) -> None:
+        self._more = more
         self.vitals: Vitals | None = None
 
     async def livez(self, _request: Request) -> Response:
@@ -93,7 +98,7 @@ class Monitor:
             etcd = ETCD if vitals.etcd is not None else ()
             rings = RINGS if vitals.rings else ()
             reports = (LISTENER, vitals), (rings, vitals.rings), (etcd, vitals.etcd)
-            body = exposition(vitals.pid, *reports)
+            body = exposition(vitals.pid, *reports, *self._more)
         return Response(body, 200, PLAIN, CONTENT_TYPE_LATEST)
 
     async def status(self, _request: Request) -> Response:

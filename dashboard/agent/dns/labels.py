@@ -1,0 +1,39 @@
+"""The labels of rings: the part of a DNS name that stands for a ring."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+DEFAULT: Final = "default"
+LABEL_BYTES_MAX: Final = 63
+
+
+def rings_by_label(named: Iterable[str]) -> dict[str, str]:
+    """The default ring and the ``named`` ones, without those that get no label.
+
+    If several want one label, only a ring of exactly that name gets it. Any other choice would be
+    a guess, which could send requests to the wrong service."""
+    claims: dict[str, list[str]] = {}
+    for ring in (DEFAULT, *named):
+        if len(ring) <= LABEL_BYTES_MAX:
+            claims.setdefault(ring.lower().replace(".", "-"), []).append(ring)
+    return {
+        label: ring
+        for label, rings in claims.items()
+        for ring in rings
+        if ring == label or len(rings) == 1
+    }
+
+
+def label_warnings(new: str, others: Collection[str]) -> Iterator[str]:
+    """A warning if one of the ``others`` has lost its label because of the ring ``new``."""
+    after = rings_by_label([*others, new])
+    for label, ring in rings_by_label(others).items():
+        if after.get(label) != ring:
+            meaning = f"the ring {new}" if label in after else "no ring"
+            yield (
+                f"the DNS label {label} meant the ring {ring}, and now means {meaning}, because "
+                f"both names give that label. If programs look it up, run `trex ring delete {new}` "
+                "and choose another name"
+            )

@@ -1,0 +1,50 @@
+"""The listening sockets of DNS. They outlast a reload, so a query waits for the next program."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from contextlib import ExitStack
+from typing import Final
+
+from trex_paxos.core.addresses import is_ipv6, split_port
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.portable import IS_LINUX
+
+IP_FREEBIND: Final = 15
+BACKLOG: Final = 1024
+UDP_BUFFER_BYTES: Final = 2 << 20
+"""Queries wait in this buffer during a reload. The kernel may grant less."""
+TCP_BUFFER_BYTES: Final = 16 << 10
+"""This bounds the pipelined queries that one read brings into memory."""
+_ADVICE: Final[dict[int | None, str]] = {
+    errno.EADDRINUSE: "Stop the program that has this port, or choose another port",
+    errno.EACCES: "The agent may not use a port below 1024. Listen at 8600, and let a forwarder "
+    "such as dnsmasq or systemd-resolved answer at 53: see docs/guides/dns.md",
+}
+
+
+def bound(key: str, file: str) -> socket.socket:
+    """The socket of one of ``Settings.dns_sockets``. An error names ``file``."""
+    protocol, _, address = key.partition(":")
+    family = socket.AF_INET6 if is_ipv6(address.rpartition(":")[0]) else socket.AF_INET
+    kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
+    try:
+        with ExitStack() as on_error:
+            sock = on_error.enter_context(socket.socket(family, kind))
+            if IS_LINUX:  # the address may appear later, as that of a bridge does
+                sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+            if protocol == "tcp":
+                # Not for UDP, where it would let two agents share the port.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            size = TCP_BUFFER_BYTES if protocol == "tcp" else UDP_BUFFER_BYTES
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
+            sock.bind(split_port(address) or ())
+            if protocol == "tcp":
+                sock.listen(BACKLOG)
+            on_error.pop_all()
+    except OSError as error:
+        advice = _ADVICE.get(error.errno, "Choose another address")
+        place = f"{file}: dns: listen: {address} ({protocol.upper()})"
+        raise ConfigError(f"{place}: {error.strerror}. {advice}") from error
+    return sock
