@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from random import Random
-from typing import Final, cast
+from typing import Final
 
 import anyio
 
@@ -17,7 +16,7 @@ from trex_paxos.dashboard.agent.dns.answers import Answers
 from trex_paxos.dashboard.agent.dns.wire import QUERY_BYTES_MAX
 from trex_paxos.dashboard.agent.settings import DnsTable
 from trex_paxos.listeners.view import ListenerView
-from trex_paxos.runtime.net.acceptor import Acceptor
+from trex_paxos.runtime.net.acceptor import ACCEPT_AGAIN_S
 
 HOLD_S: Final = 5.0
 """After a start, queries wait this long for the listener to catch up."""
@@ -25,6 +24,7 @@ DRAIN_S: Final = 0.5
 IDLE_S: Final = 10.0
 POLL_S: Final = 0.01
 CONNECTIONS_MAX: Final = 128
+READ_BYTES: Final = 4096
 ASKERS_CACHED: Final = 1024
 
 
@@ -39,6 +39,7 @@ class DnsPort:
         self.view = view
         self.connections: list[_Connection] = []
         """The open TCP connections, oldest first."""
+        self._listening: set[socket.socket] = set()
         self._networks = [ip_network(each) for each in table.allow]
         self.allows = lru_cache(maxsize=ASKERS_CACHED)(self._allows)
 
@@ -53,29 +54,27 @@ class DnsPort:
                 if stopping.is_set():
                     return
                 await anyio.sleep(POLL_S)
-        loop = asyncio.get_running_loop()
-        udp = [each for each in sockets if each.type == socket.SOCK_DGRAM]
-        tcp = [each for each in sockets if each.type == socket.SOCK_STREAM]
-        acceptors = [Acceptor(each.dup(), partial(_Connection, self)) for each in tcp]
-        for sock in udp:
+        self.loop = asyncio.get_running_loop()
+        self._listening = set(sockets)
+        for sock in sockets:
             sock.setblocking(False)
-            loop.add_reader(sock.fileno(), self._answer_datagram, sock)
-        await stopping.wait()
-        for sock in udp:
-            loop.remove_reader(sock.fileno())
-        await self._drain(acceptors)
-
-    async def _drain(self, acceptors: list[Acceptor]) -> None:
-        """The next program cannot take over a connection, whose query may still be on its way."""
-        for acceptor in acceptors:
-            acceptor.stop_accepting()
+            self._watch(sock)
+        while not stopping.is_set():
+            with anyio.move_on_after(self._close_idle()):
+                await stopping.wait()
+        while self._listening:
+            self.loop.remove_reader(self._listening.pop().fileno())
+        # The next program cannot take over a connection, whose query may still be on its way.
         with anyio.move_on_after(DRAIN_S):
-            while self.connections or any(each.new for each in acceptors):
+            while self.connections:
                 await anyio.sleep(POLL_S)
-        for acceptor in acceptors:
-            await acceptor.aclose()
         for connection in self.connections.copy():
-            connection.abort()
+            connection.close()
+
+    def _watch(self, sock: socket.socket) -> None:
+        if sock in self._listening:
+            serve = self._accept if sock.type == socket.SOCK_STREAM else self._answer_datagram
+            self.loop.add_reader(sock.fileno(), serve, sock)
 
     def _answer_datagram(self, sock: socket.socket) -> None:
         try:
@@ -87,75 +86,91 @@ class DnsPort:
         except OSError:  # as if the datagram was lost: the asker retries
             pass
 
-
-class _Connection(asyncio.Protocol):
-    """One TCP connection. Its memory is bounded, because it reads only while no whole query waits,
-    and answers only while the asker takes the answers. Only a whole query ends its idle time."""
-
-    def __init__(self, port: DnsPort) -> None:
-        self._port = port
-        self._loop = asyncio.get_running_loop()
-        self._received = bytearray()
-        self._may_write = True
-        self._asked_s = self._loop.time()
-        self.is_allowed = False
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        self._timer = self._loop.call_later(IDLE_S, self._close_if_idle)
-        if asker := transport.get_extra_info("peername"):  # None after a reset
-            self.is_allowed = self._port.allows(asker[0])
-        connections = self._port.connections
-        connections.append(self)
-        if len(connections) > CONNECTIONS_MAX:
+    def _accept(self, listening: socket.socket) -> None:
+        try:
+            sock, asker = listening.accept()
+        except (BlockingIOError, ConnectionError):  # the asker has given up
+            return
+        except OSError:  # no descriptor is left. The socket stays readable, so the loop would spin
+            self.loop.remove_reader(listening.fileno())
+            self.loop.call_later(ACCEPT_AGAIN_S, self._watch, listening)
+            return
+        _Connection(self, sock, is_allowed=self.allows(asker[0])).step()
+        if len(self.connections) > CONNECTIONS_MAX:
             # The oldest goes, but a refused asker must not displace one who may ask.
-            min(connections, key=lambda each: each.is_allowed).abort()
+            min(self.connections, key=lambda each: each.is_allowed).close()
 
-    def connection_lost(self, _error: Exception | None) -> None:
-        self._timer.cancel()
-        with suppress(ValueError):  # it was aborted
-            self._port.connections.remove(self)
+    def _close_idle(self) -> float:
+        """Close the idle connections. Returns the seconds until another one can be idle."""
+        now_s = self.loop.time()
+        for connection in self.connections.copy():
+            if connection.asked_s + IDLE_S <= now_s:
+                connection.close()
+        return min((each.asked_s for each in self.connections), default=now_s) + IDLE_S - now_s
 
-    def abort(self) -> None:
-        self.connection_lost(None)  # at once, or the next new connection would choose it again
-        self._transport.abort()
 
-    def data_received(self, data: bytes) -> None:
-        self._received += data
-        self._answer_one()
+class _Connection:
+    """One TCP connection, which is in the port's list while it is open.
 
-    def pause_writing(self) -> None:
-        self._may_write = False
+    It is *busy* while a whole query or the rest of an answer waits. The loop then calls it when it
+    can send, and otherwise when it can read. So it holds one answer at most, also if the asker
+    never reads. Most connections bring one query, and a transport of asyncio would cost several
+    times as much as the answer.
+    """
 
-    def resume_writing(self) -> None:
-        self._may_write = True
-        self._loop.call_soon(self._answer_one)
+    def __init__(self, port: DnsPort, sock: socket.socket, *, is_allowed: bool) -> None:
+        self._port = port
+        self._sock = sock
+        self._received = bytearray()
+        self._unsent = b""
+        self._is_busy = False
+        self.is_allowed = is_allowed
+        self.asked_s = port.loop.time()
+        """Only a whole query counts, or a byte now and then would keep the connection."""
+        sock.setblocking(False)
+        port.connections.append(self)
+        port.loop.add_reader(sock.fileno(), self.step)
 
-    def _answer_one(self) -> None:
-        if self._transport.is_closing():
+    def close(self) -> None:
+        self._port.connections.remove(self)
+        self._stop_watching()
+        self._sock.close()
+
+    def step(self) -> None:
+        """Read, answer one query, and send, as far as that is possible now."""
+        try:
+            if not self._is_busy:
+                if not (data := self._sock.recv(READ_BYTES)):
+                    self.close()
+                    return
+                self._received += data
+            if not self._unsent and (end := self._end_of_query()):
+                self._answer(end)
+            if self._unsent:
+                self._unsent = self._unsent[self._sock.send(self._unsent) :]
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.close()
             return
+        if self._is_busy != bool(self._unsent or self._end_of_query()):
+            self._stop_watching()
+            self._is_busy = not self._is_busy
+            watch = self._port.loop.add_writer if self._is_busy else self._port.loop.add_reader
+            watch(self._sock.fileno(), self.step)
+
+    def _end_of_query(self) -> int:
+        """Where the first query ends, which begins with its length; 0 if it is not whole yet."""
         end = 2 + int.from_bytes(self._received[:2])
-        if len(self._received) < end:
-            self._transport.resume_reading()
-            return
-        if not self._may_write:
-            self._transport.pause_reading()
-            return
+        return end if end <= len(self._received) else 0
+
+    def _answer(self, end: int) -> None:
         message, port = bytes(self._received[2:end]), self._port
         del self._received[:end]
         answer = port.answers.answer(message, port.view(), is_tcp=True, is_allowed=self.is_allowed)
-        if self._received:
-            self._transport.pause_reading()
-            self._loop.call_soon(self._answer_one)
-        else:
-            self._transport.resume_reading()
         if answer:
-            self._asked_s = self._loop.time()
-            self._transport.write(len(answer).to_bytes(2) + answer)
+            self._unsent, self.asked_s = len(answer).to_bytes(2) + answer, port.loop.time()
 
-    def _close_if_idle(self) -> None:
-        left_s = self._asked_s + IDLE_S - self._loop.time()
-        if left_s > 0:
-            self._timer = self._loop.call_later(left_s, self._close_if_idle)
-        else:
-            self.abort()
+    def _stop_watching(self) -> None:
+        stop = self._port.loop.remove_writer if self._is_busy else self._port.loop.remove_reader
+        stop(self._sock.fileno())

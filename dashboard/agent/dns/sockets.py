@@ -15,8 +15,8 @@ IP_FREEBIND: Final = 15
 BACKLOG: Final = 1024
 UDP_BUFFER_BYTES: Final = 2 << 20
 """Queries wait in this buffer during a reload. The kernel may grant less."""
-TCP_BUFFER_BYTES: Final = 16 << 10
-"""This bounds the pipelined queries that one read brings into memory."""
+TCP_BUFFER_BYTES: Final = 64 << 10
+"""The kernel would keep megabytes of answers for each asker that does not read."""
 _ADVICE: Final[dict[int | None, str]] = {
     errno.EADDRINUSE: "Stop the program that has this port, or choose another port",
     errno.EACCES: "The agent may not use a port below 1024. Listen at 8600, and let a forwarder "
@@ -37,8 +37,11 @@ def bound(key: str, file: str) -> socket.socket:
             if protocol == "tcp":
                 # Not for UDP, where it would let two agents share the port.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            size = TCP_BUFFER_BYTES if protocol == "tcp" else UDP_BUFFER_BYTES
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
+                # Connections inherit these two.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, TCP_BUFFER_BYTES)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            else:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UDP_BUFFER_BYTES)
             sock.bind(split_port(address) or ())
             if protocol == "tcp":
                 sock.listen(BACKLOG)
