@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -276,7 +277,18 @@ async def ring_create(
         remove_after_s=remove_after_s,
         report_after_ms=report_after_ms,
     )
+    await _warn_of_labels(client, name)
     return [{"ring": name, "prefix": prefix, "slot": done.slot}]
+
+
+async def _warn_of_labels(client: Client, new: str) -> None:
+    from trex_paxos.core.request_errors import TrexError
+    from trex_paxos.dashboard.agent.dns.labels import label_warnings
+
+    with suppress(TrexError):  # the ring exists, so the command must not fail
+        others = {each.name for each in await client.rings.list()} - {"", new}
+        for warning in label_warnings(new, others):
+            say(f"Warning: {warning}")
 
 
 @ring_app.command("list")
