@@ -177,6 +177,8 @@ KNOWN = {
     "voters/txnfile.py": "http.txn",
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
     "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
+    "dashboard/agent/dns/answers.py": None,  # tests/dashboard/agent/dns/test_bad_input.py
+    "dashboard/agent/dns/wire.py": None,  # the same
     "dashboard/agent/reading.py": None,  # the operator's own file
     "dashboard/agent/control.py": None,  # lines of a socket that only its own user can reach
     "dashboard/agent/life.py": None,  # the same

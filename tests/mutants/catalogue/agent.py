@@ -13,6 +13,8 @@ READS = TEST + "the_port_only_reads"
 WHO = "only the agent's user and root can unlist"
 ROOT = "root changes nothing outside the agent's folder"
 LOCAL = "the agent's port only reads, and only for this machine"
+DNS = "dashboard/agent/dns/"
+ASKERS = "only loopback and `allow` may ask DNS"
 
 # fmt: off
 MUTANTS = (
@@ -22,7 +24,10 @@ MUTANTS = (
     one("agent-follows-link", ROOT, CONTROL, "write_whole(marker, [], synced=False)", "marker.touch()", INSIDE),
     one("agent-any-name", ROOT, CONTROL, "    check_name(name)\n", "", INSIDE),
     one("agent-any-address", LOCAL, READING, "if not is_loopback(host):", "if not host:", TEST + "the_port_is_local"),
-    one("agent-no-guard", LOCAL, PORT, "Guarded(_reads(listener), guard)", "_reads(listener)", READS),
+    one("agent-no-guard", LOCAL, PORT, "Guarded(reads, guard)", "reads", READS),
+    one("dns-allows-all", ASKERS, DNS + "port.py", "address.is_loopback or", "True or", DNS + "test_port.py::test_only_loopback_and_allow_may_ask"),
+    one("dns-answers-the-refused", ASKERS, DNS + "answers.py", "not is_allowed or ", "", DNS + "test_answers.py::test_what_is_refused"),
+    one("dns-denies-from-store", "a stored state proves no absence", DNS + "answers.py", "if not view.confirmed:", "if False:", DNS + "test_answers.py::test_a_stored_state_denies_nothing"),
     one("agent-sql", LOCAL, PORT, 'scope["path"] == SQL_PATH', "False", READS),
 )
 # fmt: on
