@@ -145,7 +145,9 @@ def trex_agent(folder: Path, health_port: int, interval: str) -> Iterator[Agent]
 
 
 @contextmanager
-def consul(folder: Path, name: str, **settings: object) -> Iterator[tuple[Child, dict[str, int]]]:
+def consul(
+    folder: Path, name: str, dns_port: int = -1, **settings: object
+) -> Iterator[tuple[Child, dict[str, int]]]:
     """A process of Consul that has reached its cluster, and its ports."""
     with closing(PortBlock()) as block, ExitStack() as stack:
         ports = dict(zip(("http", "serf_lan", "server"), block.ports, strict=False))
@@ -155,7 +157,7 @@ def consul(folder: Path, name: str, **settings: object) -> Iterator[tuple[Child,
             "bind_addr": HOST,
             "client_addr": HOST,
             "disable_update_check": True,
-            "ports": ports | dict.fromkeys(("dns", "serf_wan", "grpc"), -1),
+            "ports": ports | {"dns": dns_port, "serf_wan": -1, "grpc": -1},
         }
         file = folder / f"{name}.json"
         file.write_text(json.dumps(settings))
