@@ -126,6 +126,10 @@ bench-peers *args:
 bench-engine *args:
     .venv/bin/python -m benchmarks.engine {{args}}
 
+# the agent's DNS: its cost beside Consul's, and failed requests behind nginx and HAProxy
+bench-dns *args:
+    .venv/bin/python -m benchmarks.lookups {{args}}
+
 # overload and recovery on slow links, beside the last release and etcd. It needs root
 bench-links *args:
     .venv/bin/python -m benchmarks.links {{args}}
