@@ -1,6 +1,7 @@
 """The tables of metrics in ``docs/monitoring.md``."""
 
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
+from trex_paxos.dashboard.agent.dns.reports import METRICS as DNS
 
 
 def tables() -> str:
@@ -12,6 +13,7 @@ def tables() -> str:
         ("listener", LISTENER),
         ("listener, for each ring of nodes", RINGS),
         ("listener with `--etcd`", ETCD),
+        ("listener in an agent with `[dns]`", DNS),
     ):
         rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]
         for each in metrics:
