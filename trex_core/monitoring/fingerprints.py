@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, Self, TypeAlias
 from zlib import crc32
@@ -171,6 +171,18 @@ class OwnHashes:
         self._first = self._next = self._hash = self._last = 0
         self._outcomes: Final[deque[int]] = deque(maxlen=2 * CHAIN_CHECK_SLOTS)
         """A hash for each slot up to ``_last``. The older half is for replicas that are behind."""
+
+    @property
+    def last_outcome(self) -> int:
+        """The hash of the slot that was just applied. Engines store it, so it must never change."""
+        return self._outcomes[-1]
+
+    def remember(self, outcomes: Sequence[int]) -> None:
+        """Right after a restore, take the stored hashes of the snapshot's last slots. They are then
+        compared as if this replica had applied those slots."""
+        self._last = self.restored
+        self.restored -= len(outcomes)
+        self._outcomes.extend(outcomes)
 
     def applied(self, slot: int, command: bytes, delivered: Delivered | None) -> None:
         """Add ``delivered``, the outcome of ``command`` in ``slot`` (None: no outcome), to the hash
