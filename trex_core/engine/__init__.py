@@ -21,4 +21,6 @@ P8  All voters have one first state and one history. A voter that did not found 
     that state. A voter that has the first slot stores nothing of another history.
 P9  A voter whose storage has gone back in time halts once that is certain. It never answers with
     the results of an earlier instance.
+P10 A close leaves no command to replay. A replay that gives other results than before is reported.
+P11 A local query sees only committed commands, and only at a voter of a founded cluster.
 """

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import TypeVar, TypeVarTuple
+from typing import Literal, TypeVar, TypeVarTuple
 
 import msgspec
 
 from trex_paxos.core.engine.node import Node
+from trex_paxos.core.engine.queries import Ask, Query
 from trex_paxos.core.engine.records import REPLACE_IT, check_may_start, read_records, voter_ids
-from trex_paxos.core.engine.values import EngineFailedError, EngineStatus, EngineWork
+from trex_paxos.core.engine.results import replay_differs
+from trex_paxos.core.engine.values import (
+    EngineFailedError,
+    EngineStatus,
+    EngineStorageError,
+    EngineWork,
+)
 from trex_paxos.core.machine import Machine, message_of
 from trex_paxos.core.paxos.vote_gate import HaltedError
+from trex_paxos.core.request_errors import Unavailable
 
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
@@ -26,15 +34,31 @@ class Engine:
     ``voter``. Call :meth:`take_work` after one or many other calls, and use the engine and its
     machine from one thread.
 
+    Unless the last engine was closed, the start replays commands. If one gives another result than
+    before, ``status().warnings`` says so. With ``strict_replay``, the start raises
+    :class:`EngineStorageError` instead.
+
     After a fatal error, every call raises :class:`EngineFailedError`.
     """
 
     def __init__(
-        self, machine: Machine, records: Iterable[bytes], *, voter: int | None = None
+        self,
+        machine: Machine,
+        records: Iterable[bytes],
+        *,
+        voter: int | None = None,
+        strict_replay: bool = False,
     ) -> None:
         stored = read_records([_as_bytes("A record", record) for record in records])
         check_may_start(stored, None if voter is None else voter_ids([voter])[0])
         self._node = Node(machine, stored)
+        if strict_replay and (changed := self._node.store.log.changed):  # P10
+            raise EngineStorageError(
+                f"{replay_differs(changed)}. The storage is unchanged. To keep the earlier "
+                "results, run the old code once and close it. To accept the new ones, omit "
+                "strict_replay"
+            )
+        self._is_closed = False
         self._failure: EngineFailedError | None = None
         self._halted = ""
         """Why the algorithm has halted. The calls raise only once the last write is stored, because
@@ -59,18 +83,35 @@ class Engine:
         ``deadline_ticks`` says after how many ticks you will give up. In an overload, a command
         that cannot be answered by then is never sent, and only :meth:`give_up` ends it."""
         ticks = inf if deadline_ticks is None else float(deadline_ticks)
-        return self._call(self._node.submit, _as_bytes("A command", command), ticks)
+        return self._request(self._node.submit, _as_bytes("A command", command), ticks)
 
-    def query(self, query: bytes) -> int:
+    def query(
+        self,
+        query: bytes,
+        *,
+        read: Literal["local", "linearizable"] = "linearizable",
+        at_least: int = 0,
+    ) -> int:
         """Run ``query`` on the local machine, once that has all commands that were answered at any
-        voter before this call. Returns the number of the request."""
-        return self._call(self._node.query, _as_bytes("A query", query))
+        voter before this call. Returns the number of the request.
+
+        With ``read="local"``, no other voter is asked. The result may then be old, but has only
+        committed commands. The error is :class:`Unavailable` until this voter has applied the
+        cluster's first slot, and while it has no vote.
+
+        The query also waits until the slot ``at_least`` is applied. If you give up during that
+        wait, the error is :class:`Unavailable` too."""
+        if read not in ("local", "linearizable"):
+            raise ValueError(f'read is "local" or "linearizable", not {read!r}')
+        check_slot("at_least", at_least)
+        asked = Query(_as_bytes("A query", query), read == "local", at_least)
+        return self._request(self._node.query, asked)
 
     def save_state(self) -> int:
         """Ask for a backup with all commands that were answered at any voter before this call.
         Returns the number of the request. Its result is a saved state, for ``state=`` of
         :func:`first_records`."""
-        return self._call(self._node.query, None)
+        return self._request(self._node.query, Query(Ask.SAVED_STATE))
 
     def change_voters(self, *, add: Iterable[int] = (), remove: Iterable[int] = ()) -> int:
         """Add and remove voters, by id. Returns the number of the request.
@@ -81,18 +122,28 @@ class Engine:
         added, removed = voter_ids(add), voter_ids(remove)
         if not (added or removed):
             raise ValueError("Name at least one voter to add or to remove")
-        return self._call(self._node.change_voters, added, removed)
+        return self._request(self._node.change_voters, added, removed)
 
     def hand_over(self, to: int | None = None) -> int:
         """Make the voter ``to`` the leader, or by default any voter but this one. Returns the
         number of the request. It fails if no successor has taken over after 150 ticks."""
         successor = 0 if to is None else voter_ids([to])[0]
-        return self._call(self._node.hand_over, successor)
+        return self._request(self._node.hand_over, successor)
 
     def give_up(self, request: int) -> None:
         """End ``request``, unless it has its answer. The answer's error is :class:`NoQuorum` if
         the request did not run and never will, and else :class:`OutcomeUnknown`."""
         self._call(self._node.give_up, request)
+
+    def close(self) -> None:
+        """Stop, and take a last snapshot, so that the next start replays no command.
+
+        Go on with :meth:`take_work` and :meth:`stored` until no write is left. Waiting requests end
+        as by :meth:`give_up`, new ones raise :class:`Unavailable`, and ticks and messages are
+        ignored. There is no snapshot if no command has run since the last, or if the machine
+        raises: see ``status().snapshot_error``. A close that is cut short loses nothing."""
+        self._call(self._advance, self._node.close)
+        self._is_closed = not self._halted  # a halt has its own last write
 
     def take_work(self) -> EngineWork:
         """Return what must be done now. Each item is returned once. The next write comes only
@@ -109,6 +160,11 @@ class Engine:
             self._failure = EngineFailedError(
                 f"This voter has halted: {self._halted}. {REPLACE_IT}"
             )
+
+    @property
+    def applied(self) -> int:
+        """``status().applied``, but cheap enough to read after each :meth:`take_work`."""
+        return self._node.applied
 
     @property
     def leader(self) -> int | None:
@@ -130,19 +186,27 @@ class Engine:
         if work := self._advance(self._node.take_work):
             return work
         store = self._node.store
+        if self._is_closed:
+            store.write_last()
+            return EngineWork([], self._node.requests.take_answers(), store.take_writes())
         if not (self._has_last_write or store.is_writing):
             self._has_last_write = True
             store.write_halt(self._halted)
         return EngineWork([], [], store.take_writes())
 
     def _advance(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T | None:
-        """Call a ``function`` that runs the algorithm. Returns None after a halt."""
-        if not self._halted:
+        """Call a ``function`` that runs the algorithm. Returns None after a halt or a close."""
+        if not (self._halted or self._is_closed):
             try:
                 return function(*args)
             except HaltedError as error:
                 self._halted = str(error)
         return None
+
+    def _request(self, function: Callable[[*_Args], int], *args: *_Args) -> int:
+        if self._is_closed:
+            raise Unavailable("The engine is closed. Start a new one from its storage")
+        return self._call(function, *args)
 
     def _call(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T:
         self._raise_failure()
@@ -170,6 +234,19 @@ class Engine:
     def _raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure.with_traceback(None)
+
+
+def barrier(engine: Engine) -> int:
+    """A linearizable query that does not call the machine. As a method, it would be public."""
+    return engine._request(engine._node.query, Query(Ask.NOTHING))  # noqa: SLF001
+
+
+def check_slot(name: str, slot: object) -> None:
+    """Raise unless the argument ``name`` is a slot."""
+    if type(slot) is not int:
+        raise TypeError(f"{name} must be an int, such as status().applied, not {slot!r}")
+    if slot < 0:
+        raise ValueError(f"{name} must be 0 or more, not {slot}")
 
 
 def _as_bytes(what: str, data: object) -> bytes:

@@ -34,10 +34,11 @@ from trex_paxos.core.engine.messages import (
     open_envelope,
 )
 from trex_paxos.core.engine.patience import Patience
-from trex_paxos.core.engine.queries import Queries
+from trex_paxos.core.engine.queries import Queries, Query
 from trex_paxos.core.engine.records import Stored
 from trex_paxos.core.engine.replays import ReplayFilter
 from trex_paxos.core.engine.requests import Requests
+from trex_paxos.core.engine.results import replay_differs
 from trex_paxos.core.engine.rivals import Rivals
 from trex_paxos.core.engine.status import Peers
 from trex_paxos.core.engine.storage_checks import StorageChecks
@@ -81,6 +82,15 @@ NO_LEVELS: Final = (
     "The machine has levels, but an engine never raises them, and TooOld does not stop such a "
     "machine: an old voter would skip a new command. Remove level_command, and see the guide's "
     "steps for adding a command"
+)
+TOO_LATE: Final = (
+    "The voters have not answered in time. If this lasts, check their storages, and that the "
+    "network carries MESSAGE_BYTES_MAX in both directions"
+)
+PAST_CHANGED: Final = (
+    "This voter runs with the new results, so answers that were given may no longer hold. Check "
+    "your data. A close or a snapshot makes the new results final. To refuse such a start, pass "
+    "strict_replay=True"
 )
 _SESSION_KINDS: Final = (Kind.OPEN, Kind.CLOSE)
 
@@ -127,11 +137,19 @@ class Node:
         self._storage_checks = StorageChecks(me, stored.position, self.store, self._outbox)
         self._replay_filters: defaultdict[tuple[int, int], ReplayFilter] = defaultdict(ReplayFilter)
         self._commands = Commands(self._instance_id, self.requests, self._outbox)
-        self._queries = Queries(me.cluster_id, self._replica, self.requests, self._outbox)
+        self._queries = Queries(
+            me.cluster_id,
+            self._replica,
+            self.requests,
+            self._outbox,
+            lambda: self._peers.is_voting(self._gate.state),
+        )
         self._changes: dict[int, VoterChange | LeaderChange] = {}
         self._leading: Leading | None = None
         self._comparing = Comparing(self._instance_id, self._replica)
         self._warnings = [NO_LEVELS] if isinstance(machine, Leveled) else []
+        if log.changed:
+            self._warnings.append(f"{replay_differs(log.changed)}. {PAST_CHANGED}")
         self._dropped: Counter[str] = Counter()
         self._newest_leader = NO_BALLOT
         self._elections = 0
@@ -145,9 +163,9 @@ class Node:
             self._commands.add(request, command, deadline_ticks)
         return request
 
-    def query(self, query: bytes | None) -> int:
-        """Take a query, or with None a request for a saved state."""
-        request = self.requests.add(len(query or b""))
+    def query(self, query: Query) -> int:
+        """Take a query."""
+        request = self.requests.add(len(query.question) if isinstance(query.question, bytes) else 0)
         if request in self.requests.waiting:
             self._queries.add(request, query)
         return request
@@ -166,12 +184,9 @@ class Node:
             self._changes[request] = LeaderChange(request, self._me.sender, to)
         return request
 
-    def give_up(self, request: int) -> None:
+    def give_up(self, request: int, reason: str = "") -> None:
         """P5: end a request, with an error that says whether it may still run."""
-        reason = self._why_no_leader() or (
-            "The voters have not answered in time. If this lasts, check their storages, and that "
-            "the network carries MESSAGE_BYTES_MAX in both directions"
-        )
+        reason = reason or self._why_no_leader() or TOO_LATE
         self._queries.give_up(request)
         may_run = self._commands.give_up(request)
         if change := self._changes.pop(request, None):
@@ -183,6 +198,12 @@ class Node:
             self.requests.answer(request, error=OutcomeUnknown(summary, None))
         else:
             self.requests.answer(request, error=NoQuorum(f"The request did not run. {reason}"))
+
+    def close(self) -> None:
+        """End all requests, and take the last snapshot."""
+        for request in list(self.requests.waiting):
+            self.give_up(request, "The engine was closed")
+        self.store.close(self._replica)
 
     # --- input ------------------------------------------------------------------------------
 
@@ -351,7 +372,9 @@ class Node:
     def _apply(self, run: FixedRun) -> None:
         replica, commands, hash_slots = self._replica, self._commands, self._comparing.hash_slots
         self.store.add(run)
+        checksums = self.store.log.checksums
         for slot, _, outcome in replica.apply(run):
+            checksums.append(replica.hashes.last_outcome)
             value = replica.value
             if value.kind in _SESSION_KINDS:
                 commands.use_sessions(replica.sessions)
@@ -410,6 +433,11 @@ class Node:
                 event = self._leading.next_event(state, state.role)
                 self._step(event)
             is_busy = event is not None or me in waiting
+
+    @property
+    def applied(self) -> int:
+        """The newest slot that the machine has applied."""
+        return self._replica.applied
 
     def leader(self) -> Ballot:
         """The ballot of the leader that would serve this engine's requests, or NO_BALLOT."""

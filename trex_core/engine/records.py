@@ -7,7 +7,8 @@ the voter, the incarnation and the boot. Its ``salt`` numbers the replacements o
 1. one :class:`Head`;
 2. the parts of a snapshot (``core.snapshot``), unless the storage has never started and was given
    no state;
-3. arrays of the algorithm's records. A :class:`Halt` among them forbids another start.
+3. arrays of the algorithm's records, with the checksums of ``results``. They may begin with the
+   snapshot's last slots (``log.Log``). A :class:`Halt` among them forbids another start.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,8 +17,9 @@ from typing import Final
 import msgspec
 
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX, Position
+from trex_paxos.core.engine.results import CheckedFixed, CheckedLearned
 from trex_paxos.core.engine.values import EngineStorageError
-from trex_paxos.core.paxos.state import Record
+from trex_paxos.core.paxos.state import AcceptRecord, InstallRecord, PromiseRecord, Record
 from trex_paxos.core.wire.frames import (
     Channel,
     Frame,
@@ -75,7 +77,9 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 _head: Final = msgspec.msgpack.Decoder(Head)
-_batch: Final = msgspec.msgpack.Decoder(tuple[Record | Halt, ...])
+_batch: Final = msgspec.msgpack.Decoder(
+    tuple[PromiseRecord | AcceptRecord | CheckedFixed | CheckedLearned | InstallRecord | Halt, ...]
+)
 
 
 def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:

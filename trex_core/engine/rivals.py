@@ -58,11 +58,16 @@ class Rivals:
         votes, or a successor if the id ``is_added``."""
         rivals = self._rivals(state)
         if is_added:
+            # A storage that was formatted to join, and has never voted, is the one that the caller
+            # means. All others under its id give way, even the one that votes now.
             successors = self._have_joined.intersection(rivals) - self._have_voted
             if any(voter == disk[0] for voter, _ in successors):
                 return disk not in successors
+            # A new disk may lack joining=True, so it can be added too. But a machine that was
+            # replaced must not take the vote back from its running successor.
             if not self._is_replaced(state, disk):
                 return False
+        # While the voting storage is silent, a rival is all that answers for this id.
         return disk in rivals and self._is_heard(state, rivals[disk])
 
     def warnings(self, state: State) -> list[str]:

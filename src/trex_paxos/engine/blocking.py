@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, Literal, TypeVar
 
 from trex_paxos.core.engine.values import EngineFailedError, EngineStatus
 from trex_paxos.core.machine import Machine
@@ -34,9 +34,21 @@ class BlockingEngineVoter(Closable):
         """Have every machine apply ``command``, at most once, and return the result."""
         return self._call(partial(self._voter.submit, command, deadline_s), deadline_s)
 
-    def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
-        """Return the result of a linearizable query."""
-        return self._call(partial(self._voter.query, query, deadline_s), deadline_s)
+    def query(
+        self,
+        query: bytes,
+        deadline_s: float = 5.0,
+        *,
+        read: Literal["local", "linearizable"] = "linearizable",
+        at_least: int = 0,
+    ) -> bytes:
+        """Return the result of a query, which runs in the engine's thread."""
+        ask = partial(self._voter.query, query, deadline_s, read=read, at_least=at_least)
+        return self._call(ask, deadline_s)
+
+    def wait_changed(self, slot: int, deadline_s: float = 5.0) -> int:
+        """Return the applied slot once that is above ``slot``, or ``slot`` at the deadline."""
+        return self._call(partial(self._voter.wait_changed, slot, deadline_s), deadline_s)
 
     def save_state(self, deadline_s: float = 60.0) -> bytes:
         """Return a backup."""
@@ -71,7 +83,7 @@ class BlockingEngineVoter(Closable):
         return self._thread.wait(deadline_s)
 
     def close(self) -> None:
-        """Stop the voter. The caller closes the storage."""
+        """Stop the voter, and store a last snapshot. The caller closes the storage."""
         self._thread.close()
         if self._thread.running:
             raise EngineFailedError(f"{_HANGS}. End this process before the storage is used again")
@@ -94,6 +106,7 @@ def open_engine_blocking(
     voter: int | None = None,
     tick_s: float = 0.02,
     append_in_loop: bool = False,
+    strict_replay: bool = False,
 ) -> BlockingEngineVoter:
     """As :func:`open_engine`, for a ``with`` block in a program with threads.
 
@@ -101,5 +114,11 @@ def open_engine_blocking(
     voter from it.
     """
     check_threads()
-    options = partial(open_engine, voter=voter, tick_s=tick_s, append_in_loop=append_in_loop)
+    options = partial(
+        open_engine,
+        voter=voter,
+        tick_s=tick_s,
+        append_in_loop=append_in_loop,
+        strict_replay=strict_replay,
+    )
     return BlockingEngineVoter(LoopThread("engine", partial(options, machine, storage, network)))

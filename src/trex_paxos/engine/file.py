@@ -113,12 +113,10 @@ class FileStorage:
                 self._grow(descriptor, self._end + len(data) + GROWTH_BYTES)
             _write(descriptor, data, self._end)
             sync_data(descriptor)
-            is_deleted = not os.fstat(descriptor).st_nlink
+            self._check_not_deleted()  # else no later start would find the records
         except OSError as error:
             self.close()  # after a failed sync, a later one proves nothing
             raise self._refusal(error) from error
-        if is_deleted:  # no later start would find the records
-            raise EngineStorageError(f"{self._path} was deleted while in use. {REPLACE_IT}")
         self._end += len(data)
         self._count_write()
 
@@ -128,6 +126,7 @@ class FileStorage:
             self.load()  # never write over damage, or over an unrelated file
         pieces = chain(file_format.new_file(self._id, self._writes + 1, records), [_PAGE])
         try:
+            self._check_not_deleted()  # else a close could overwrite a storage formatted since
             owner = other_owner(self._path)
             self._size = write_whole(self._path, pieces, like=owner, only_writer=True)
             self._opened.close()
@@ -149,6 +148,10 @@ class FileStorage:
     def _count_write(self) -> None:
         self._writes += 1
         self._lock.note(self._id, self._writes)
+
+    def _check_not_deleted(self) -> None:
+        if self._descriptor is not None and not os.fstat(self._descriptor).st_nlink:
+            raise EngineStorageError(f"{self._path} was deleted while in use. {REPLACE_IT}")
 
     def _check_open(self) -> None:
         self._lock.check_process()

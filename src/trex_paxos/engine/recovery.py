@@ -10,6 +10,7 @@ import msgspec
 
 from trex_paxos.core.chain import FixedRun, chain_run
 from trex_paxos.core.engine.records import count_readable, read_records, refusal
+from trex_paxos.core.engine.results import replay_differs, stored_checksums
 from trex_paxos.core.engine.saved import saved_state
 from trex_paxos.core.engine.store import state_after
 from trex_paxos.core.engine.values import EngineStorageError
@@ -34,9 +35,10 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
     """
     seeds: list[Seed] = []
+    checksums: dict[int, int] = {}
     for place, storage in enumerate(storages, 1):
         try:
-            if seed := _seed(storage):
+            if seed := _seed(storage, checksums):
                 seeds.append(seed)
         except EngineStorageError as error:
             reason = str(error).partition(". ")[0]  # the advice that follows is for a start
@@ -57,7 +59,7 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     replica.restore(base)
     if values := merged.values:
         chains = chain_run(base.chain, base.slot + 1, values)
-        list(replica.apply(FixedRun(base.slot + 1, base.chain, values, chains)))
+        _replay(replica, FixedRun(base.slot + 1, base.chain, values, chains), checksums)
     if not merged.is_whole:
         _warn(
             "The intact storages are not a majority of the voters. Answered commands may be "
@@ -66,8 +68,20 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
 
 
-def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
-    """What one storage holds; None if it has never had the cluster's state."""
+def _replay(replica: MachineReplica[Machine], run: FixedRun, checksums: dict[int, int]) -> None:
+    changed = [
+        slot
+        for slot, _, _ in replica.apply(run)
+        if slot in checksums and checksums[slot] != replica.hashes.last_outcome
+    ]
+    if changed:
+        why = f"{replay_differs(changed)}. To keep the earlier results, salvage with the old code"
+        log_event(LOG, logging.ERROR, "engine.replay.differs", {"why": why})
+
+
+def _seed(storage: EngineStorage | Iterable[bytes], checksums: dict[int, int]) -> Seed | None:
+    """What one storage holds; None if it has never had the cluster's state. The checksums of its
+    results are added to ``checksums``."""
     if isinstance(storage, str | bytes | os.PathLike):
         raise TypeError("salvage takes storages, such as FileStorage(path), and not their paths")
     doubt = ""
@@ -98,6 +112,7 @@ def _seed(storage: EngineStorage | Iterable[bytes]) -> Seed | None:
         raise refusal(f"they contradict each other ({error})") from None
     if stored.founding.is_joining and state.genesis is None:
         return None
+    checksums.update(stored_checksums(stored.records))
     if stored.halted:
         doubt = "has halted"
     if doubt:

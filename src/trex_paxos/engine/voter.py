@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from trex_paxos.core.engine.engine import Engine
+from trex_paxos.core.engine.engine import Engine, barrier, check_slot
+from trex_paxos.core.engine.results import REPLAY_DIFFERS
 from trex_paxos.core.engine.values import (
     EngineFailedError,
     EngineStatus,
@@ -23,8 +25,9 @@ from trex_paxos.core.engine.values import (
     EngineWrite,
 )
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
 from trex_paxos.engine.backlog import Backlog
+from trex_paxos.engine.changes import Changes
 from trex_paxos.engine.logs import LOG
 from trex_paxos.engine.network import EngineNetwork, Mailbox, ManagedNetwork, receive_all, send_all
 from trex_paxos.engine.optional import optional_method
@@ -32,13 +35,17 @@ from trex_paxos.engine.storage import EngineStorage, require_blocking, write_to
 from trex_paxos.runtime.aio.callbacks import allow_anyio_in_callback
 from trex_paxos.runtime.aio.own_task import in_own_task
 from trex_paxos.runtime.aio.thread_pool import Workers, tell
+from trex_paxos.runtime.failures import raised_again
 from trex_paxos.runtime.logs import log_event
 
 LAST_WRITE_S: Final = 30.0
-"""How long a closing voter waits for the storage's current call."""
+"""How long a closing voter waits for the storage's current call and its last snapshot."""
+LAST_COMMITS_TICKS: Final = 10
+"""How long a closing voter tries to learn of the last commits."""
 REPORT_TICKS: Final = 50
 QUICK_APPEND_S: Final = 0.005
 """After a slower append, the next one runs in the storage's thread even with ``append_in_loop``."""
+_STOPPED: Final = "The voter has stopped. Open it again"
 
 _in_use: Final[dict[int, object]] = {}
 """The ids of the storages that serve an engine. A storage's own lock cannot see that one object is
@@ -93,21 +100,28 @@ class _Runner:
         self._mailboxes: dict[int, Mailbox] = {}
         self._waiters: dict[int, _Waiter] = {}
         self._is_scheduled = False
-        self._is_running = True
+        self.changes: Final = Changes(engine)
+        self._takes_requests = self._is_running = True
+        """The first ends as a close begins, and the second once the last commits are learned."""
+        self._written = 0
+        """The number of the newest durable write."""
         self._is_end_logged = False
         self._reported = msgspec.structs.replace(engine.status(), warnings=())
         self._is_checking_lock = False
 
     @property
     def engine(self) -> Engine:
-        if not self._is_running:
-            raise Unavailable("The voter has stopped. Open it again") from self.failure
+        self.check_usable()
+        return self._engine
+
+    def check_usable(self) -> None:
+        if not self._takes_requests:
+            raise Unavailable(_STOPPED) from self.failure
         if threading.get_ident() != self._thread_id:
             raise RuntimeError(
                 "Use the voter in the event loop that has opened it. From another thread, call it "
                 "through asyncio.run_coroutine_threadsafe"
             )
-        return self._engine
 
     async def answer_to(self, request: int, deadline_s: float) -> bytes:
         answer = self._loop.create_future()
@@ -136,8 +150,42 @@ class _Runner:
                 self._is_checking_lock = True
                 self._thread.submit(partial(self._check_lock, self._lock_check))
 
+    async def learn_last_commits(self, tick_s: float) -> None:
+        """Begin a close. A follower learns of a commit a moment after its caller. If it stopped in
+        that moment, it would apply the command after the deploy, with other code than the rest."""
+        self._takes_requests = False
+        with suppress(TrexError, EngineFailedError):  # the others may have closed already
+            if self._is_running and self._engine.leader is not None:
+                # The ticks, which end other requests, are cancelled when the event loop ends.
+                with anyio.move_on_after(LAST_COMMITS_TICKS * tick_s):
+                    await self.answer_to(barrier(self._engine), math.inf)
+
+    async def store_last_snapshot(self) -> None:
+        """End a close, after :meth:`stop`. An error is only logged, since the log has all data."""
+        # This waits behind an open write, whose report the stopped runner has ignored.
+        written = await self._thread.run(lambda: self._written, abandon_on_cancel=True)
+        if self.failure is not None:
+            return
+        try:
+            if written:
+                self._engine.stored(written)
+            self._engine.close()
+            writes, why = self._engine.take_work().writes, self._engine.status().snapshot_error
+        except EngineFailedError:  # as after Ctrl-C in `apply`, which may have left half a change
+            return
+        try:
+            for last in writes:
+                store = partial(write_to, self._storage, last.records, replaces=last.replaces)
+                await self._thread.run(store, abandon_on_cancel=True)
+        except Exception as error:  # noqa: BLE001 - whatever a user's storage raises
+            why = f"The storage raised {error!r}"
+        if why:
+            advice = "The next start replays the log. Start the same code, and close it again"
+            fields = {"voter": self._reported.voter, "why": why, "advice": advice}
+            log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
+
     def stop(self) -> None:
-        self._is_running = False
+        self._takes_requests = self._is_running = False
         self._log_end(self.failure)
         self._tasks.cancel_scope.cancel()
         reason = self.failure or "The voter has stopped"
@@ -147,6 +195,9 @@ class _Runner:
                 error.__cause__ = self.failure
                 waiter.answer.set_exception(error)
         self._waiters.clear()
+        self.changes.end(
+            lambda: raised_again(self.failure) if self.failure else Unavailable(_STOPPED)
+        )
 
     def send_failures(self) -> str:
         """Why other voters cannot be reached, in sentences, or ""."""
@@ -162,6 +213,7 @@ class _Runner:
 
     def _tick(self) -> None:
         self._engine.tick()
+        self.changes.look_soon()
         now_s = self._loop.time()
         for request, waiter in self._waiters.items():  # cheaper than a timer for each request
             if waiter.until_s <= now_s:
@@ -180,7 +232,10 @@ class _Runner:
         for reason in now.warnings:
             if reason not in before.warnings:
                 fields = {"voter": now.voter, "why": reason}
-                log_event(LOG, logging.WARNING, "engine.mistake.found", fields)
+                if reason.startswith(REPLAY_DIFFERS):
+                    log_event(LOG, logging.ERROR, "engine.replay.differs", fields)
+                else:
+                    log_event(LOG, logging.WARNING, "engine.mistake.found", fields)
 
     def _log_end(self, error: BaseException | None) -> None:
         """Log why the voter ends, since a web server may never call it again, or wait for it."""
@@ -236,6 +291,7 @@ class _Runner:
             if isinstance(answer.error, NoQuorum) and (failures := self.send_failures()):
                 answer.error.add_note(failures)
             waiting.set_exception(answer.error)
+        self.changes.after_work()
         for write in work.writes:
             is_quick = self._append_s < QUICK_APPEND_S and not write.replaces
             if not (self._append_in_loop and is_quick) or self._is_checking_lock:
@@ -273,6 +329,8 @@ class _Runner:
         began_s = time.monotonic()
         store = partial(write_to, self._storage, write.records, replaces=write.replaces)
         is_stored = self._succeeds(store)
+        if is_stored:
+            self._written = write.number
         if not write.replaces:
             self._append_s = time.monotonic() - began_s
         return is_stored
@@ -309,10 +367,29 @@ class EngineVoter:
         request = self._runner.engine.submit(command, deadline_s * self._runner.ticks_per_s)
         return await self._runner.answer_to(request, deadline_s)
 
-    async def query(self, query: bytes, deadline_s: float = 5.0) -> bytes:
-        """Return the result of a linearizable query. See :meth:`Engine.query`."""
+    async def query(
+        self,
+        query: bytes,
+        deadline_s: float = 5.0,
+        *,
+        read: Literal["local", "linearizable"] = "linearizable",
+        at_least: int = 0,
+    ) -> bytes:
+        """Return the result of a query. See :meth:`Engine.query`."""
         check_deadline(deadline_s)
-        return await self._runner.answer_to(self._runner.engine.query(query), deadline_s)
+        request = self._runner.engine.query(query, read=read, at_least=at_least)
+        return await self._runner.answer_to(request, deadline_s)
+
+    async def wait_changed(self, slot: int, deadline_s: float = 5.0) -> int:
+        """Return the applied slot once that is above ``slot``, or ``slot`` at the deadline. Take
+        ``slot`` from ``status().applied`` before your query, so that you miss no change.
+
+        Raises :class:`Unavailable` if the voter is closed meanwhile, and
+        :class:`EngineFailedError` if it fails."""
+        check_deadline(deadline_s)
+        check_slot("slot", slot)
+        self._runner.check_usable()
+        return await self._runner.changes.wait(slot, deadline_s)
 
     async def save_state(self, deadline_s: float = 60.0) -> bytes:
         """Return a backup. See :meth:`Engine.save_state`."""
@@ -355,6 +432,7 @@ async def open_engine(
     voter: int | None = None,
     tick_s: float = 0.02,
     append_in_loop: bool = False,
+    strict_replay: bool = False,
 ) -> AsyncIterator[EngineVoter]:
     """Run an engine for the new ``machine`` in this event loop, during an ``async with`` block.
 
@@ -362,6 +440,9 @@ async def open_engine(
     of ``voter``. If the storage or the engine fails later, the block is cancelled and raises
     :class:`EngineFailedError`, which is also logged. The caller closes the storage, and any network
     but a :class:`TcpNetwork`.
+
+    The end of the block stores a last snapshot, also after an exception or a cancellation. It waits
+    up to 30 s for the storage. ``strict_replay`` is as for :class:`Engine`.
 
     A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
     trip, a sync or a call of the machine can take 20 ticks.
@@ -373,13 +454,13 @@ async def open_engine(
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
     if not (hasattr(network, "send") and hasattr(network, "receive")):
         raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
-    async with _thread_for(storage) as thread, AsyncExitStack() as opened:
+    async with _thread_for(storage) as (thread, last_calls), AsyncExitStack() as opened:
         if isinstance(network, ManagedNetwork):
             if voter not in (None, network.voter):
                 raise ValueError(f"The network is that of voter {network.voter}, not {voter}")
             voter = network.voter
         records = await thread.run(_load, storage, abandon_on_cancel=True)
-        engine = Engine(machine, records, voter=voter)
+        engine = Engine(machine, records, voter=voter, strict_replay=strict_replay)
         del records
         if isinstance(network, ManagedNetwork):
             await opened.enter_async_context(network)
@@ -389,8 +470,13 @@ async def open_engine(
                 deliver_to(runner.receive)
             tasks.start_soon(runner.run_ticks, tick_s)
             tasks.start_soon(receive_all, network, runner.receive)
+            last_calls.push_async_callback(runner.store_last_snapshot)
+            # A cancelled block still needs the network for its close. `in_own_task` then resumes
+            # this function as after any other block.
+            tasks.cancel_scope.shield = True
             try:
                 yield EngineVoter(runner)
+                await runner.learn_last_commits(tick_s)
             finally:
                 runner.stop()
     if runner.failure is not None:
@@ -402,18 +488,23 @@ def _load(storage: EngineStorage) -> list[bytes]:
 
 
 @asynccontextmanager
-async def _thread_for(storage: EngineStorage) -> AsyncIterator[Workers]:
-    """The thread for the calls of ``storage``. The storage is in use until its last call ends."""
+async def _thread_for(storage: EngineStorage) -> AsyncIterator[tuple[Workers, AsyncExitStack]]:
+    """The thread for the calls of ``storage``, and a stack for the last of them, which share one
+    deadline. The storage is in use until its last call ends."""
     thread = Workers("trex-engine-storage")
     if _in_use.setdefault(id(storage), thread) is not thread:
         thread.close()
         raise EngineStorageError("The storage is in use by another engine. Close that one first")
+    last_calls = AsyncExitStack()
+    last_calls.push_async_callback(
+        partial(thread.run, _in_use.pop, id(storage), abandon_on_cancel=True)
+    )
     try:
-        yield thread
+        yield thread, last_calls
     finally:
         try:
             with anyio.fail_after(LAST_WRITE_S, shield=True):
-                await thread.run(_in_use.pop, id(storage), abandon_on_cancel=True)
+                await last_calls.aclose()
         except TimeoutError:
             raise EngineFailedError(
                 f"A call of the storage has not returned {LAST_WRITE_S:g} s after the voter "
