@@ -18,7 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import anyio
 
@@ -44,6 +44,7 @@ MAIN_ENDED_S: Final = 0.2
 
 T_co = TypeVar("T_co", covariant=True)
 R = TypeVar("R")
+_Closable = TypeVar("_Closable", bound="Closable")
 
 
 class LoopEndedError(RuntimeError, BaseTrexError):
@@ -61,7 +62,8 @@ class LoopStuckError(BaseTrexError):
 class Closable(ABC):
     """A blocking object that is closed at the end of a ``with`` statement."""
 
-    def __enter__(self) -> Self:
+    # With `Self`, editors that use Jedi would complete only the methods of this base class.
+    def __enter__(self: _Closable) -> _Closable:  # noqa: PYI019
         return self
 
     def __exit__(self, *_: object) -> None:
