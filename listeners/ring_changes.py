@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import takewhile
+from typing import NamedTuple
 
 import anyio.lowlevel
 import msgspec
@@ -36,12 +37,30 @@ class RingChange(msgspec.Struct, frozen=True):
     between ``before`` and ``after``, also a leave and a return.
 
     ``before`` and ``after`` are the routing around the write that made the change. The changes of
-    one write share them."""
+    one write share them.
+
+    ``old`` and ``new`` are the :class:`Member` before and after the change, however far the
+    listener has gone on since. ``old`` is None for "joined", ``new`` for "left", and both if the
+    change is of the whole ring."""
 
     kind: ChangeKind
     member: str
     before: Routing
     after: Routing
+    old: Member | None = None
+    new: Member | None = None
+
+    def __hash__(self) -> int:  # a member cannot be hashed, because of its attributes
+        return hash((self.kind, self.member, self.before, self.after))
+
+
+class _Named(NamedTuple):
+    """A change without its routing, which is known only after the whole slot."""
+
+    kind: ChangeKind
+    member: str = ""
+    old: Member | None = None
+    new: Member | None = None
 
 
 class RingChanges:
@@ -111,22 +130,34 @@ class RingChanges:
             self._begin_now()
             self._unread.append(RingChange("missed", "", before, self._routing))
         elif named := self._replay(delivery.changes):
-            after = self._routing = self._routing_after(member for _, member in named if member)
-            self._unread.extend(RingChange(kind, member, before, after) for kind, member in named)
+            after = self._routing = self._routing_after(
+                each.member for each in named if each.member
+            )
+            self._unread.extend(
+                RingChange(kind, member, before, after, old, new)
+                for kind, member, old, new in named
+            )
 
-    def _replay(self, changes: tuple[Change, ...]) -> list[tuple[ChangeKind, str]]:
-        """Apply the ``changes`` of one slot. Returns the kind and member of those of this ring."""
+    def _replay(self, changes: tuple[Change, ...]) -> list[_Named]:
+        """Apply the ``changes`` of one slot. Returns those of this ring."""
         old_state, old_settings = self._state, self._settings()
         self._state = _with_changes(old_state, changes)
-        named: list[tuple[ChangeKind, str]] = []
+        named: list[_Named] = []
         if self._settings() != old_settings:
-            named.append(("changed", ""))
+            named.append(_Named("changed"))
         for change in changes:
             for kind in kinds_of(change.old, change.new):
                 rings = old_state.rings if kind == "left" else self._state.rings
                 if ring_name_of(rings, change.key) == self._name:
-                    named.append((kind, change.key))
+                    # A leave and a return in one slot are two changes, each with its own half.
+                    old = None if kind == "joined" else _as_member(change.old)
+                    new = None if kind == "left" else _as_member(change.new)
+                    named.append(_Named(kind, change.key, old, new))
         return named
+
+
+def _as_member(row: object) -> Member | None:
+    return row if isinstance(row, Member) else None
 
 
 def _only_rings(state: MetadataState) -> MetadataState:

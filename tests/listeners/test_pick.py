@@ -22,6 +22,7 @@ from trex_paxos.core.metadata.commands import (
     MemberJoin,
     MemberLeave,
     MemberUpdate,
+    Txn,
 )
 from trex_paxos.core.metadata.members import tokens
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
@@ -71,6 +72,30 @@ async def test_a_slow_reader_gets_each_change_with_the_routing_of_its_time(backb
     found = [change async for change in changes]
     assert told(found) == [expected for _, expected in steps if expected]
     assert [list(map(change.after.pick, KEYS)) for change in found] == routed
+
+
+async def test_a_change_has_the_member_as_it_was_then(backbone):
+    commands = (
+        MemberJoin("a", address="h:1"),
+        MemberUpdate("a", address="h:2"),
+        Txn((), (MemberLeave("a"), MemberJoin("a", address="h:3")), ()),
+        MemberLeave("a"),
+    )
+    async with following(backbone) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        changes = listener.ring_changes()
+        slot = commit(backbone, *map(engine, commands), put("ring/tokens_per_weight", "64"))
+        await listener.wait_applied(slot, DEADLINE_S)
+    found = [change async for change in changes]
+    assert [(c.kind, c.old and c.old.address, c.new and c.new.address) for c in found] == [
+        ("joined", None, "h:1"),
+        ("changed", "h:1", "h:2"),
+        ("left", "h:2", None),
+        ("joined", None, "h:3"),
+        ("left", "h:3", None),
+        ("changed", None, None),
+    ]
+    assert len(set(found)) == len(found)
 
 
 async def test_missed_changes_are_said(backbone):
