@@ -1,7 +1,7 @@
 """Log lines of voters and listeners.
 
 An event has a name, ``part.noun.verb``, and fields. Standard error gets JSON lines, or text for
-people on a terminal. The handlers of another program get a voter's events as such text.
+people on a terminal. The handlers of another program get the events as such text.
 """
 
 from __future__ import annotations
@@ -25,6 +25,33 @@ from trex_paxos.runtime.log_repeats import AGAIN_S, REPEATED, Counted, Line, Rep
 LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR")
 """Valid values of TREX_LOG_LEVEL. Any other value means INFO."""
 _OURS: Final = "trex"
+LOGGERS: Final = (
+    "trex",
+    "trex.accepting",
+    "trex.agent",
+    "trex.client",
+    "trex.client.certificate",
+    "trex.client.leases",
+    "trex.client.partitions",
+    "trex.client.watch",
+    "trex.dev",
+    "trex.disk",
+    "trex.engine",
+    "trex.etcd",
+    "trex.http",
+    "trex.http.query",
+    "trex.http.write",
+    "trex.listener",
+    "trex.listener.certificate",
+    "trex.listener.failure",
+    "trex.listener.keys",
+    "trex.listener.service",
+    "trex.node",
+    "trex.render",
+    "trex.service.trial",
+    "trex.voter",
+)
+"""All loggers of TRex. Each gets :func:`spell_out`, since a logger does not inherit filters."""
 _LATE_WRITES: Final = ("socket.send() raised exception.", "SSL connection is closed")
 """What asyncio and uvloop log about writes to a connection that has just ended."""
 _OF_USERS_CODE: Final = ("voter.machine.raised",)
@@ -68,6 +95,10 @@ def spell_out(record: logging.LogRecord) -> bool:
         record.exc_text, record.exc_info = _without_messages(record.exc_info[1]), None
     record.exc_text = _printable(_traceback_of(record))
     return True
+
+
+for _name in LOGGERS:
+    logging.getLogger(_name).addFilter(spell_out)
 
 
 def _traceback_of(record: logging.LogRecord) -> str:
