@@ -26,6 +26,7 @@ from trex_paxos.runtime.credentials import other_end
 from trex_paxos.runtime.http import connection
 from trex_paxos.runtime.http.credentials import Tls
 from trex_paxos.runtime.http.server import serving
+from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import acceptor
 from trex_paxos.runtime.net.sockets import server_socket
 from trex_paxos.voters.net import frame_server
@@ -217,7 +218,7 @@ async def test_a_lack_of_memory_or_descriptors_is_logged_once_and_passes(
     async with http(None) as (address, _):
         with connected(address, None):
             await until(lambda: accepted)
-    assert [record.message for record in caplog.records] == ["connection.accept.failed"]
+    assert [event_of(record) for record in caplog.records] == ["connection.accept.failed"]
 
 
 @asynccontextmanager

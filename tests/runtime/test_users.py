@@ -24,6 +24,7 @@ from trex_paxos.runtime.http import logins, users
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
 from trex_paxos.runtime.http.logins import Logins
+from trex_paxos.runtime.logs import event_of
 
 CLUSTER = bytes(16)
 OURS, THEIRS = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
@@ -190,7 +191,7 @@ def test_a_file_that_cannot_be_used_admits_nobody_until_it_is_mended(file, damag
     guard, text = replace(GUARD, users=Logins(file, "--http")), file.read_text()
     damage(file)
     assert [verdict(guard, certificate("ann", THEIRS)) for _ in "12"] == [503, 503]
-    assert caplog.messages.count("users.refused") == 1
+    assert list(map(event_of, caplog.records)).count("users.refused") == 1
     file.write_text(text)
     file.chmod(0o600)
     assert verdict(guard, certificate("ann", THEIRS)) == ANN

@@ -27,6 +27,7 @@ from trex_paxos.listeners import ListenerOptions, open_listener
 from trex_paxos.listeners.source.catchup import CatchupClient
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.listeners.source.voter_set import Voters, in_files
+from trex_paxos.runtime.logs import event_of
 
 DEADLINE_S = 90
 HELPER = VOTER_ID_MAX + 1
@@ -77,7 +78,7 @@ def grown(backbone, value):
 
 
 def warnings(caplog):
-    return [each for each in caplog.records if each.message == "listener.copy.ignored"]
+    return [each for each in caplog.records if event_of(each) == "listener.copy.ignored"]
 
 
 async def test_nothing_of_a_copy_reaches_a_listener_and_it_is_named_in_the_log(

@@ -28,6 +28,7 @@ from trex_paxos.core.wire.messages import VOTER_ID_MAX
 from trex_paxos.listeners import DeadlineError, SlotChanges
 from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.source.detours import Detours
+from trex_paxos.runtime.logs import event_of
 
 
 class Pruned(Changing):
@@ -173,7 +174,7 @@ async def test_with_a_new_cluster_file_and_old_credentials_it_says_so_until_it_g
         shutil.copy(folder(backbone.cluster, "listener") / KEYS_FILE, backbone.papers / KEYS_FILE)
         await listener.wait_applied(last, DEADLINE_S)
         assert listener.status.trouble is None
-    (logged,) = [each for each in caplog.records if each.message == "listener.voters.lost"]
+    (logged,) = [each for each in caplog.records if event_of(each) == "listener.voters.lost"]
     assert KEYS_FILE in logged.trex_fields["why"]
 
 

@@ -45,6 +45,7 @@ from trex_paxos.listeners.sql.unix_socket import (
     serve_sql,
 )
 from trex_paxos.listeners.store.database import Store
+from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import unix
 
 ENDLESS = "SELECT sum(range) FROM range(100_000_000_000_000_000)"
@@ -788,7 +789,7 @@ async def test_a_disk_without_room_for_the_socket_ends_nothing(tmp_path, monkeyp
                 await anyio.sleep(0.01)
         with pytest.raises(SqlInvalidError, match="hello"):
             await query_socket_async(service.path, "hello", deadline_ms=60_000)
-    assert [record.message for record in caplog.records] == ["listener.sql.failed"]
+    assert [event_of(record) for record in caplog.records] == ["listener.sql.failed"]
 
 
 GARBAGE = (
@@ -900,4 +901,4 @@ async def test_a_bug_in_a_query_does_not_end_the_listener(tmp_path, caplog):
         for _ in range(2):
             with pytest.raises(SqlError, match="failed with KeyError"):
                 await query_socket_async(service.path, "SELECT 1")
-    assert [each.getMessage() for each in caplog.records] == ["listener.part.failed"] * 2
+    assert [event_of(each) for each in caplog.records] == ["listener.part.failed"] * 2

@@ -23,6 +23,7 @@ from trex_paxos.listeners.sql import queries as module
 from trex_paxos.listeners.sql.queries import Queries, QueryResult, SqlBusyError
 from trex_paxos.listeners.sql.unix_socket import RowsReply, _encoder
 from trex_paxos.runtime.http.errors import RefusedError
+from trex_paxos.runtime.logs import event_of
 
 pytestmark = pytest.mark.anyio
 NAP_S = 90
@@ -91,7 +92,7 @@ async def test_a_stuck_query_gives_up_its_place_and_its_thread(engine, caplog):
     await engine.let_go("slow 'secret'")
     await until(lambda: not thread.is_alive())
     assert engine.free == 1
-    assert [(record.message, record.trex_fields) for record in caplog.records] == [
+    assert [(event_of(record), record.trex_fields) for record in caplog.records] == [
         ("listener.sql.stuck", {"caller": "", "stuck": 1}),
         ("listener.sql.stuck_ended", {"caller": "", "stuck": 0}),
     ]

@@ -22,6 +22,7 @@ from trex_paxos.listeners.store import writer as store_writer
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.file import FORMAT_MAX, StoreError
 from trex_paxos.listeners.store.load import Stored
+from trex_paxos.runtime.logs import event_of
 
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one", replaces_damaged=True)
 FILE, LOG = "store.duckdb", "store.duckdb.wal"
@@ -60,7 +61,9 @@ def contents(folder):
 
 
 def reports(caplog):
-    return [each.trex_fields for each in caplog.records if each.msg == "listener.store.damaged"]
+    return [
+        each.trex_fields for each in caplog.records if event_of(each) == "listener.store.damaged"
+    ]
 
 
 def test_a_torn_log_costs_only_what_came_after_the_checkpoint(path, caplog):

@@ -41,6 +41,7 @@ from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.file import FORMAT_MAX, StoreDiskError, StoreError, StoreMovedError
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.writer import StoreWriter
+from trex_paxos.runtime.logs import event_of
 
 open_store = partial(Store.open, cluster_id=CLUSTER_ID, name="one")
 
@@ -469,7 +470,7 @@ async def test_a_writer_whose_checkpoint_found_no_room_waits_for_room(path, monk
         writer.add(feed.batch([feed.noop()]))
         await stored_again(writer, feed.slot)
         tasks.cancel_scope.cancel()
-    assert [record.message for record in caplog.records] == [
+    assert [event_of(record) for record in caplog.records] == [
         "listener.store.refused",
         "listener.store.resumed",
     ]
@@ -553,7 +554,7 @@ async def test_what_a_full_disk_refuses_is_stored_when_there_is_room(path, monke
         assert (writer.refusal, writer._pending_slots) == (None, 0)
         tasks.cancel_scope.cancel()
     assert rows(store, "SELECT count(*), max(slot) FROM commits") == [(feed.slot, feed.slot)]
-    assert [record.message for record in caplog.records] == [
+    assert [event_of(record) for record in caplog.records] == [
         "listener.store.refused",
         "listener.store.resumed",
     ]

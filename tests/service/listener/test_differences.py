@@ -11,6 +11,7 @@ from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS
 from trex_paxos.listeners import differences, open_replica
+from trex_paxos.runtime.logs import event_of
 from trex_paxos.service import command, query
 
 
@@ -55,7 +56,7 @@ async def test_other_results_are_logged_reported_and_end_readiness_until_a_snaps
         assert (wrong.ready, wrong.status.differs_since) == (False, CHAIN_CHECK_SLOTS)
         vitals = wrong.vitals(0)
         assert "since slot 1,024" in dict(checks(vitals, vitals.at_s))["state"]
-        assert caplog.messages.count("listener.replica.differs") == 1
+        assert list(map(event_of, caplog.records)).count("listener.replica.differs") == 1
         await wrong.wait_applied(voters.tip)
         assert wrong.local.balance("ann") == 2 * CHAIN_CHECK_SLOTS, "it stops nobody"
 
@@ -103,7 +104,9 @@ async def test_a_replica_whose_state_cannot_be_compared_says_so(caplog):
     async with pretended(Accounts) as voters, voters.read_replica(Wider) as replica:
         voters.call("deposit", "ann", 1)
         voters.hash_state()
-        await voters.until(lambda: "listener.replica.uncompared" in caplog.messages, SOON_S)
+        await voters.until(
+            lambda: "listener.replica.uncompared" in map(event_of, caplog.records), SOON_S
+        )
         replica._reports.soon()
         await voters.until(lambda: any(each.is_uncompared for each in voters.reports), SOON_S)
         assert replica.ready

@@ -16,6 +16,7 @@ from trex_paxos.core.monitoring.vitals import checks
 from trex_paxos.dashboard.tui.feed import open_feed
 from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.listeners import ListenerOptions, NoCaptureError, TooOld, open_listener
+from trex_paxos.runtime.logs import event_of
 from trex_paxos.testing import open_cluster
 
 CALLS = "SELECT key FROM commits WHERE kind = 'call'"
@@ -121,7 +122,7 @@ async def test_on_a_machine_of_the_users_it_follows_the_log_and_says_that_it_has
             listener = await cluster.listener()
         assert listener.counters["resets"] == 1
         await listener.wait_applied((await driver.submit(b"\xc1\x09 of no level")).slot, SOON_S)
-        assert caplog.messages.count("listener.metadata.absent") == 1
+        assert list(map(event_of, caplog.records)).count("listener.metadata.absent") == 1
         assert listener.status.machine == "machine"
         vitals = listener.vitals(0)
         assert "has no keys" in dict(checks(vitals, vitals.at_s))["state"]

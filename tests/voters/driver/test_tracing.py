@@ -15,7 +15,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from trex_paxos.dashboard.local import LocalCluster
-from trex_paxos.runtime.logs import fields_of
+from trex_paxos.runtime.logs import event_of, fields_of
 from trex_paxos.voters import connect
 from trex_paxos.voters.client import Rejected
 
@@ -44,10 +44,10 @@ async def test_a_write_has_one_name_everywhere(tmp_path, monkeypatch, caplog, sp
         (answered,) = [
             fields_of(each)
             for each in caplog.records
-            if each.message == "client.command.answered" and fields_of(each)["slot"] == done.slot
+            if event_of(each) == "client.command.answered" and fields_of(each)["slot"] == done.slot
         ]
         name = answered["command"]
-        sent = [each for each in caplog.records if each.message == "client.command.sent"]
+        sent = [each for each in caplog.records if event_of(each) == "client.command.sent"]
         assert name in {fields_of(each)["command"] for each in sent}
         about = rf'"command": "{name}"'
         applied = listener.wait_for_line(rf'"listener\.command\.applied".*{about}', START_S)
