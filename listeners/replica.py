@@ -88,7 +88,7 @@ from trex_paxos.listeners.view import ListenerView
 from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.failures import raised_again
-from trex_paxos.runtime.logs import command_id, log_event, spell_out
+from trex_paxos.runtime.logs import command_id, log_event
 from trex_paxos.runtime.portable import clock_ms
 
 if TYPE_CHECKING:
@@ -106,7 +106,6 @@ other."""
 STORE_FILE: Final = "store.duckdb"
 
 _SERVICE_LOG: Final = LOG.getChild("service")
-_SERVICE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 
 
 def _log_service_warning(name: str, text: str) -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 
 LOG: Final = logging.getLogger("trex.voter")
-LOG.addFilter(spell_out)
 
 
 def log(level: int, event: str, **fields: object) -> None:

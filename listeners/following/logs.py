@@ -6,11 +6,10 @@ import logging
 from typing import Final
 
 from trex_paxos.core.stream.proof import ContradictionError
-from trex_paxos.runtime.logs import log_event, logs_to_stderr, spell_out
+from trex_paxos.runtime.logs import log_event, logs_to_stderr
 
 LOG: Final = logging.getLogger("trex.listener")
 FAILURE_LOG: Final = LOG.getChild("failure")
-FAILURE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 
 
 def log(level: int, event: str, **fields: object) -> None:

@@ -38,12 +38,11 @@ from trex_paxos.listeners.source.relay import Revoked
 from trex_paxos.listeners.source.trust import Trust
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.net.catchup_client import CatchupLink
 from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 
 LOG: Final = logging.getLogger("trex.listener").getChild("keys")
-LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 _TOO_OLD: Final = (
     "it runs TRex 0.5.0 or older, and gives no keys. Upgrade the voters, or bring a folder with "
     "the current keys.toml"

@@ -53,7 +53,6 @@ from trex_paxos.runtime.aio.lazy_timers import run_due_timers
 from trex_paxos.runtime.aio.waker import Waker
 from trex_paxos.runtime.certificate_expiry import Expiry
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import spell_out
 from trex_paxos.runtime.net.resolver import prefetch
 from trex_paxos.runtime.portable import clock_ms
 
@@ -68,7 +67,6 @@ REFRESH_S: Final = 1.0
 """Seconds between two checks for renewed credentials."""
 LOG: Final = logging.getLogger("trex.listener")
 _CERTIFICATE_LOG: Final = LOG.getChild("certificate")
-_CERTIFICATE_LOG.addFilter(spell_out)  # the handlers of the user's program show no fields
 
 
 @dataclass(eq=False, repr=False)

@@ -23,13 +23,12 @@ import anyio
 from trex_paxos.core.request_errors import Fenced, TrexError
 from trex_paxos.runtime.interpreter_lock import short_turns
 from trex_paxos.runtime.kept_leases import keeping
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import Driver
 from trex_paxos.voters.driver.fleet import Fleet
 
 LOG: Final = logging.getLogger("trex.client.leases")
-LOG.addFilter(spell_out)
 
 RENEW_AT: Final = 1 / 3
 """A lease is renewed after this fraction of the time to live."""

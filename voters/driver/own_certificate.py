@@ -17,10 +17,8 @@ from trex_paxos.core.monitoring.certificates import Standing
 from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.runtime.certificate_expiry import Expiry, own_standing
 from trex_paxos.runtime.credentials import Credentials
-from trex_paxos.runtime.logs import spell_out
 
 LOG: Final = logging.getLogger("trex.client.certificate")
-LOG.addFilter(spell_out)
 T = TypeVar("T")
 
 

@@ -17,7 +17,7 @@ from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.node.core.actions import Action, LoadLabel, Refuse, SaveLabel, Send
 from trex_paxos.node.core.holding import Holding
 from trex_paxos.node.position import NodePosition
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import when
 from trex_paxos.voters.client.api import Client
 from trex_paxos.voters.client.base import keeper_of
@@ -25,7 +25,6 @@ from trex_paxos.voters.client.failure_note import FailureNote
 from trex_paxos.voters.driver.connection_state import clock_s
 
 LOG: Final = logging.getLogger("trex.node")
-LOG.addFilter(spell_out)
 
 
 def log(level: int, event: str, name: str, **fields: object) -> None:

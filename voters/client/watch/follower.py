@@ -19,7 +19,7 @@ from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
 from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.watch import etcd_port
 from trex_paxos.voters.client.watch.addresses import PortAddress, PortDialer
 from trex_paxos.voters.client.watch.exchange import (
@@ -34,7 +34,6 @@ from trex_paxos.voters.client.watch.position import News, WatchPosition, WholeSt
 
 LOG: Final = logging.getLogger("trex.client")
 AHEAD_LOG: Final = logging.getLogger("trex.client.watch")
-AHEAD_LOG.addFilter(spell_out)
 OUTAGE_S: Final = 60.0
 """Seconds for which a watch that has begun looks for a port, unless the watch was given a
 deadline."""

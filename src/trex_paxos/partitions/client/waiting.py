@@ -13,11 +13,9 @@ import anyio
 from anyio.abc import TaskGroup
 
 from trex_paxos.core.request_errors import TrexError
-from trex_paxos.runtime.logs import spell_out
 from trex_paxos.voters.client.base import BaseClient
 
 LOG: Final = logging.getLogger("trex.client.partitions")
-LOG.addFilter(spell_out)
 
 RETRY_S: Final = 1.0
 """The longest pause, in seconds, after a request that the cluster has not carried out."""

@@ -23,7 +23,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.aio.green_threads import SimpleQueue, has_real_threads
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 
 BRIEF_S: Final = 0.05
 """How long a loop waits for an answer that it can do without."""
@@ -37,7 +37,6 @@ SLICES: Final = 5
 """A wait has this many parts, so that a pause of the whole process uses up only one."""
 
 LOG: Final = logging.getLogger("trex.disk")
-LOG.addFilter(spell_out)
 T = TypeVar("T")
 D = TypeVar("D")
 

@@ -42,7 +42,7 @@ from typing import Any, Final, Self, TypeVar
 
 from trex_paxos.core.machine import CaptureAgain, StateUnwritable, message_of
 from trex_paxos.runtime.aio.forks import capture_until_s, keep_from_children, pass_to_children
-from trex_paxos.runtime.logs import log_event, spell_out
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.runtime.portable import IS_LINUX
 from trex_paxos.service.snapshots import forking, vitals
 from trex_paxos.service.snapshots.confinement import confine, is_deployed
@@ -132,7 +132,6 @@ def check_memory(needed_bytes: int = 0) -> None:
 @cache
 def _log_slow_trial() -> None:
     logger = logging.getLogger("trex.service.trial")
-    logger.addFilter(spell_out)
     why = (
         f"The verification of a snapshot has given no answer for {SLOW_S:g} s, and is ended after "
         f"{_limit_s():.0f} s. Unless the state is large, __init__, restore or a copy hook waits"
