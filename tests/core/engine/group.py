@@ -39,6 +39,14 @@ class Tape:
         self.data = bytes(data)
 
 
+def replayed(records):
+    """The commands that a start from ``records`` applies."""
+    machine, commands = Tape(), []
+    machine.apply = lambda _slot, command: commands.append(command) or b""
+    Engine(machine, records)
+    return commands
+
+
 def opened(to, data, cluster=CLUSTER):
     header, _, messages = open_envelope(data, Identity(cluster.bytes, to))
     return header, messages
@@ -96,6 +104,11 @@ class Group:
         engine = self.classes.get(voter, Engine)
         self.engines[voter] = engine(self.machines[voter], self.disks[voter])
         self.writes[voter], self.answers[voter] = [], {}
+
+    def close(self, *voters):
+        for voter in voters:
+            self[voter].close()
+        self.settle()
 
     def hold(self, *kinds, to=None):
         """From now on, put envelopes with a message of these ``kinds`` into ``held``."""

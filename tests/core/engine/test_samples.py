@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from tests.core.engine.group import Group, Tape, founded_from, opened
+from tests.core.engine.test_deploys import Changed
 from trex_paxos.core.engine.messages import Message
 from trex_paxos.engine import Engine, EngineStorageError
 
@@ -34,6 +35,14 @@ def test_stored_records_start(name, committed, accepted):
     group.start(1)
     assert group.machines[1].data == committed
     assert group.read(1) == committed + accepted
+
+
+def test_stored_checksums_keep_their_meaning():
+    """The command "a" is in the snapshot of a close. "b" and one that raises follow."""
+    Engine(machine := Tape(), records("checked"), strict_replay=True)
+    assert machine.data == b"ab"
+    with pytest.raises(EngineStorageError, match="other results"):
+        Engine(Changed(), records("checked"), strict_replay=True)
 
 
 def test_a_stored_joining_voter_does_not_vote():

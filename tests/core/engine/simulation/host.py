@@ -25,10 +25,14 @@ class Host:
         self.sleeps_until = 0
         """The end of a pause, or the time of the next start."""
         self.disk_hangs_until = 0
+        self.has_closed = False
+        """True if the last engine has finished a close."""
         self._world = world
         self._start()
 
     def _start(self) -> None:
+        self._world.try_changed_code(self)
+        self.is_closing = self.has_closed = False
         self.machine = self._world.new_machine(self)
         self.engine: Engine | None = self._world.new_engine(self)
         self.waiting: dict[int, Request] = {}
@@ -40,11 +44,28 @@ class Host:
 
     @property
     def is_awake(self) -> bool:
-        return self.engine is not None and self._world.now >= self.sleeps_until
+        is_open = self.engine is not None and not self.is_closing
+        return is_open and self._world.now >= self.sleeps_until
+
+    def close(self) -> None:
+        """Begin a close. Ticks and messages go on, and a crash may cut it short."""
+        self.engine.close()
+        self.is_closing = True
+        for request in self.waiting.values():
+            request.is_given_up = True
+
+    def _finish_close(self) -> None:
+        self._take_work()
+        if not self._writes:
+            assert not self.waiting, "a close leaves a request without an answer"
+            self._world.seen["close"] += 1
+            self.has_closed = True
+            self.crash(self._world.random.randint(1, 30), cuts_power=True)
 
     def crash(self, moments: int, *, cuts_power: bool) -> None:
         if self.engine is not None:  # else the crash could hide a halt
             self._world.check_alarms(self, self.engine.status())
+            self._world.seen["crash in a close"] += self.is_closing and not self.has_closed
         self.engine = None
         self.waiting = {}
         self._world.network.bandwidth.reset(self.voter)
@@ -90,6 +111,8 @@ class Host:
         if self._has_news and self._feels_like_it():
             self._take_work()
             self._do_chores()
+        if self.is_closing:
+            self._finish_close()
 
     def check_status(self) -> None:
         self._take_work()

@@ -22,6 +22,7 @@ class Request:
     """The position of the newest state at the time of the call."""
     is_given_up: bool = False
     answer: EngineAnswer | None = None
+    at_least: int = 0
 
 
 @dataclass(frozen=True)
@@ -80,6 +81,10 @@ class Judge:
             self._may_run[data[:NAME_BYTES]] = len(data)
         return Request(kind, data[:NAME_BYTES], len(data), self._positions[self.state])
 
+    def called_locally(self, data: bytes, at_least: int) -> Request:
+        self.check_history()
+        return Request("local query", data[:NAME_BYTES], len(data), at_least=at_least)
+
     def answered(self, request: Request, local_state: bytes, *, may_be_removed: bool) -> None:
         self.check_history()
         error = request.answer.error
@@ -89,6 +94,9 @@ class Judge:
         if error is None or is_a(error, Failed):
             assert request.name.startswith(FAILS) == (error is not None), request
         if request.kind == "query":
+            self._check_query(request)
+        elif request.kind == "local query":
+            request.newest = sum(slot <= request.at_least for slot in self._state_slots.values())
             self._check_query(request)
         elif request.kind == "save":
             self._check_save(request, local_state)

@@ -48,3 +48,21 @@ class Ledger:
         if not (self.undo and self._has_raised):  # an undo does not count
             self.restores += 1
         self._has_raised = False
+
+
+class ChangedLedger(Ledger):
+    """New code, which gives other results in every third slot, and other texts in exceptions."""
+
+    def __init__(self, state_bytes: int, *, undo: bool) -> None:
+        self.slots: set[int] = set()
+        self.changed: set[int] = set()
+        super().__init__(lambda slot, *_: self.slots.add(slot), state_bytes, undo=undo)
+
+    def apply(self, slot: int, command: bytes) -> bytes:
+        is_changed = slot % 3 == 0
+        if is_changed:
+            self.changed.add(slot)
+        try:
+            return super().apply(slot, command) + (b"new" if is_changed else b"")
+        except LookupError:
+            raise (KeyError if is_changed else LookupError)("in new words") from None

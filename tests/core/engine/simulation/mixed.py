@@ -13,6 +13,8 @@ from unittest.mock import patch
 from tests.core.engine.simulation.host import Host
 from tests.core.engine.simulation.world import CLUSTER, World
 from tests.releases import EIGHTH, check_out
+from trex_paxos.core.engine.records import read_records
+from trex_paxos.core.engine.results import stored_checksums
 from trex_paxos.engine import Engine, EngineStatus
 
 OLD, NEW = "0.7.0", "today's"
@@ -68,6 +70,10 @@ class MixedWorld(World):
         if version == OLD:
             return self._old.Engine(host.machine, host.disk.load())
         return super().new_engine(host)
+
+    def stores_checksums(self, host: Host) -> bool:
+        # The records may be those of any earlier start, since a start can crash before it writes.
+        return bool(stored_checksums(read_records(host.disk.load()).records))
 
     def check_alarms(self, host: Host, status: EngineStatus) -> None:
         super().check_alarms(host, status)

@@ -72,6 +72,11 @@ class Options:
         self.founding = data.choice(("empty", "empty", "empty", "import", "backup"))
         """What the founders get as ``state=``."""
 
+        deploys = Random(f"deploys {seed}")
+        self.close_share = deploys.choice((0, 0.5, 0.8))
+        """The share of the single crashes that are closes instead."""
+        self.local_read_rate = deploys.choice((0, 0.05))
+
         self.is_moving = seed % 10 == 4
         """The cluster moves to new voters, while one is absent. Few other faults hold that up."""
         if self.is_moving:

@@ -10,11 +10,12 @@ from uuid import UUID
 from tests.core.engine.simulation.admin import IDS, Admin
 from tests.core.engine.simulation.host import Host
 from tests.core.engine.simulation.judge import Judge, Request, is_a
-from tests.core.engine.simulation.ledger import EMPTY, FAILS, NAME_BYTES, Ledger
+from tests.core.engine.simulation.ledger import EMPTY, FAILS, NAME_BYTES, ChangedLedger, Ledger
 from tests.core.engine.simulation.network import Network
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
 from trex_paxos.core import sessions
 from trex_paxos.core.engine import node, store
+from trex_paxos.core.engine.results import REPLAY_DIFFERS, replay_differs
 from trex_paxos.core.engine.saved import saved_state
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
@@ -30,6 +31,8 @@ SAVE_MOMENTS = 97
 
 class World:
     host_kind = Host
+    has_deploys = True
+    """Whether the run has closes, changed code and local reads."""
 
     def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
@@ -78,7 +81,25 @@ class World:
         return Ledger(host.judge.witness, self.options.state_bytes, undo=self.options.undo)
 
     def new_engine(self, host: Host) -> Engine:
-        return Engine(host.machine, host.disk.load(), voter=host.voter)
+        return Engine(host.machine, host.disk.load(), voter=host.voter, strict_replay=True)
+
+    def try_changed_code(self, host: Host) -> None:
+        """Before a start, try the records with a machine that changes some commands' results."""
+        if not self.has_deploys or not self.options.close_share:
+            return
+        machine = ChangedLedger(self.options.state_bytes, undo=self.options.undo)
+        warnings = Engine(machine, host.disk.load()).status().warnings
+        assert not (host.has_closed and machine.slots), "a close has left commands to replay"
+        reports = [each for each in warnings if each.startswith(REPLAY_DIFFERS)]
+        if machine.changed and self.stores_checksums(host):
+            assert reports, f"the changed results of {machine.changed} are not reported"
+            assert reports[0].startswith(replay_differs(machine.changed)), reports
+            self.seen["changed code reported"] += 1
+        else:
+            assert not reports, f"a false alarm: {reports}"
+
+    def stores_checksums(self, _host: Host) -> bool:
+        return True
 
     def check_alarms(self, host: Host, status: EngineStatus) -> None:
         assert "has halted" not in status.why_no_leader, f"a healthy voter halts: {status}"
@@ -132,6 +153,8 @@ class World:
             self._request(host, kind, self._any_size(), fails=self.chance(0.05))
         if self.now % SAVE_MOMENTS == 0 and hasattr(host.engine, "save_state"):  # not in 0.7.0
             host.expect(host.engine.save_state(), host.judge.called("save", b""))
+        if self._can_deploy(host) and self.chance(options.local_read_rate):
+            self._read_locally(host)
         if self.chance(0.002):
             for _ in range(1200 if options.is_large else 30):
                 self._request(host, "command")
@@ -142,6 +165,23 @@ class World:
             host.expect(number, Request("hand-over"))
         if host.waiting and self.chance(options.give_up_rate):
             host.give_up(random.choice(list(host.waiting)))
+
+    def _can_deploy(self, host: Host) -> bool:
+        return self.has_deploys and host.is_awake and hasattr(host.engine, "close")  # not in 0.7.0
+
+    def _read_locally(self, host: Host) -> None:
+        other, status = self._any_host(), host.engine.status()
+        at_least = other.engine.status().applied if other.is_awake else 0
+        data = b"#%07d" % next(self._names)
+        request = host.judge.called_locally(data, at_least)
+        host.expect(host.engine.query(data, read="local", at_least=at_least), request)
+        host.check_status()
+        if not status.is_voting:
+            assert request.answer and request.answer.error, "a voter without a vote answers"
+        elif at_least <= status.applied:
+            assert request.answer, "a local query waits for others"
+        else:
+            self.seen["local query waits for its slot"] += request.answer is None
 
     def _any_size(self) -> int:
         if self.options.is_large and self.chance(0.02 / self.options.request_rate):
@@ -178,7 +218,11 @@ class World:
     def _disturb_hosts(self) -> None:
         options = self.options
         if self._strikes("crash", options.crash_rate):
-            self._victim().crash(self._any_time(), cuts_power=self.chance(0.5))
+            victim = self._victim()
+            if self._can_deploy(victim) and self.chance(options.close_share):
+                victim.close()
+            else:
+                victim.crash(self._any_time(), cuts_power=self.chance(0.5))
         for host in self.hosts.values():
             if self._strikes("crash in a write", options.write_crash_rate * host.disk.unsynced):
                 host.crash(self.random.randint(1, 10), cuts_power=self.chance(0.5))
@@ -252,6 +296,10 @@ class World:
 
     def _check_progress(self) -> None:
         self._heal()
+        if self.has_deploys:
+            self._wait_for(
+                "the end of the closes", lambda: all(host.is_awake for host in self.hosts.values())
+            )
         self._wait_for("the new voters", lambda: self.admin.change is None)
         self._wait_for_answers()
         # The query goes first, so that a voter which was removed and added again has heard of it.

@@ -103,6 +103,7 @@ class CarelessWorld(World):
     may stop, each answer must be true, and the other voters must serve in the calm."""
 
     host_kind = WatchedHost
+    has_deploys = False
     may_be_early = False
 
     def __init__(self, seed: int) -> None:

@@ -1,0 +1,215 @@
+"""P10: a close leaves nothing to replay, and a replay with other results is reported."""
+
+import pytest
+
+from tests.core.engine.group import MIB, Group, Tape, replayed, serving
+from tests.core.engine.simulation.mixed import old_modules
+from tests.releases import EIGHTH, TENTH
+from trex_paxos.core.engine.messages import SnapshotPart
+from trex_paxos.core.engine.results import REPLAY_DIFFERS
+from trex_paxos.engine import (
+    RECORD_BYTES_MAX,
+    Engine,
+    EngineFailedError,
+    EngineStorageError,
+    Unavailable,
+    salvage,
+)
+
+
+class Changed(Tape):
+    """New code, in which the command "b" does something else."""
+
+    def apply(self, slot, command):
+        return super().apply(slot, command.replace(b"b", b"BB"))
+
+
+def with_commands(*commands, count=1, **options):
+    """A group that has stored that ``commands`` are committed."""
+    group = serving(count, **options)
+    for command in commands:
+        group.answer(1, group[1].submit(command))
+    group.tick(5)
+    return group
+
+
+def reports(engine):
+    return [each for each in engine.status().warnings if each.startswith(REPLAY_DIFFERS)]
+
+
+def test_a_deploy_after_a_close_keeps_the_state():
+    group = with_commands(b"a", b"b", b"!", count=3)
+    group.close(1, 2, 3)
+    for voter in group.founders:
+        assert replayed(group.disks[voter]) == []
+        group.start(voter, Changed())
+    assert group.submit(2, b"b") == b"4"
+    group.tick(120)
+    for voter in group.founders:
+        assert group.read(voter) == b"abBB"
+        assert group[voter].status().warnings == group[voter].status().differs_from == ()
+
+
+def test_no_snapshot_is_taken_if_no_command_has_run_since_the_last():
+    group = with_commands(b"a")
+    group.close(1)
+    group.start(1)
+    group.read(1)  # which needs an election and a session, and so new slots
+    group.tick(5)
+    group[1].close()
+    assert group[1].take_work().writes == []
+
+
+def test_a_close_waits_for_the_open_write_and_ends_all_requests():
+    group = with_commands(b"a")
+    group.slow = {1}
+    sent = group[1].submit(b"c")
+    group.settle()
+    unsent = group[1].submit(b"d")
+    group.close(1, 1)
+    assert [group.answers[1][each].error.ran for each in (sent, unsent)] == [None, False]
+    assert len(group.writes[1]) == 1
+    with pytest.raises(Unavailable, match="closed"):
+        group[1].submit(b"e")
+    group.slow = set()
+    group.tick(5)
+    assert replayed(group.disks[1]) == []
+    group.start(1)
+    assert group.read(1) == b"ac", "the last write keeps what was accepted"
+
+
+def test_a_snapshot_that_raises_leaves_the_log_with_all_its_checksums():
+    group = with_commands()
+    group.submit(1, b"b")
+    group.machines[1].snapshot = lambda: 1 / 0
+    group.close(1)
+    assert "ZeroDivisionError" in group[1].status().snapshot_error
+    assert reports(Engine(Changed(), group.disks[1]))
+    group.start(1)
+    assert group.read(1) == b"b"
+
+
+def test_a_close_does_not_hide_a_halt():
+    group = with_commands(count=3)
+    old = group.disks[3]
+    group.submit(3, b"a")
+    group.tick(60)
+    group.disks[3] = old
+    group.start(3)
+    group.work(3)
+    group.slow = {3}
+    group.until(lambda: "has halted" in group[3].status().why_no_leader)
+    group.slow = set()
+    with pytest.raises(EngineFailedError):
+        group.close(3)
+    with pytest.raises(EngineStorageError, match="never start again"):
+        group.start(3)
+
+
+def test_changed_results_are_reported_at_each_start_until_a_close():
+    group = with_commands(b"a", b"b")
+    slot = group[1].applied
+    for machine in (Tape, Changed, Changed, Tape, Changed):
+        group.start(1, machine())
+        group.read(1)
+        assert [f"in slot {slot}. " in each for each in reports(group[1])] == (
+            [True] if machine is Changed else []
+        )
+    group.close(1)
+    assert reports(group[1])
+    assert not reports(Engine(Changed(), group.disks[1], strict_replay=True))
+
+
+def test_a_strict_start_is_refused_until_the_old_code_was_closed():
+    group = with_commands(*[b"b"] * 12)
+    last = group[1].applied
+    words = f"slots {last - 11}, .* and 2 more up to {last}.*old code once.*omit strict_replay"
+    with pytest.raises(EngineStorageError, match=words):
+        Engine(Changed(), group.disks[1], strict_replay=True)
+    group.start(1)
+    group.close(1)  # even before its first write
+    Engine(machine := Changed(), group.disks[1], strict_replay=True)
+    assert machine.data == b"b" * 12
+
+
+@pytest.mark.parametrize("undo", [True, False])
+@pytest.mark.parametrize("error", [KeyError, ValueError])
+def test_only_the_class_of_an_exception_counts(error, undo):
+    class Reworded(Tape):
+        def apply(self, slot, command):
+            if command == b"!":
+                raise error("other words")
+            return super().apply(slot, command)
+
+    Reworded.undo = undo
+    assert bool(reports(Engine(Reworded(), with_commands(b"!").disks[1]))) == (error is ValueError)
+
+
+def test_salvage_reports_changed_results(caplog):
+    records = with_commands(b"b").disks[1]
+    salvage(Tape(), records)
+    assert not caplog.text
+    salvage(Changed(), records)
+    assert "engine.replay.differs" in caplog.text
+
+
+def after_deploys_that_voter_3_missed(machine):
+    group = with_commands(b"a", count=3)
+    group.close(3)
+    for command in (b"b", b"c"):
+        group.submit(1, command)
+        group.tick(5)
+        group.close(1, 2)
+        for voter in (1, 2, 1, 2):  # the second start follows a crash
+            group.start(voter, machine())
+            group.settle()
+    group.start(3, machine())
+    return group
+
+
+def test_a_voter_that_is_a_few_slots_behind_downloads_no_snapshot():
+    group = after_deploys_that_voter_3_missed(Tape)
+    assert group.read(3) == b"abc"
+    assert not group.sent[SnapshotPart]
+    group.tick(120)
+    assert not group[3].status().differs_from
+    assert reports(Engine(Changed(), group.disks[3])), "slots of a catch-up have checksums too"
+
+
+def test_a_voter_that_catches_up_with_changed_code_is_found():
+    group = after_deploys_that_voter_3_missed(Changed)
+    group.until(lambda: group[3].status().differs_from == (1, 2))
+    # The guide's advice:
+    group.format(3, joining=True, machine=Changed())
+    group.change(1, add=[3])
+    assert group.read(3) == b"abc"
+    group.tick(120)
+    assert not any(group[voter].status().differs_from for voter in group.founders)
+
+
+def test_many_closes_keep_the_storage_bounded():
+    group = Group(1)
+    for _ in range(5):
+        group.submit(1, b" " * MIB)
+        group.close(1)
+        group.start(1)
+    assert sum(map(len, group.disks[1])) < 2 * MIB
+    assert max(map(len, group.disks[1])) <= RECORD_BYTES_MAX
+
+
+@pytest.mark.parametrize("release", [EIGHTH, TENTH])
+def test_an_older_release_ignores_the_new_fields_and_its_storage_opens_unchecked(release):
+    group = with_commands(b"a")
+    group.close(1)
+    for command in (b"b", b"c"):  # so one checksum is rewritten, and one appended
+        group.start(1)
+        group.submit(1, command)
+        group.tick(5)
+    group.classes = {1: old_modules(release)["trex_paxos.engine"].Engine}
+    group.start(1)
+    assert group.read(1) == b"abc"
+    assert not reports(Engine(Changed(), group.disks[1], strict_replay=True))
+    group.classes = {}
+    group.start(1)
+    group.settle()
+    assert reports(Engine(Changed(), group.disks[1])), "the first write adds the checksums"
