@@ -1,6 +1,7 @@
 """A counter that three processes share. Each adds the numbers in its arguments."""
 
 import os
+import signal
 import sys
 from uuid import UUID
 
@@ -26,13 +27,14 @@ class Counter:
         self.total = int(data)
 
 
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # leave the blocks, which closes the voter
 me = int(sys.argv[1])
 with FileStorage(f"voter-{me}") as storage:
     if "--format" in sys.argv:  # once, at the installation
         format_storage(storage, UUID(os.environ["CLUSTER_ID"]), voter=me, voters=ADDRESSES)
         sys.exit()
     network = TcpNetwork(me, ADDRESSES, os.environ["CLUSTER_KEY"])
-    with open_engine_blocking(Counter(), storage, network) as voter:
+    with open_engine_blocking(Counter(), storage, network, strict_replay=True) as voter:
         for number in sys.argv[2:]:
             print(voter.submit(number.encode(), deadline_s=60).decode(), flush=True)
         voter.wait()

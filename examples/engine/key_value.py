@@ -7,6 +7,7 @@ import argparse
 import asyncio
 import json
 import os
+import signal
 from pathlib import Path
 from uuid import UUID
 
@@ -130,10 +131,15 @@ def application(voter: EngineVoter, network: HttpNetwork) -> Starlette:
 async def serve(storage: SqliteStorage, me: int) -> None:
     async with httpx.AsyncClient(trust_env=False) as client:
         network = HttpNetwork(client)
-        async with open_engine(KeyValues(), storage, network, voter=me) as voter:
+        async with open_engine(
+            KeyValues(), storage, network, voter=me, strict_replay=True
+        ) as voter:
             app = application(voter, network)
             config = uvicorn.Config(app, URLS[me].host, URLS[me].port, log_level="warning")
-            await uvicorn.Server(config).serve()
+            server = uvicorn.Server(config)
+            # uvicorn raises SIGTERM again as it returns, which would kill us before the close.
+            signal.signal(signal.SIGTERM, server.handle_exit)
+            await server.serve()
 
 
 def main() -> None:

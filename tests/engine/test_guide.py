@@ -15,13 +15,14 @@ from uuid import uuid4
 import pytest
 
 from tests.conftest import ROOT
-from tests.core.engine.group import Group, Tape
+from tests.core.engine.group import Group, Tape, replayed
 from tests.postgres import needs_postgres, postgres
 from tests.readme import blocks, run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.engine import (
     Engine,
     EngineFailedError,
+    FileStorage,
     MemoryNetwork,
     SqliteStorage,
     TooOld,
@@ -63,12 +64,12 @@ async def test_a_voter_runs(tmp_path):
 def test_the_first_program_is_the_example_and_prints_what_the_guide_says(tmp_path):
     program = (EXAMPLES / "counter.py").read_text()
     assert program.strip().endswith(snippet("class Counter"))
-    assert len([line for line in snippet("class Counter").splitlines() if line]) <= 30
+    assert len([line for line in snippet("class Counter").splitlines() if line]) <= 32
     (script,) = blocks("sh", GUIDE)
     script = f"""
-        exec 3< <(trap 'kill $(jobs -p)' EXIT; {script}
+        exec 3< <(trap 'kill $(jobs -p); wait' EXIT; {script}
         read -r <stop)
-        head -n 2 <&3; echo >stop
+        head -n 2 <&3; echo >stop; cat <&3
     """
     os.mkfifo(tmp_path / "stop")
     with closing(PortBlock()) as block:
@@ -78,6 +79,8 @@ def test_the_first_program_is_the_example_and_prints_what_the_guide_says(tmp_pat
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         output = run_block(script, tmp_path, PATH=path)
     assert [line for line in output.splitlines() if line.isdigit()] == ["40", "42"], output
+    with FileStorage(tmp_path / "voter-3") as storage:
+        assert not replayed(storage.load()), "SIGTERM closes the voter"
 
 
 async def test_many_changes_are_one_command():
@@ -169,7 +172,8 @@ def test_the_reader_kills_the_leader_and_replaces_its_disk(tmp_path):
         ask $lost /keys/shape -X PUT -d round
         ask $lost /keys/shape
     """
-    steps += [needs_the_new_vote, lose_a_majority, "test -s backup", stop, "wait"]
+    steps += [needs_the_new_vote, lose_a_majority, "test -s backup"]
+    steps += ["ask 3 /keys/last -X PUT -d write", stop, "wait"]
     script = "\n".join([stop_at_failure, *steps])
     with closing(PortBlock()) as block:
         for voter in (1, 2, 3):
@@ -180,6 +184,8 @@ def test_the_reader_kills_the_leader_and_replaces_its_disk(tmp_path):
     values = [line for line in output.splitlines() if line.startswith('"')]
     assert values == ['"green"', '"green"', '"large"', '"round"', '"green"'], output
     assert "Traceback" not in output
+    with SqliteStorage(tmp_path / "voter-3.db") as storage:
+        assert not replayed(storage.load()), "SIGTERM closes the voter"
 
 
 @pytest.mark.e2e

@@ -16,11 +16,14 @@ from uuid import uuid4
 import httpx
 import pytest
 
+from tests.core.engine.group import replayed
 from tests.engine.test_guide import GUIDE, snippet
 from tests.readme import blocks
 from tests.waiting import SOON_S, until
+from trex_paxos.core.engine.records import read_records
+from trex_paxos.core.snapshot import decode_snapshot
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.engine import FileStorage, format_storage
+from trex_paxos.engine import FileStorage, file_format, format_storage
 
 pytestmark = pytest.mark.e2e
 
@@ -43,7 +46,7 @@ class Server:
         for name, word in FILES.items():
             (code,) = (each for each in blocks("python", PAGE) if word in each)
             (folder / name).write_text(code)
-        machine = snippet("class Counter").partition("me = ")[0]
+        machine = snippet("class Counter").partition("signal.signal")[0]
         (folder / "mine.py").write_text(machine + MINE.format(port=ports[1]))
         with FileStorage(folder / "voter-1") as storage:
             format_storage(storage, uuid4(), voter=1, voters=[1])
@@ -104,7 +107,10 @@ class Server:
 
     def stop(self):
         self.process.terminate()
-        return self.wait()
+        code = self.wait()
+        with FileStorage(self.folder / "voter-1") as storage:
+            assert not replayed(storage.load()), f"the voter was not closed: {self.log()}"
+        return code
 
     def close(self):
         if self.process:
@@ -127,6 +133,8 @@ def server(tmp_path):
 
 
 def replaces_a_failed_worker_and_stops(server):
+    records = file_format.read((server.folder / "voter-1").read_bytes()).records
+    assert decode_snapshot(b"".join(read_records(records).snapshot)).machine == b"1", "the reload"
     server.fail_the_disk()
     assert server.count() == 3
     assert server.stop() == 0

@@ -13,8 +13,8 @@ MUTANTS = (
         "engine-file-append-is-not-synced",
         "an append is durable when it returns",
         FILE,
-        "            sync_data(descriptor)\n            is_deleted",
-        "            is_deleted",
+        "            sync_data(descriptor)\n            self._check_not_deleted",
+        "            self._check_not_deleted",
         "engine/test_file_power.py::test_a_power_failure_at_any_call_loses_nothing",
     ),
     one(
@@ -77,8 +77,8 @@ MUTANTS = (
         "engine-file-appends-to-a-deleted-file",
         "no append succeeds that a start would not find",
         FILE,
-        "if is_deleted:",
-        "if False:",
+        "self._check_not_deleted()  # else no later",
+        "pass  #",
         "engine/test_file.py::test_no_append_succeeds_in_a_file_that_is_gone",
     ),
     one(

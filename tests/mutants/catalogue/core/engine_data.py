@@ -193,8 +193,8 @@ MUTANTS = (
         "engine-data-opens-as-another-voter",
         "open_engine refuses another voter's storage",
         VOTER,
-        "records, voter=voter)",
-        "records)",
+        "records, voter=voter,",
+        "records,",
         "engine/test_mistakes.py::test_another_voters_storage_is_refused_and_left_alone",
     ),
     one(

@@ -1,0 +1,192 @@
+"""The close of a running voter, and the start after a crash."""
+
+import asyncio
+import signal
+import threading
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+
+from tests.core.engine.group import CLUSTER, Tape, replayed
+from tests.core.engine.test_deploys import Changed, reports, with_commands
+from tests.engine import test_blocking
+from tests.engine.test_guide import run, snippet
+from tests.engine.test_open_engine import TICK_S, Network, Storage, alone, assert_in_use
+from tests.waiting import SOON_S, until_async
+from trex_paxos.engine import (
+    EngineFailedError,
+    EngineStorageError,
+    FileStorage,
+    MemoryNetwork,
+    OutcomeUnknown,
+    SqliteStorage,
+    format_storage,
+    open_engine,
+)
+
+
+def crashed():
+    storage = Storage()
+    storage.records = with_commands(b"b").disks[1]
+    return storage
+
+
+async def state_of(storage):
+    async with alone(storage) as voter:
+        return await voter.query(b"", SOON_S)
+
+
+@pytest.mark.parametrize("end", ["return", "exception", "SIGTERM", "end of the loop"])
+def test_each_end_of_the_block_leaves_nothing_to_replay(end):
+    storage, submitted = crashed(), asyncio.Event()
+
+    async def serve():
+        await run(snippet("add_signal_handler"), asyncio=asyncio, signal=signal)
+        async with alone(storage) as voter:
+            await voter.submit(b"a", SOON_S)
+            submitted.set()
+            if end == "exception":
+                raise LookupError
+            if end == "SIGTERM":
+                signal.raise_signal(signal.SIGTERM)
+            if end != "return":
+                await asyncio.Event().wait()
+
+    async def main():
+        task = asyncio.create_task(serve())
+        await (submitted.wait() if end == "end of the loop" else task)
+
+    before = signal.getsignal(signal.SIGTERM)
+    try:
+        with suppress(LookupError, asyncio.CancelledError):
+            asyncio.run(main())
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert replayed(storage.records) == []
+    assert asyncio.run(state_of(storage)) == b"ba"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_closing_follower_learns_of_what_was_answered(monkeypatch, is_cancelled):
+    memory, machine, delivers = MemoryNetwork(), Tape(), asyncio.Event()
+
+    async def delay(voter):
+        if voter == 3:
+            await delivers.wait()
+
+    def opening(voter, machine, tick_s):
+        network = Network(memory.endpoint(voter))
+        network.before_send = delay
+        return open_engine(machine, Storage(voter, (1, 2, 3)), network, tick_s=tick_s)
+
+    delivers.set()
+    async with opening(1, Tape(), 0.005) as one, opening(2, Tape(), 0.005):
+        with suppress(TimeoutError), monkeypatch.context() as patch:
+            patch.setattr("trex_paxos.engine.voter.LAST_COMMITS_TICKS", 200)
+            # With slow ticks, voter 3 neither leads nor gives up on the leader.
+            async with asyncio.timeout(None) as timeout, opening(3, machine, 0.1) as three:
+                await three.submit(b"a", SOON_S)
+                delivers.clear()
+                await one.submit(b"b", SOON_S)
+                asyncio.get_running_loop().call_later(0.05, delivers.set)
+                if is_cancelled:
+                    timeout.reschedule(0)
+                    await asyncio.Event().wait()
+    assert machine.data == b"ab"
+
+
+async def test_the_snapshot_follows_a_write_that_is_open():
+    storage = Storage()
+    async with alone(storage) as voter:
+        await voter.submit(b"a", SOON_S)
+        storage.may_write.clear()
+        request = asyncio.create_task(voter.submit(b"b", SOON_S))
+        request.add_done_callback(lambda _: storage.may_write.set())
+        await until_async(lambda: storage.is_stuck and voter.status().waiting)
+    assert isinstance(request.exception(), OutcomeUnknown)
+    assert replayed(storage.records) == []
+
+
+@pytest.mark.parametrize("part", ["machine", "storage"])
+async def test_a_last_snapshot_that_fails_is_logged_and_loses_nothing(caplog, part):
+    storage, machine = Storage(), Tape()
+    storage.append = lambda records: storage.records.extend(records)  # noqa: PLW0108
+    async with open_engine(machine, storage, MemoryNetwork().endpoint(1), tick_s=TICK_S) as voter:
+        await voter.submit(b"a", SOON_S)
+        if part == "machine":
+            machine.snapshot = lambda: 1 / 0
+        else:
+            storage.error = ZeroDivisionError()
+    (message,) = caplog.messages
+    assert message.startswith("engine.snapshot.failed") and "ZeroDivisionError" in message
+    storage.error = None
+    assert await state_of(storage) == b"a"
+
+
+async def test_a_close_ends_although_its_snapshot_hangs(monkeypatch):
+    storage, before, opened = Storage(), set(threading.enumerate()), AsyncExitStack()
+    storage.append = lambda records: storage.records.extend(records)  # noqa: PLW0108
+    voter = await opened.enter_async_context(alone(storage))
+    await voter.submit(b"a", SOON_S)
+    storage.may_write.clear()
+    with monkeypatch.context() as patch:
+        patch.setattr("trex_paxos.engine.voter.LAST_WRITE_S", 0.1)
+        with pytest.raises(EngineFailedError, match="has not returned"):
+            await opened.aclose()
+    if storage.is_stuck:  # on a busy machine, the deadline may have come before the snapshot
+        await assert_in_use(storage)
+    storage.may_write.set()
+    await until_async(lambda: set(threading.enumerate()) <= before)
+    assert await state_of(storage) == b"a"
+
+
+@pytest.mark.parametrize("error", [MemoryError, SystemExit])
+def test_no_snapshot_is_taken_of_half_a_command(error):
+    class Failing(Tape):
+        def apply(self, slot, command):
+            if command == b"c":
+                self.data += b"half"
+                raise error
+            return super().apply(slot, command)
+
+    storage = crashed()
+    ends = pytest.raises((EngineFailedError, SystemExit))
+    with ends, test_blocking.alone(storage, Failing()) as voter:
+        voter.submit(b"c", SOON_S)
+    assert asyncio.run(state_of(storage)) == b"bc"
+
+
+@pytest.mark.parametrize("kind", [FileStorage, SqliteStorage])
+async def test_a_close_does_not_overwrite_the_successor_of_a_deleted_storage(tmp_path, kind):
+    with kind(tmp_path / "voter") as storage, suppress(EngineFailedError):
+        storage.replace(crashed().records)
+        replace, started = storage.replace, threading.Event()
+        storage.replace = lambda records: (replace(records), started.set())
+        async with open_engine(Tape(), storage, MemoryNetwork().endpoint(1), tick_s=SOON_S):
+            await until_async(started.is_set)
+            for file in tmp_path.iterdir():
+                file.unlink()
+            with kind(tmp_path / "voter") as successor:
+                format_storage(successor, CLUSTER, voter=1, voters=[1, 2], joining=True)
+                records = successor.load()
+    with kind(tmp_path / "voter") as successor:
+        assert successor.load() == records
+
+
+def test_a_released_program_starts_with_an_error_in_the_log(caplog):
+    with test_blocking.alone(crashed(), Changed()) as voter:
+        assert voter.query(b"", SOON_S) == b"BB"
+        (warning,) = reports(voter)
+    logged = [(each.levelname, each.message) for each in caplog.records]
+    assert logged == [("ERROR", f"engine.replay.differs voter=1 why={warning}")]
+
+
+def test_a_refused_start_writes_nothing_and_its_advice_works():
+    storage = crashed()
+    before = storage.records
+    with pytest.raises(EngineStorageError, match="run the old code once and close it"):
+        test_blocking.alone(storage, Changed(), strict_replay=True)
+    assert storage.records is before
+    test_blocking.alone(storage).close()
+    with test_blocking.alone(storage, Changed(), strict_replay=True) as voter:
+        assert voter.query(b"", read="local") == b"b"
