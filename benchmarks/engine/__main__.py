@@ -2,11 +2,13 @@
 
     just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
     just bench-engine --only engine --callers 64     # one system at one load
-    just bench-engine --only default 0.8.0 blocking 0.8.0-blocking    # the default settings
+    just bench-engine --only default 0.9.0 blocking 0.9.0-blocking    # the default settings
+    just bench-engine --only waiters 0.9.0 blocking-waiters 0.9.0-blocking    # with 100 waiters
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
     just bench-engine --only arrivals                # independent callers, at half of the capacity
     just bench-engine --only growth [--commands 1000000]
     just bench-engine --only catch-up [--state-mib 100]
+    just bench-engine --only deploy [--state-mib 100]    # close all voters, and start them again
 
 `engine` has TcpNetwork, FileStorage and append_in_loop, and `default` lacks the last. `0.7.0` has
 SqliteStorage and plain TCP. `blocking` is open_engine_blocking with its defaults. The files go to
@@ -29,13 +31,24 @@ from benchmarks.engine import size, syncobj, voter
 from benchmarks.engine.group import Program
 from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
 from benchmarks.engine.work import CALLERS
-from tests.releases import EIGHTH, NINTH, check_out
+from tests.releases import EIGHTH, NINTH, TENTH, check_out
 
 ENGINES = ("engine", "default", "0.7.0")
 SYSTEMS = (*ENGINES, "pysyncobj")
 """What runs unless ``--only`` is given."""
-RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH, "0.8.0-blocking": NINTH}
-BEFORE = {"default": "0.8.0", "blocking": "0.8.0-blocking"}
+RELEASES = {
+    "0.7.0": EIGHTH,
+    "0.8.0": NINTH,
+    "0.8.0-blocking": NINTH,
+    "0.9.0": TENTH,
+    "0.9.0-blocking": TENTH,
+}
+BEFORE = {
+    "default": "0.9.0",
+    "waiters": "0.9.0",
+    "blocking": "0.9.0-blocking",
+    "blocking-waiters": "0.9.0-blocking",
+}
 """The same settings in the earlier release."""
 Turn = Callable[[Program], Figures]
 
@@ -114,7 +127,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parts = [*voter.SETTINGS, "pysyncobj", "arrivals", "growth", "catch-up"]
+    parts = [*voter.SETTINGS, "pysyncobj", "arrivals", "growth", "catch-up", "deploy"]
     settings = list(syncobj.SETTINGS)
     parser.add_argument("--only", nargs="+", choices=parts, default=SYSTEMS)
     parser.add_argument("--callers", nargs="+", type=int, default=[1, CALLERS, 512])
@@ -136,6 +149,8 @@ def main() -> None:
             report("growth", found)
     if "catch-up" in asked.only:
         report("catch-up", size.catch_up(asked.state_mib, asked.seconds))
+    if "deploy" in asked.only:
+        report("deploy", size.deploy(asked.state_mib))
 
 
 if __name__ == "__main__":

@@ -49,6 +49,15 @@ class Group:
             self.processes.pop(voter).join()
             self._pipes.pop(voter).close()
 
+    def close(self, *voters: int) -> float:
+        """Close these engines at the same time. Returns the seconds until the last has closed."""
+        began_s = time.monotonic()
+        for voter in voters:
+            self._pipes[voter].send(())
+        ended_s = max(self._answer(voter) for voter in voters)
+        self.kill(*voters)
+        return ended_s - began_s
+
     def _answer(self, voter: int) -> Any:  # noqa: ANN401 - the result of any method
         if not self._pipes[voter].poll(2 * DEADLINE_S):
             raise TimeoutError(f"voter {voter} has not answered for {2 * DEADLINE_S} s")

@@ -76,6 +76,27 @@ def catch_up(state_mib: int, seconds: float) -> dict[str, float]:
         }
 
 
+def deploy(state_mib: int) -> dict[str, float]:
+    """Close one follower, commit a little, close the others, and start all again."""
+    with open_group(voter.run) as group:
+        group.call(group.leader(), "grow", state_mib)
+        group.call_all("overwrite", 1)  # so that each close needs a snapshot
+        late = group.follower()
+        one_s = group.close(late)
+        group.call_all("overwrite", 2)
+        others_s = group.close(*group.processes)
+        began_s = time.monotonic()
+        group.start(*VOTERS)
+        sizes = group.call_all("state_bytes")
+        return {
+            "state_mib": round(sizes[late] / MIB, 1),
+            "close_one_s": round(one_s, 2),
+            "close_others_s": round(others_s, 2),
+            "restart_all_s": round(time.monotonic() - began_s, 2),
+            "downloads": sum(group.call_all("restores").values()) - len(VOTERS),
+        }
+
+
 def _rate_and_pause(answered: list[float], began_s: float, ended_s: float) -> tuple[int, int]:
     """The answers a second in this time, and the most milliseconds without any."""
     within = [moment for moment in answered if began_s <= moment <= ended_s]

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import random
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -31,10 +32,14 @@ from trex_paxos import engine
 from trex_paxos.engine import EngineStorage, EngineVoter, format_storage, open_engine
 
 LARGE_VALUE = b"x" * (64 << 10)
+WAITERS = 100
+"""So many call ``wait_changed`` again and again, at voter 1."""
 
 
 class Values:
     """The machine: a dictionary, with the plain snapshot that a user would write first."""
+
+    restores = 0
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
@@ -54,6 +59,7 @@ class Values:
 
     def restore(self, data: bytes) -> None:
         """Replace all keys and values."""
+        Values.restores += 1
         self._values = msgspec.msgpack.decode(data)
 
 
@@ -68,6 +74,10 @@ class Controls:
     async def leader(self) -> int | None:
         """The leader that this voter knows."""
         return self._voter.leader
+
+    async def restores(self) -> int:
+        """One for the start, and one for each snapshot that this process has downloaded."""
+        return Values.restores
 
     async def elections(self) -> int:
         """How often this voter has seen the ballot change."""
@@ -175,21 +185,43 @@ class BlockingControls:
 
 @asynccontextmanager
 async def _open_shipped(
-    number: int, layout: Layout, *, append_in_loop: bool = False
+    number: int, layout: Layout, *, append_in_loop: bool = False, waiters: int = 0
 ) -> AsyncIterator[Controls]:
     network = _tcp_network(number, layout)
     with engine.FileStorage(layout.folder(number) / "engine") as storage:
         _format_if_new(storage, number, layout)
-        async with open_engine(Values(), storage, network, append_in_loop=append_in_loop) as voter:
+        async with (
+            open_engine(Values(), storage, network, append_in_loop=append_in_loop) as voter,
+            asyncio.TaskGroup() as tasks,
+        ):
+            waiting = [tasks.create_task(_wait(voter)) for _ in range(waiters) if number == 1]
             yield Controls(voter)
+            for task in waiting:
+                task.cancel()
+
+
+async def _wait(voter: EngineVoter) -> None:
+    slot = 0
+    while True:
+        slot = await voter.wait_changed(slot)
+
+
+def _wait_in_thread(voter: engine.BlockingEngineVoter) -> None:
+    slot = 0
+    while True:
+        slot = voter.wait_changed(slot)
 
 
 @asynccontextmanager
-async def _open_blocking(number: int, layout: Layout) -> AsyncIterator[BlockingControls]:
+async def _open_blocking(
+    number: int, layout: Layout, *, waiters: int = 0
+) -> AsyncIterator[BlockingControls]:
     network = _tcp_network(number, layout)
     with engine.FileStorage(layout.folder(number) / "engine") as storage:
         _format_if_new(storage, number, layout)
         with engine.open_engine_blocking(Values(), storage, network) as voter:
+            for _ in range(waiters if number == 1 else 0):
+                threading.Thread(target=_wait_in_thread, args=(voter,), daemon=True).start()
             yield BlockingControls(voter)
 
 
@@ -213,8 +245,12 @@ async def _open_old(number: int, layout: Layout) -> AsyncIterator[Controls]:
 SETTINGS: dict[str, Callable[[int, Layout], AbstractAsyncContextManager[object]]] = {
     "engine": partial(_open_shipped, append_in_loop=True),
     "default": _open_shipped,
+    "waiters": partial(_open_shipped, waiters=WAITERS),
+    "0.9.0": _open_shipped,
     "0.8.0": _open_shipped,
     "blocking": _open_blocking,
+    "blocking-waiters": partial(_open_blocking, waiters=WAITERS),
+    "0.9.0-blocking": _open_blocking,
     "0.8.0-blocking": _open_blocking,
     "0.7.0": _open_old,
 }
@@ -229,7 +265,7 @@ def _format_if_new(storage: EngineStorage, number: int, layout: Layout) -> None:
 
 async def _serve(setting: str, number: int, layout: Layout, pipe: Connection) -> None:
     async with SETTINGS[setting](number, layout) as controls:
-        called = asyncio.Queue[tuple[str, tuple[object, ...]] | None]()
+        called = asyncio.Queue[tuple[str, tuple[object, ...]] | tuple[()] | None]()
 
         def read_call() -> None:
             try:
@@ -243,6 +279,8 @@ async def _serve(setting: str, number: int, layout: Layout, pipe: Connection) ->
         while call := await called.get():
             method, arguments = call
             pipe.send(await getattr(controls, method)(*arguments))
+    if call is not None:  # the empty call of `Group.close`
+        pipe.send(time.monotonic())
 
 
 def run(number: int, layout: Layout, pipe: Connection, setting: str = "engine") -> None:

@@ -10,7 +10,7 @@ from tests.command import run
 
 def test_each_part_measures_the_engine():
     ran = run(
-        *("-m", "benchmarks.engine", "--only", "engine", "growth", "catch-up"),
+        *("-m", "benchmarks.engine", "--only", "engine", "waiters", "growth", "catch-up", "deploy"),
         *("--callers", 5, "--rounds", 1, "--seconds", 0.05, "--commands", 100, "--state-mib", 1),
         timeout_s=300,
     )
@@ -18,6 +18,8 @@ def test_each_part_measures_the_engine():
     last = {line["what"]: line for line in map(json.loads, ran.stdout.splitlines())}
     assert last["engine"]["commits_per_s"] > 0
     assert last["engine"]["leader_us"] >= 0
+    assert last["waiters"]["commits_per_s"] > 0
+    assert last["deploy"]["downloads"] == 0
     assert last["growth"]["commands"] == 100
     assert last["growth"]["storage_mib"] > 0
     assert last["catch-up"]["state_mib"] >= 1
