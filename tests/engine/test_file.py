@@ -292,7 +292,8 @@ def test_salvage_uses_what_is_before_the_damage(path, caplog):
         with alone(storage) as voter:
             for command in (b"<kept>", b"<hurt>", b"<later>"):
                 voter.submit(command, SOON_S)
-    data = path.read_bytes().replace(b"<hurt>", b"<HURT>")
+            # As after a crash. The close puts all commands into one snapshot.
+            data = path.read_bytes().replace(b"<hurt>", b"<HURT>")
     path.write_bytes(data)
     with FileStorage(path) as storage:
         with pytest.raises(EngineStorageError, match="is damaged at byte"):

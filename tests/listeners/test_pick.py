@@ -76,6 +76,7 @@ async def test_a_slow_reader_gets_each_change_with_the_routing_of_its_time(backb
 
 async def test_a_change_has_the_member_as_it_was_then(backbone):
     commands = (
+        LevelRaise(2),
         MemberJoin("a", address="h:1"),
         MemberUpdate("a", address="h:2"),
         Txn((), (MemberLeave("a"), MemberJoin("a", address="h:3")), ()),

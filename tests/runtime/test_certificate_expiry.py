@@ -106,5 +106,5 @@ def test_a_port_warns_by_the_rule_of_its_authority(
     for days, expected in ((6 - due_days - 0.01, []), (0.02, ["port.certificate.ends"])):
         pass_days(monkeypatch, days)
         port.log()
-        assert [each.getMessage() for each in caplog.records] == expected
+        assert [each.trex_event for each in caplog.records] == expected
         assert port.standing().is_due == bool(expected)

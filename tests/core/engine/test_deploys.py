@@ -96,10 +96,11 @@ def test_a_close_does_not_hide_a_halt():
     group.tick(60)
     group.disks[3] = old
     group.start(3)
-    group.work(3)
-    group.slow = {3}
-    group.until(lambda: "has halted" in group[3].status().why_no_leader)
-    group.slow = set()
+    group.hold(object, to=3)
+    group.tick(60)
+    for _, data in group.held:
+        group[3].receive(data)
+    assert "has halted" in group[3].status().why_no_leader
     with pytest.raises(EngineFailedError):
         group.close(3)
     with pytest.raises(EngineStorageError, match="never start again"):

@@ -32,7 +32,7 @@ SAVE_MOMENTS = 97
 class World:
     host_kind = Host
     has_deploys = True
-    """Whether the run has closes, changed code and local reads."""
+    """Whether the run has closes, strict starts, changed code and local reads."""
 
     def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
@@ -81,7 +81,9 @@ class World:
         return Ledger(host.judge.witness, self.options.state_bytes, undo=self.options.undo)
 
     def new_engine(self, host: Host) -> Engine:
-        return Engine(host.machine, host.disk.load(), voter=host.voter, strict_replay=True)
+        return Engine(
+            host.machine, host.disk.load(), voter=host.voter, strict_replay=self.has_deploys
+        )
 
     def try_changed_code(self, host: Host) -> None:
         """Before a start, try the records with a machine that changes some commands' results."""
