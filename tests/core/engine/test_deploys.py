@@ -96,10 +96,13 @@ def test_a_close_does_not_hide_a_halt():
     group.tick(60)
     group.disks[3] = old
     group.start(3)
-    group.hold(object, to=3)
+    group.work(3)
+    group.paused, group.wire = {3}, []
     group.tick(60)
-    for _, data in group.held:
-        group[3].receive(data)
+    group.paused = set()
+    for to, data in group.wire:  # without a `take_work`, which would give out the halt's write
+        if to == 3:
+            group[3].receive(data)
     assert "has halted" in group[3].status().why_no_leader
     with pytest.raises(EngineFailedError):
         group.close(3)
