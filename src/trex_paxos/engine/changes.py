@@ -8,10 +8,13 @@ from typing import Final
 
 from trex_paxos.core.engine.engine import Engine
 
-PAUSE_S: Final = 0.001
+WAITER_PAUSE_S: Final = 0.002
 """After waiters were woken, the next wake-up waits this long for each of them but one. A crowd that
 woke at every commit would take the engine's thread from the commits."""
-PAUSE_S_MAX: Final = 0.05
+SLOT_PAUSE_S: Final = 0.01
+"""But it waits at most this long for each slot since the last look, so that a crowd learns quickly
+of changes that are rare."""
+PAUSE_S_MAX: Final = 0.2
 
 
 class Changes:
@@ -61,10 +64,12 @@ class Changes:
 
     def _look(self) -> None:
         self._is_scheduled = False
-        self._seen = applied = self._engine.applied
+        applied = self._engine.applied
         now_s, woken = self._loop.time(), 0
         for waiter, (slot, until_s) in self._waiters.items():
             if (applied > slot or until_s <= now_s) and not waiter.done():
                 waiter.set_result(max(applied, slot))
                 woken += 1
-        self._pause_until_s = now_s + min(PAUSE_S * (woken - 1), PAUSE_S_MAX)
+        pause_s = min(WAITER_PAUSE_S * (woken - 1), SLOT_PAUSE_S * (applied - self._seen))
+        self._pause_until_s = now_s + min(pause_s, PAUSE_S_MAX)
+        self._seen = applied
