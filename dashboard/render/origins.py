@@ -7,7 +7,7 @@ template, like all names that begin with an underscore.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial, wraps
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -50,6 +50,13 @@ class Text(Traced, str):  # noqa: SLOT000 - it has an attribute
 
     def __getitem__(self, index: Any) -> str:  # Jinja2 takes slices without asking the sandbox
         return with_origin(Text(super().__getitem__(index)), self._origin)
+
+
+class _Printed(Text):
+    """Keeps its origin through the ``str()`` that Jinja2 applies to all that it prints."""
+
+    def __str__(self) -> str:
+        return self
 
 
 class Integer(Traced, int):
@@ -106,7 +113,13 @@ class TracingSandbox(SandboxedEnvironment):
     def template_of(self, tree: nodes.Template) -> Template:
         """Compile ``tree``. Call this once, after all filters are added."""
         self.filters = {name: _tracing(name, each) for name, each in self.filters.items()}
+        self.finalize = _printed
         return self.from_string(_TildeAsJoin().visit(tree).set_environment(self))
+
+    def concat(self, printed: Iterable[str], /) -> Any:  # type: ignore[override]
+        """Join what a macro or a block such as ``{% set %}`` has printed."""
+        parts = list(printed)
+        return traced("".join(parts), origin_of(*parts))
 
     def call(self, context: Context, function: Any, /, *args: Any, **options: Any) -> Any:
         """Call a method or a macro."""
@@ -120,6 +133,10 @@ class TracingSandbox(SandboxedEnvironment):
     def call_binop(self, context: Context, operator: str, left: Any, right: Any) -> Any:
         """Apply an operator that can make a string."""
         return traced(super().call_binop(context, operator, left, right), origin_of(left, right))
+
+
+def _printed(value: object) -> object:
+    return with_origin(_Printed(value), value._origin) if isinstance(value, Traced) else value
 
 
 def _tracing(name: str, function: Callable[..., Any]) -> Callable[..., Any]:

@@ -79,6 +79,19 @@ def test_no_field_of_a_member_fails_the_file(name, field):
     assert template.text(facts(member())) == b""
 
 
+@both_filters
+@pytest.mark.parametrize(
+    "capture",
+    [
+        "{% set x %} {{ m.attributes.tags }}{% endset %}",
+        "{% macro tags(of) %}{{ of.attributes.tags }}{% endmacro %}{% set x = tags(m) %}",
+    ],
+)
+def test_a_members_text_that_a_block_has_captured_does_not_fail_the_file(name, capture):
+    template = for_each(f"{capture}{{{{ m.id }}}} {{{{ x | {name} | int }}}}")
+    assert template.text(tagged("maybe", "1", "{a b")) == b"web/1 1\n"
+
+
 def test_json_brings_only_plain_words_into_a_file():
     bad = ["a;\nb", "", -1, ["a"], {"a": "b"}, {"a;": "b"}, ["a;"]]
     start = "{% set x = m.attributes.tags | from_json %}"
