@@ -24,6 +24,7 @@ def test_a_fleet_goes_through(name):
         ("kill", "lapsed", (fleet, "RENEWALS_MIN", 1000)),
         ("rolling_restart", "missing spares", (spares, "KNOCK_AFTER_S", 1000)),
         ("short_break", "connections", (fleet, "PATIENCE_S_MAX", 0)),
+        ("cut", "still patient", (leader_connection, "PROGRESS_BYTES", 0)),
         ("busy", "Await", (leader_connection, "BUSY_S_MAX", 0)),
         ("reset", "connections", (dispatcher, "BUSY_S_MAX", 0)),
         ("proxy", "still waiting", (leader_connection, "BUSY_S_MAX", 35)),

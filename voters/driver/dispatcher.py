@@ -448,7 +448,9 @@ class Dispatcher:
         async with renewal.watching(connection.retire):
             try:
                 await connection.run(
-                    self._ask_follower, lambda: self._spares.tend(self._followers())
+                    self._ask_follower,
+                    partial(is_cut_off, place.host, place.client_port),
+                    lambda: self._spares.tend(self._followers()),
                 )
                 successor = renewal.take() if connection.is_retired else None
             except _LinkLost as lost:

@@ -7,7 +7,8 @@ voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
   the only rule that applies outside a fleet.
 - FL2. A client that renews leases keeps a connection to every voter (``spares``).
-- FL3. Patience with a silent leader grows with the fleet.
+- FL3. Patience with a silent leader grows with the fleet. It ends early if the client reaches a
+  follower, but not the leader's machine.
 - FL4. A busy leader is not a lost one. The client stays while the leader's machine acknowledges
   its bytes, or has it in its queue, and a follower still names that leader.
 - FL5. When a leader has gone, clients that only watch let the others go first.

@@ -141,6 +141,8 @@ class LeaderConnection:
         self.silent_since = link.now()
         self._excused_at = 0.0
         """When the voter last turned out to be only busy, which begins the patience again."""
+        self._checked_since = -1.0
+        """The beginning of the last silence in which the client has looked for a cut."""
         self._timed = (0, 0.0)
         """The id of the newest status request, and when it was sent."""
         self._confirming = 0
@@ -149,13 +151,16 @@ class LeaderConnection:
         """
 
     async def run(
-        self, ask_follower: Callable[[], Awaitable[int]], tend: Callable[[], None]
+        self,
+        ask_follower: Callable[[], Awaitable[int]],
+        is_cut_off: Callable[[], Awaitable[bool]],
+        tend: Callable[[], None],
     ) -> None:
         """Work until the voter stops leading. Raises ``_LinkLost`` if the connection is lost, or
         the voter is silent while an answer is due.
 
-        ``ask_follower`` returns the leader that one follower names, or 0. ``tend`` is called now
-        and then while the voter answers.
+        ``ask_follower`` returns the leader that one follower names, or 0. ``is_cut_off`` tries the
+        voter's port. ``tend`` is called now and then while the voter answers.
         """
         self._link.deliver_to(self._on_replies, self.schedule_send)
         self.schedule_send()
@@ -173,6 +178,9 @@ class LeaderConnection:
             elif not self._answer_due:
                 if self._is_look_due(busy=False):
                     self.schedule_send()
+            elif silence_s > self._silence_s and self._is_check_due(silent_s):
+                await self._leave_if_cut(ask_follower, is_cut_off)
+                continue
             elif silent_s < half_s:
                 wait_s = half_s - silent_s
             elif not self._pinged:
@@ -189,6 +197,32 @@ class LeaderConnection:
                 continue
             # Never a whole patience: a new call with a short deadline shortens it.
             await self._link.receive(min(wait_s, self._silence_s / 2))
+
+    def _is_check_due(self, silent_s: float) -> bool:
+        """True once in a silence, when a few bytes wait for their acknowledgement. Behind much
+        data on a slow link, a new connection would be late too, and look like a cut."""
+        if self._checked_since == self.silent_since or silent_s < self._silence_s / 2:
+            return False
+        outflow = self._link.outflow
+        if outflow.waiting_bytes < PROGRESS_BYTES:  # or leave the progress to `_is_link_slow`
+            outflow.look()
+        return 0 < outflow.waiting_bytes < PROGRESS_BYTES and not self._link.is_relayed
+
+    async def _leave_if_cut(
+        self, ask_follower: Callable[[], Awaitable[int]], is_cut_off: Callable[[], Awaitable[bool]]
+    ) -> None:
+        """Raise ``_LinkLost`` if this client reaches a follower, but not the voter's machine (FL3).
+        Patience would then only take the time that hundreds of relays need to open.
+
+        The follower is asked first. In the other order, a short break of the whole network that
+        ended between the two questions would look like such a cut."""
+        self._checked_since = since = self.silent_since
+        if await self._has_all_arrived():
+            return
+        named = await ask_follower()
+        if named and await is_cut_off() and self.silent_since == since:
+            self.hint = named
+            raise _LinkLost("its machine does not answer")
 
     async def _stay_if_busy(self, ask_follower: Callable[[], Awaitable[int]]) -> None:
         """Raise ``_LinkLost`` unless the silent voter is only busy with a fleet (FL4).

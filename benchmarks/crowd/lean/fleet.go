@@ -58,6 +58,28 @@ func (d *driver) holdBack() {
 	})
 }
 
+func (c *leaderConnection) isCheckDue() bool {
+	isNew := c.checkedSince != c.silentSince
+	return isNew && c.d.patience() > c.leastSilence && !c.link.isRelayed
+}
+
+// isCut is the early end of the patience (FL3).
+func (c *leaderConnection) isCut() bool {
+	c.checkedSince = c.silentSince
+	if !c.link.isAcknowledged() {
+		c.d.sleep(ackWait)
+	}
+	if c.wasAcknowledged = c.link.isAcknowledged(); c.wasAcknowledged {
+		return false
+	}
+	named := c.d.askFollower(c.voter)
+	if named == 0 || !c.d.isCutOff(&scope{}, c.voter) || c.silentSince != c.checkedSince {
+		return false
+	}
+	c.hint = named
+	return true
+}
+
 // staysIfBusy is FL4 for a leader that has fallen silent.
 func (c *leaderConnection) staysIfBusy() bool {
 	if !c.d.isLarge() || c.link.isRelayed || now() >= c.silentSince+busyMax {

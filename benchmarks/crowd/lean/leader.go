@@ -13,22 +13,24 @@ const (
 )
 
 type leaderConnection struct {
-	d            *driver
-	link         *link
-	voter        int
-	leastSilence float64
-	silentSince  float64
-	hasPinged    bool // in this silence
-	hasAnswered  bool
-	isUnanswered bool    // an answer is due for which no caller waits
-	excusedAt    float64 // when the voter last turned out to be only busy
-	timedID      int     // of the newest status request
-	timedAt      float64
-	backoff      float64
-	pausedUntil  float64
-	leaveAt      float64 // 0 while the voter leads
-	hint         int
-	successor    *link // the direct connection that replaces a relayed one
+	d               *driver
+	link            *link
+	voter           int
+	leastSilence    float64
+	silentSince     float64
+	hasPinged       bool // in this silence
+	hasAnswered     bool
+	isUnanswered    bool    // an answer is due for which no caller waits
+	excusedAt       float64 // when the voter last turned out to be only busy
+	checkedSince    float64 // the beginning of the last silence with a look for a cut
+	wasAcknowledged bool    // at that look
+	timedID         int     // of the newest status request
+	timedAt         float64
+	backoff         float64
+	pausedUntil     float64
+	leaveAt         float64 // 0 while the voter leads
+	hint            int
+	successor       *link // the direct connection that replaces a relayed one
 }
 
 // run works until the voter stops leading. It returns false if the link has ended or is silent.
@@ -45,8 +47,15 @@ func (c *leaderConnection) run() bool {
 		case now() < c.doubtAt():
 			doubtAt := c.doubtAt()
 			d.until(math.Min(doubtAt, c.choreAt()), func() bool { return isOver() || c.doubtAt() != doubtAt })
+		case c.isCheckDue():
+			if c.isCut() {
+				return false
+			}
 		case !c.hasPinged:
 			c.hasPinged = true
+			if c.wasAcknowledged { // then this request may be the first to meet a cut
+				c.checkedSince = 0
+			}
 			c.link.write(c.statusRequest())
 			d.until(now()+c.leastSilence/2, isOver) // even if this process was late
 		case !c.staysIfBusy():
@@ -61,6 +70,9 @@ func (c *leaderConnection) run() bool {
 func (c *leaderConnection) doubtAt() float64 {
 	if !c.isAnswerDue() {
 		return never
+	}
+	if c.isCheckDue() { // the real client notices it after a half to a whole silence
+		return c.silentSince + c.leastSilence*3/4
 	}
 	silence := math.Max(c.leastSilence, c.d.patience())
 	if !c.hasPinged {

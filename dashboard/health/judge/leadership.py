@@ -66,7 +66,9 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
 
 def _how_to_write_again(judged: Health) -> str:
     if judged.state == "disks stalled":
-        return "Nothing is lost, and reads and leases go on. Check those disks. Restart no voter."
+        return (
+            "Nothing is lost. Clients' reads and leases go on. Check those disks. Restart no voter."
+        )
     if not judged.has_majority:
         return NO_MAJORITY
     if judged.why.endswith(LINK_IS_FULL):

@@ -67,6 +67,12 @@ def cable(world):
     world.expect("stuck spares", sum(link.voter is leader for link in stuck), 0)
 
 
+def cut(world):
+    """The early end of FL3: who reaches only the followers asks for a relay within its patience."""
+    _cut(world, [world.leader()], world.tenants, 100)
+    world.expect("still patient", not world.wait(2.9, lambda: world.counts["relays_asked"]), 0)
+
+
 def freeze(world):
     """FL4 must not trust the acknowledgements alone."""
     world.leader().paused_until = _in(world, (100, 5, 2)[world.seed // len(SCENES) % 3])
@@ -184,7 +190,7 @@ def small_storm(world):
 
 SCENES = (
     rest, kill, hand_over, cable, freeze, deposed, short_break, busy, reset, proxy, flood,
-    rolling_restart, small_cluster, storm, small_storm,
+    rolling_restart, small_cluster, storm, small_storm, cut,
 )  # fmt: skip
 
 
