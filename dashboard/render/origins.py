@@ -116,7 +116,7 @@ class TracingSandbox(SandboxedEnvironment):
         self.finalize = _printed
         return self.from_string(_TildeAsJoin().visit(tree).set_environment(self))
 
-    def concat(self, printed: Iterable[str], /) -> Any:  # type: ignore[override]
+    def concat(self, printed: Iterable[str], /) -> Any:
         """Join what a macro or a block such as ``{% set %}`` has printed."""
         parts = list(printed)
         return traced("".join(parts), origin_of(*parts))
