@@ -30,6 +30,9 @@ class _ProbeReply(msgspec.Struct, frozen=True):
 
     incarnation: int
     reply: Probed
+    has_stored: bool
+    """True if that storage has finished a write since the request. A voter whose storage has
+    stalled still follows the log in its memory, but cannot vote."""
 
 
 class VoterChange:
@@ -61,7 +64,10 @@ class VoterChange:
             return
         if known is None:
             self._goal_slot = max(self._goal_slot, reply.fixed)
-        self._replies[voter] = _ProbeReply(incarnation, reply)
+        has_stored = not reply.writes  # an older voter must be taken on trust
+        if known is not None and known.incarnation == incarnation:
+            has_stored = known.has_stored or reply.writes != known.reply.writes
+        self._replies[voter] = _ProbeReply(incarnation, reply, has_stored)
 
     def advance(self, state: State, leader: Ballot, requests: Requests, outbox: Outbox) -> None:
         """Take the next step, and answer the request if it is finished."""
@@ -69,7 +75,8 @@ class VoterChange:
         if eras is None:
             return
         for voter in sorted({*eras.now.voters, *self.add}):
-            outbox.send(voter, Probe(state.tick))
+            is_proven = voter in self._replies and self._replies[voter].has_stored
+            outbox.send(voter, Probe(state.tick, tests_storage=not is_proven))
         fresh = {
             voter: probed
             for voter, probed in self._replies.items()
@@ -111,12 +118,13 @@ class VoterChange:
             voter
             for voter, probed in fresh.items()
             if probed.incarnation == disks.get(voter) and probed.reply.fixed >= self._goal_slot
+            if probed.has_stored
         }
         if ready.issuperset(self.add) and 2 * len(ready) > len(disks):
             return change
         self.waits_for = (
-            "Each added voter, and a majority of the new voters, must run and have the log. "
-            f"Start or wait for {name_voters(disks.keys() - ready)}"
+            "Each added voter, and a majority of the new voters, must run, have the log, and "
+            f"finish a write to its storage. Start or wait for {name_voters(disks.keys() - ready)}"
         )
         return None
 

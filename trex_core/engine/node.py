@@ -294,7 +294,7 @@ class Node:
             if snapshot := self._catching_up.on_part(state, sender[0], message):
                 self._install(sender, snapshot)
         elif isinstance(message, Probe):
-            self._outbox.send(sender[0], Probed(sender, message.tick, state.fixed, self.leader()))
+            self._on_probe(sender, message)
         else:
             self._comparing.on_hashes(sender, message)
 
@@ -329,6 +329,12 @@ class Node:
             self._storage_checks.ignore_foreign(state, sender[:2])
         self._needs_first_state(entries.values)
         self._step(self._catching_up.on_entries(state, sender[0], entries))
+
+    def _on_probe(self, sender: InstanceId, probe: Probe) -> None:
+        if probe.tests_storage:
+            self.store.test()
+        reply = Probed(sender, probe.tick, self._gate.state.fixed, self.leader(), self.store.writes)
+        self._outbox.send(sender[0], reply)
 
     def _on_reply(self, sender: InstanceId, reply: ReadSlot | Probed) -> None:
         if isinstance(reply, ReadSlot):

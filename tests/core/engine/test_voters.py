@@ -39,6 +39,28 @@ def test_founders_must_be_formatted_alike(odd):
     assert group.submit(3, b"a") == b"1"
 
 
+@pytest.mark.parametrize("stalled", [1, 2])
+def test_a_voter_with_a_stalled_storage_does_not_count_for_a_change(stalled):
+    group = serving()
+    group.tick(100)
+    group.slow = {stalled}
+    change = group[1].change_voters(remove=[3])
+    group.tick(200)
+    error = group.give_up(1, change)
+    assert isinstance(error, NoQuorum)
+    assert f"its storage. Start or wait for voter {stalled}" in str(error)
+    assert group.answer(3, group[3].change_voters(remove=[stalled])).error is None
+
+
+def test_a_slow_storage_counts_for_a_change():
+    group = serving()
+    group.slow = {2}
+    change = group[1].change_voters(remove=[3])
+    group.tick(200)
+    group.slow.clear()
+    assert group.answer(1, change).error is None
+
+
 def test_joining_voters_found_no_cluster():
     group = Group()
     for voter in group.founders:

@@ -190,6 +190,14 @@ MUTANTS = (
         "core/engine/test_voters.py::test_no_change_leads_to_voters_that_cannot_serve",
     ),
     one(
+        "engine-change-counts-a-stalled-storage",
+        "P6: a majority of the new voters can store a vote",
+        ADMIN,
+        "if probed.has_stored",
+        "if True",
+        "core/engine/test_voters.py::test_a_voter_with_a_stalled_storage_does_not_count_for_a_change",
+    ),
+    one(
         "engine-change-loses-the-majority",
         "P6: a majority of the new voters runs",
         ADMIN,
