@@ -99,6 +99,13 @@ def engine_of(version):
     return old_modules(RELEASES[version])["trex_paxos.engine"].Engine
 
 
+@pytest.mark.parametrize("asker", [1, 2])
+@pytest.mark.parametrize("version", ["0.7.0", "0.9.0"])
+def test_the_voters_change_beside_a_release_that_tests_no_storage(version, asker):
+    group = serving(classes={2: engine_of(version)})
+    assert group.answer(asker, group[asker].change_voters(remove=[3])).error is None
+
+
 @pytest.mark.parametrize("is_same", [True, False], ids=["same snapshot", "another snapshot"])
 @pytest.mark.parametrize(
     "versions",
