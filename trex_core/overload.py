@@ -38,7 +38,12 @@ SAME_PATIENCE: Final = 1.1
 
 
 class Overload:
-    """Judges one queue of commands. Waits of up to ``brief`` are ordinary, and prove nothing."""
+    """Judges one queue of commands. Waits of up to ``brief`` are ordinary, and prove nothing.
+
+    There is an overload exactly while ``now < until``, so it ends without any call. Only a miss
+    begins one. Slow answers and commands that are left out prolong it, but never beyond
+    ``SPANS_MAX`` spans after the latest miss. Within one overload, ``_patience`` only rises.
+    """
 
     def __init__(self, brief: float) -> None:
         self.until = -inf
@@ -65,16 +70,21 @@ class Overload:
     def answered(self, now: float, submitted: float, sent: float, deadline: float) -> None:
         """Record the answer to a command. ``deadline`` is infinite if its caller still waits."""
         took = now - submitted
+        # OL5: this answer would have been in time for the callers that have missed, so the run of
+        # late answers is broken.
         if took < self._patience:
             self._late_since = inf
         if took > self._brief:
             pause = self._pause(now, submitted)
+            # The commands that have piled up in a pause make later ones late too. The queue gets as
+            # long as the pause took to work them off.
             if pause > max(self._brief, PAUSE_SHARE * took):  # OL2
                 self._resumed, self._recovered = now, now + pause
             elif now >= deadline and submitted >= self._recovered:  # OL1
                 self._miss(now, took, deadline - submitted)
             if now < self.until:
                 self._prolong(now)
+        # Only now, since `_pause` compares with the answer before this one.
         self._answered, self._took = now, took
         if sent >= self._resumed:  # OL2
             self._answer_time = now - sent
@@ -101,6 +111,7 @@ class Overload:
         """The longest that the queue may have stood still before this answer. Between the answers
         of one client it also moves for others, so only a sudden rise of the wait counts."""
         took = now - submitted
+        # Nothing was answered while this command waited, so nothing shows that the queue has moved.
         if submitted >= self._answered:
             return took
         return min(now - self._answered, took - self._took)
@@ -115,6 +126,8 @@ class Overload:
         answer_time = self._answer_time
         if is_alone or not self.concerns(now, submitted, deadline):
             return False
+        # The next answer is overdue. This may be a pause, after which `answer_time` no longer
+        # holds.
         if now - self._answered > answer_time + self._brief:  # OL2
             return False
         # While answers are brief, a window doubles in each round trip, and so does their time.
@@ -123,5 +136,7 @@ class Overload:
             reserve = min(reserve, now - submitted)
         if now - submitted + answer_time <= self._brief or deadline - now >= answer_time + reserve:
             return False  # OL3
+        # Leaving out makes the answers quick, which must not end the overload. The time counts from
+        # the latest answer, so that leaving out alone cannot keep it alive.
         self._prolong(self._answered)
         return True

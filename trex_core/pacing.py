@@ -47,6 +47,7 @@ class Backoff:
         """The ticks without progress after which the next copy is due."""
         doublings = max(0, repeats - STEADY_REPEATS)
         first = max(self._floor, 2 * min(self._answers, default=0))
+        # `repeats` has no limit, so the shift needs one, or it would build huge integers.
         return min(first << min(doublings, self._ceiling.bit_length()), self._ceiling)
 
 
@@ -55,6 +56,10 @@ class Window:
 
     On a fast link the window doubles with each round trip. On a slow one, whatever is sent next,
     such as a heartbeat, waits for about HORIZON_TICKS or behind one value.
+
+    The caller adds to ``flying`` what it sends, and takes off what it gives up. Only :meth:`arrive`
+    widens the window. ``_arrived`` is the sum of ``_arrivals``, which has at most one pair for each
+    tick, oldest first.
     """
 
     def __init__(self, bytes_min: int = WINDOW_BYTES_MIN) -> None:
@@ -80,6 +85,7 @@ class Window:
         if self._arrivals and self._arrivals[-1][0] == tick:
             self._arrivals[-1][1] += size
         else:
+            # Also here, since a light load may never ask for the room, and the pairs would pile up.
             self._forget(tick)
             self._arrivals.append([tick, size])
 
@@ -97,9 +103,12 @@ class Window:
 
     def fits(self, tick: int, size: int) -> bool:
         """True if a message of ``size`` bytes may be sent now. An idle link takes any size."""
+        # Otherwise a value that is larger than the window could never be sent.
         return 2 * self.flying <= WINDOW_BYTES_MIN or size <= self.room(tick)
 
     def _forget(self, tick: int) -> None:
+        # A long path needs more bytes on their way. The addition is limited, because even the
+        # quickest answer so far may have waited in a queue.
         oldest = tick - HORIZON_TICKS - min(self._round_trip or 0, HORIZON_TICKS)
         while self._arrivals and self._arrivals[0][0] < oldest:
             self._arrived -= self._arrivals.popleft()[1]

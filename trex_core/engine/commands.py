@@ -75,7 +75,13 @@ class _Sent(msgspec.Struct, gc=False):
 
 
 class Commands:
-    """Numbers, forwards, repeats and answers the commands of the instance ``me``."""
+    """Numbers, forwards, repeats and answers the commands of the instance ``me``.
+
+    A command moves from ``_unsent`` to ``_sent``, and never back. It leaves ``_sent`` only when its
+    number is applied or the session ends, even if its caller has given up. The session applies
+    numbers in order, so ``_sent`` has no gaps. Every copy of a command has the same number, which
+    makes a repeat safe.
+    """
 
     def __init__(self, me: InstanceId, requests: Requests, outbox: Outbox) -> None:
         self.session = 0
@@ -120,8 +126,12 @@ class Commands:
     def tick(self, state: State) -> None:
         """Make :meth:`send` resend all unanswered commands, if they seem to be lost."""
         self._tick = tick = state.tick
+        # Nobody was asked yet, or nothing is awaited. The requests for the session and for the
+        # start slot can be lost too, and share the timer of the commands.
         if self._ballot == NO_BALLOT or (self.session and self._is_current and not self._sent):
             return
+        # S2: a needless copy of large commands would jam the link, so probes must first show a
+        # loss.
         is_large = self._sent_bytes > SMALL_BYTES
         if is_large and tick % PROBE_TICKS == 0:
             self._outbox.send(self._ballot.voter, Probe(tick))
@@ -130,6 +140,8 @@ class Commands:
             self._cursor, self._must_open = 1, True
 
     def _seems_lost(self, state: State) -> bool:
+        # If this voter has accepted the oldest command, the leader has it, and only the commit is
+        # slow.
         held = (decode_value(value) for run in state.accepted for value in run.values)
         return self._forwarding.seems_lost(state.fixed) and not any(
             (value.session, value.sequence) == (self.session, self._unanswered) for value in held
@@ -148,6 +160,8 @@ class Commands:
 
     def send(self, leader: Ballot, applied: int) -> None:
         """Send the ``leader`` what it may lack, as far as the window allows."""
+        # A leader's queue ends with its ballot, even if the same voter leads again. The
+        # measurements may be those of another link.
         if leader != self._ballot:
             self._ballot, self._forwarding = leader, Forwarding(self._tick)
             self._cursor, self._must_open = 1, True
@@ -158,6 +172,7 @@ class Commands:
         if not (self.session and self._is_current and (self._unsent or self._cursor < self._next)):
             return
         if not self._sent:
+            # Otherwise the idle time would count, and the first command be overdue at once.
             self._forwarding.begin_wait(self._tick)
         first = end = max(self._cursor, self._unanswered)
         window = self._forwarding.window
@@ -169,6 +184,7 @@ class Commands:
             is_free = leader.voter == self._me[0] and not self._is_next_overloaded()
             if not (is_free or (window.flying < limit and window.fits(self._tick, size))):
                 break
+            # Numbered only once it surely leaves. Until then, `give_up` can say "did not run".
             if end == self._next:
                 self._number_next()
             window.flying += size
@@ -182,6 +198,8 @@ class Commands:
         self._must_open = False
         if not self.session:
             self._outbox.send(leader.voter, OpenSession(leader))
+        # P9: a read names a slot that includes all earlier commits. Requests are numbered from 1,
+        # so the reply to 0 confirms no query.
         if self.start_slot is None:
             self._outbox.send(leader.voter, AskRead(leader, 0))
 
@@ -230,6 +248,7 @@ class Commands:
     def applied(self, value: Value, outcome: Delivered, cause: Exception | None) -> None:
         """Take the ``outcome`` of a command of this session. ``cause`` is what ``apply`` raised."""
         sent = self._sent.get(value.sequence)
+        # A command that was given up cannot be compared: the log may have it, or its skip.
         is_other = sent is not None and sent.command not in (None, value.command)
         if value.sequence >= self._next or is_other:  # P9
             raise HaltedError(_USED_BEFORE)
@@ -241,6 +260,7 @@ class Commands:
         sent = self._sent.pop(sequence)
         self._sent_bytes -= sent.size
         self._forwarding.applied(self._tick, sequence, sent.tick)
+        # OL1: a caller that still waits has missed nothing, however late the answer is.
         deadline = sent.deadline_tick if sent.command is None else inf
         self._overload.answered(self._tick, sent.submitted_tick, sent.tick, deadline)
         if outcome.status == OutcomeStatus.APPLIED:
@@ -259,10 +279,12 @@ class Commands:
             return
         if session.next > self._next:  # P9
             raise HaltedError(_USED_BEFORE)
+        # A snapshot may include commands that this machine has never applied one by one.
         for sequence in range(self._unanswered, session.next):
             self._answer(sequence, earlier_outcome(session, 0, sequence))
 
     def _change_session(self, sessions: Sessions) -> None:
+        # These are not sent again: a new session would not recognize a command that has run.
         for sent in self._sent.values():
             reason = "This voter was removed from the cluster. The command may have run before that"
             self._requests.answer(sent.request, error=OutcomeUnknown(reason, None))

@@ -26,7 +26,12 @@ class _Batch(NamedTuple):
 
 
 class Forwarding:
-    """The commands in flight to one leader, and the wait for their results."""
+    """The commands in flight to one leader, and the wait for their results.
+
+    ``_batches`` are in the order of sending, and their sizes add up to ``window.flying``. A wait
+    collects its evidence of a loss in two steps: one reply to a probe sets ``_has_arrived``, and
+    the reply to a probe sent after that sets ``_leader_fixed``. Each new wait discards both.
+    """
 
     def __init__(self, tick: int) -> None:
         self.window: Final = Window(FORWARDED_BYTES_MIN)
@@ -51,6 +56,7 @@ class Forwarding:
         """Record that the command ``sequence``, first sent at ``sent_tick``, has been applied."""
         while self._batches and self._batches[0].last <= sequence:
             self._arrive(tick)
+        # Once in a tick, or the results of one batch would displace all other measurements.
         if tick != self._progress_tick:
             self._progress_tick, self._repeats = tick, 0
             self._backoff.measure(tick - sent_tick)
@@ -61,6 +67,8 @@ class Forwarding:
         lost. The reply to the next probe follows the Accepts of those that did arrive."""
         while opens_window and self._batches and self._batches[0].tick < reply.tick:
             self._arrive(tick)
+        # An earlier probe may have been ahead of the commands. `_leader_fixed` is set only once:
+        # under load, a voter might never reach a slot that moves on with each reply.
         if reply.tick <= self._probe_after or self._leader_fixed is not None:
             return
         if self._has_arrived:

@@ -43,7 +43,12 @@ READS_MAX: Final = 4096
 
 
 class _Inbox:
-    """One session's forwarded commands. Each is proposed once by this leader, and in order."""
+    """One session's forwarded commands. Each is proposed once by this leader, and in order.
+
+    All numbers below ``next`` were proposed, and ``values`` has none of them. A command that has
+    overtaken another waits here for it. A later copy replaces a waiting one, which is how a skip
+    takes back a command that was given up.
+    """
 
     def __init__(self, session: int) -> None:
         self.session = session
@@ -64,7 +69,12 @@ class _Inbox:
 
 
 class Leading:
-    """The requests that wait at the new leader ``role``."""
+    """The requests that wait at the new leader ``role``.
+
+    A value leaves its queue only when the algorithm has room for it, and this leader never takes
+    the same command again. So the caller must step each event of :meth:`next_event` at once.
+    ``_reads`` and ``_awaited`` are in ascending order, so only their first entries can be due next.
+    """
 
     def __init__(self, gate: VoteGate, role: Leader, outbox: Outbox) -> None:
         self.ballot: Final = role.ballot
@@ -106,6 +116,8 @@ class Leading:
     ) -> StartHandOver | None:
         """Take a request. Returns an event for the algorithm, if the request needs one."""
         voter, incarnation, _ = sender
+        # The sender repeats its request when it knows this ballot. Before the first slot, nobody
+        # can tell which storages vote.
         if message.ballot != self.ballot or state.eras is None:
             return None
         match message:
@@ -125,6 +137,8 @@ class Leading:
                 if len(self._reads) < READS_MAX:
                     self._reads.append((read_index(state, role, self._recovered), sender, request))
             case OpenSession():
+                # Repeats that wait together have one key. Later ones open spare sessions, which
+                # `close_unused` ends.
                 value = Value(Kind.OPEN, self.ballot, command=OWNER.pack(*sender))
                 self._others[encode_value(value)] = voter
             case AskHandOver(to=to) if to == 0 or self._could_lead(state, role, to):
@@ -158,12 +172,15 @@ class Leading:
         while self._reads and self._reads[0][0].is_reached(role.beat_acked, state.fixed):
             index, asker, request = self._reads.popleft()
             self._outbox.send(asker[0], ReadSlot(asker, request, index.slot))
+        # A follower answers its caller only when it learns of the commit. That is worth a heartbeat
+        # now, instead of one at the next tick.
         has_news = False
         while self._awaited and self._awaited[0] <= state.fixed:
             has_news = self._awaited.popleft() > role.announced
         if proposal := self._proposal(state, role):
             self._proposals += 1
             return proposal  # its Accept announces the commits too
+        # A round for the newest read also serves all earlier ones.
         if has_news or (self._reads and self._reads[-1][0].needs_round(role)):
             return Beat()
         return None
@@ -182,6 +199,7 @@ class Leading:
         if state.eras is None or (role.flights and not self._may_overlap()):
             return None
         is_first = role.next_slot == state.eras.now.first
+        # Most calls have nothing to propose, and are spared the work on the windows.
         if not (self._may_have_values or self._others or is_first):
             self._was_full = False
             return None
@@ -207,13 +225,16 @@ class Leading:
 
     def _take_values(self) -> Iterator[tuple[int, bytes]]:
         """Remove and yield the values that can be proposed, each with the voter that waits."""
+        # These are few, and come first so that a flood of commands cannot starve them.
         for value in list(self._others):
             yield self._others.pop(value), value
         for voter in list(self._inboxes):
             inbox = self._inboxes[voter] = self._inboxes.pop(
                 voter
             )  # round robin: move it to the end
+            # The caller may stop at any yield, so the inbox is brought up to date before it.
             while inbox.next in inbox.values:
                 inbox.next += 1
                 yield voter, inbox.values.pop(inbox.next - 1)
+        # Not reached if the caller has stopped early, when values may be left.
         self._may_have_values = False

@@ -103,7 +103,13 @@ def _is_cluster_behind(message: Message, state: State) -> bool:
 
 
 class Node:
-    """One instance of the voter whose records are ``stored``. ``Engine`` describes the calls."""
+    """One instance of the voter whose records are ``stored``. ``Engine`` describes the calls.
+
+    Between calls, the algorithm, the log and the machine are at the same committed slot.
+    ``_leading`` exists exactly while the algorithm leads. Messages, answers and writes leave only
+    through :meth:`take_work`, until a close or a halt. A request that exceeds a limit is answered
+    by ``requests.add``, and so is not ``waiting`` and reaches no other part.
+    """
 
     def __init__(self, machine: Machine, stored: Stored) -> None:
         me = self._me = msgspec.structs.replace(stored.writer, boot=stored.writer.boot + 1)  # P3
@@ -187,10 +193,13 @@ class Node:
     def give_up(self, request: int, reason: str = "") -> None:
         """P5: end a request, with an error that says whether it may still run."""
         reason = reason or self._why_no_leader() or TOO_LATE
+        # A request keeps its first answer. So a query that waits for `at_least` gets its own error
+        # here, and the one below is ignored.
         self._queries.give_up(request)
         may_run = self._commands.give_up(request)
         if change := self._changes.pop(request, None):
             may_run = change.was_sent
+            # Once the change was sent, what it had waited for is no longer the reason.
             if change.waits_for and not may_run:
                 reason = change.waits_for
         if may_run:
@@ -209,6 +218,7 @@ class Node:
 
     def tick(self) -> None:
         """Let one tick pass."""
+        # A paused voter hears nobody. If its time went on, it would take the others for dead.
         if self.store.pauses_voter:
             return
         self._patience.tick()
@@ -234,6 +244,7 @@ class Node:
             self._storage_checks.send_info(voter)
         for voter in self._rivals.to_probe(state):
             self._outbox.send(voter, Probe(state.tick))
+        # Before the first slot, there are no seats to compare hashes with, and no sessions.
         if state.eras is None:
             return
         state_bytes = sum(map(len, self.store.log.snapshot.parts))
@@ -268,6 +279,7 @@ class Node:
             if state.genesis is None and is_founded and _is_cluster_behind(message, state):
                 self._storage_checks.ignore_foreign(state, (header.sender, header.incarnation))
                 return
+            # Catch-up and probes always pass: they are how a joining voter gets the first slot.
             if may_vote or not isinstance(message, PeerMessage):
                 self._dispatch((header.sender, header.incarnation, header.boot), message)
 
@@ -281,6 +293,7 @@ class Node:
             if not self._should_drop(sender, message):
                 self._step(Receive(*sender, message))
         elif isinstance(message, ToLeader):
+            # Any other voter drops the request. Its sender repeats it to the next leader.
             if self._leading is not None and isinstance(state.role, Leader):
                 self._step(self._leading.take(state, state.role, sender, message))
         elif isinstance(message, ReadSlot | Probed):
@@ -327,6 +340,8 @@ class Node:
         is_next = entries.values and entries.first == state.fixed + 1
         if is_next and state.genesis is not None and entries.chain_before != state.chain:  # P8
             self._storage_checks.ignore_foreign(state, sender[:2])
+        # Called for its effect: with `lacks_first_state` set, these entries are not learned, and
+        # the next request asks for a snapshot.
         self._needs_first_state(entries.values)
         self._step(self._catching_up.on_entries(state, sender[0], entries))
 
@@ -339,10 +354,13 @@ class Node:
     def _on_reply(self, sender: InstanceId, reply: ReadSlot | Probed) -> None:
         if isinstance(reply, ReadSlot):
             self._queries.confirm(reply)
+            # P9: any read of this instance began after its start, so the first reply will do.
             if self._commands.start_slot is None:
                 self._commands.start_slot = reply.slot
             return
         self._rivals.on_probed(sender[:2], reply.tick)
+        # Two machines may answer under one id. The reply of the wrong one says nothing about what
+        # the other has received, and must not decide which storage is added.
         gives_way = partial(self._rivals.gives_way, self._gate.state, sender[:2])
         if not gives_way(is_added=False):
             self._commands.on_probed(self._gate.state, sender[0], reply)
@@ -382,10 +400,13 @@ class Node:
         for slot, _, outcome in replica.apply(run):
             checksums.append(replica.hashes.last_outcome)
             value = replica.value
+            # Checked at each slot, since later slots of this run may use the session. Session 0
+            # means none, both in a value and in `commands`.
             if value.kind in _SESSION_KINDS:
                 commands.use_sessions(replica.sessions)
             elif value.session == commands.session != 0 and outcome is not None:
                 commands.applied(value, outcome, self._raised.get(slot))
+            # Within the run, since voters can compare their states only at the same slot.
             if hash_slots and slot % hash_slots == 0:
                 self._comparing.hash_state()
 
@@ -394,12 +415,14 @@ class Node:
 
     def _install(self, sender: InstanceId, encoded: EncodedSnapshot) -> None:
         snapshot, state = decode_snapshot(b"".join(encoded.parts)), self._gate.state
+        # The state before the first slot is the one snapshot that is needed without being ahead.
         is_first_state = (snapshot.slot, snapshot.chain) == (state.fixed, state.chain)
         is_own_history = state.genesis is None or snapshot.formed == state.genesis
         if not (is_own_history and (is_first_state or snapshot.slot > state.fixed)):  # P8
             self._storage_checks.ignore_foreign(state, sender[:2])
             return
         self._catching_up.lacks_first_state, self._has_copied_state = False, True
+        # The machine and the log come before the step, which may commit and apply later slots.
         self._replica.restore(snapshot)
         self.store.install(encoded, snapshot)
         self._commands.use_sessions(snapshot.sessions)
@@ -416,9 +439,12 @@ class Node:
             self._commands.send(leader, self._replica.applied)
             self._queries.send(leader, self._gate.state.tick)
         self._settle()
+        # A vote whose records are stored already is released at once. If it is for this voter, it
+        # may lead to further records and votes.
         while votes := self.store.write():
             self._send(votes)
             self._settle()
+        # After the steps above, which may have confirmed reads and applied their slots.
         self._queries.answer()
         state = self._gate.state
         messages = []
@@ -448,6 +474,7 @@ class Node:
     def leader(self) -> Ballot:
         """The ballot of the leader that would serve this engine's requests, or NO_BALLOT."""
         state = self._gate.state
+        # The algorithm may still name this voter after it has yielded to a higher ballot.
         is_deposed = state.leader.voter == self._me.sender and self._leading is None
         if is_deposed or self.store.pauses_voter or not self._peers.is_voting(state):
             return NO_BALLOT

@@ -30,7 +30,11 @@ def _last_committed(state: State) -> int:
 
 
 class Patience:
-    """Doubles the timeout of ``gate`` with each election, until the cluster's next commit."""
+    """Doubles the timeout of ``gate`` with each election, until the cluster's next commit.
+
+    ``_elections`` counts the ticks with a new promise since the cluster last committed or was idle.
+    The gate's timeouts are always derived from ``_usual``, so they return to it exactly.
+    """
 
     def __init__(self, gate: VoteGate) -> None:
         self._gate = gate
@@ -50,6 +54,7 @@ class Patience:
         """Set the timeout for the next tick."""
         gate, state = self._gate, self._gate.state
         committed = _last_committed(state)
+        # An idle cluster has no commit to end the back-off, and its elections would add up.
         is_idle = state.leader != NO_BALLOT and state.last_accepted <= committed
         if is_idle or committed > self._committed:
             self._elections = 0
@@ -57,6 +62,8 @@ class Patience:
             self._elections += 1
         self._committed, self._promised = committed, state.promised
         doublings = min(self._elections, DOUBLINGS_MAX)
+        # Only large values explain a late heartbeat. Elections that fail for another reason must
+        # not slow the next failover.
         if doublings:
             waiting = above(state.accepted, committed)
             size = sum(len(value) for run in waiting for value in run.values)

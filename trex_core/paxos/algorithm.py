@@ -229,6 +229,8 @@ def window_left(state: State) -> tuple[int, int]:
         or len(role.flights) >= FLIGHTS_MAX
     ):
         return 0, 0
+    # E3: a change of the voters that is not committed yet can begin its era only above this window.
+    # So the voters of all these slots are known (I17).
     end = state.fixed + WINDOW_SLOTS_MAX + 1
     if state.eras is not None and state.eras.coming is not None:
         end = min(end, state.eras.coming.first)  # E3
@@ -266,7 +268,13 @@ def _draw(seed: int, voter: int, attempt: int) -> int:
 
 
 class _Turn:
-    """The working data of one call of ``step``: the state and the effects so far."""
+    """The working data of one call of ``step``: the state and the effects so far.
+
+    ``state`` is immutable, and each change replaces it. So a local ``state`` or ``role`` is out of
+    date after any call that may change it, and must be read again. Each change of a durable field
+    adds its record in the same turn (I10). ``records`` keep the order of those changes, so that a
+    journal which a crash has cut short can still be replayed.
+    """
 
     __slots__ = ("catchups", "config", "fixed", "records", "sends", "state")
 
@@ -349,6 +357,8 @@ class _Turn:
             and type(state.role) is Follower
         ):
             return  # already recorded in this tick
+        # A live leader ends a pre-vote. A candidate has promised its ballot, and only a higher one
+        # makes it yield.
         role = Follower() if type(state.role) is Polling else state.role
         self.state = _replace(
             self.state,
@@ -389,14 +399,18 @@ class _Turn:
         """
         sender, incarnation = event.sender, event.incarnation
         config, eras = self.config, self.state.eras
+        # A message of this voter's own earlier start must not count for this one.
         if sender == config.voter:
             return incarnation == config.incarnation and event.boot == config.boot
+        # Coming voters are heard, since one may lead already while this voter is still in the old
+        # era. `on_message` keeps their answers out of the quorums.
         if not self.has_seat(sender, incarnation) and (
             eras is None or eras.coming is None or not eras.coming.has(sender, incarnation)
         ):
             return False
         if (sender, incarnation, event.boot) in self.state.boots:
             return True
+        # Boot numbers are compared by disk, since a voter's new disk counts from the beginning.
         known = 0
         for _, disk, boot in self.state.boots:
             if disk == incarnation:
@@ -446,6 +460,9 @@ class _Turn:
 
     def on_stale_journal(self, message: StaleJournal) -> None:
         config = self.config
+        # R10: a rolled-back disk (reason 2) may have forgotten votes. But the message may be late,
+        # and meant for an earlier start or for a disk that this one has replaced. Older versions
+        # name no disk, and send 0.
         if (
             message.reason == 2
             and message.expected > config.boot
@@ -474,6 +491,7 @@ class _Turn:
                     self.poll()
             case Polling():
                 if state.tick >= state.deadline:
+                    # E7: the others may be ignoring this voter because they have removed it.
                     self.ask_for_new_slots()
                     self.poll()
             case Candidate():
@@ -495,6 +513,8 @@ class _Turn:
         if is_late and not awaits_promises:
             self.follow(self.state.attempt + 1)
         elif (tick - role.since_tick) % self.config.retry_ticks == 0:
+            # This also repeats a lost Fetch: the holder is asked for its promise again, and the new
+            # plan fetches what is still missing.
             if role.plan is not None and tick - role.fetch_tick >= 2 * self.config.retry_ticks:
                 self.drop_silent_holders(role)
             role_now = self.state.role
@@ -510,9 +530,12 @@ class _Turn:
             self.set(leader=NO_BALLOT)
             self.follow(self.state.attempt)  # R9: check-quorum; step down
             return
+        # The successor has not taken over, and nothing is proposed until the hand-over ends.
         if role.handover is not None and tick >= role.handover[1]:
             role = _replace(role, handover=None)
             self.set(role=role)
+        # A leader with a full disk keeps looking for a successor. It does so rarely, since each
+        # attempt pauses proposals.
         if not self.state.has_room and tick % (4 * config.election_ticks_max) == 0:
             self.on_start_hand_over(0)
         self.fill_era()
@@ -558,6 +581,8 @@ class _Turn:
         if voter != state.leader.voter or voter not in voters or not self.is_seated():
             return
         if isinstance(state.role, Follower):
+            # Taking turns keeps candidates from outbidding each other. `heard_tick` moves back, so
+            # that this voter supports the pre-vote of one whose turn comes earlier.
             place = (voters.index(me) - voters.index(voter)) % len(voters)
             self.set(
                 heard_tick=min(state.heard_tick, state.tick - self.config.election_ticks_min),
@@ -580,6 +605,7 @@ class _Turn:
             leader=NO_BALLOT,
         )
         self.send_to_peers(Poll(state.tick, state.fixed))
+        # A single voter is its own quorum, and no answer will come.
         self.count_poll()
 
     def on_poll(self, sender: int, message: Poll) -> None:
@@ -590,6 +616,7 @@ class _Turn:
 
     def on_poll_answer(self, sender: int, message: PollAnswer) -> None:
         role = self.state.role
+        # Even an answer to an earlier pre-vote is right about what is committed.
         if message.fixed > self.state.fixed:
             self.chase(message.fixed, sender)
         if not isinstance(role, Polling) or message.attempt != role.attempt:
@@ -647,6 +674,8 @@ class _Turn:
     def prepare(self, voter: int, ballot: Ballot, first: int) -> None:
         """Ask ``voter`` to promise ``ballot`` for all slots from ``first`` on."""
         state = self.state
+        # E9: the receiver takes a chain as that of slot `first - 1`, and that slot as committed.
+        # Neither holds in a request for the rest of a promise.
         chain = state.chain if state.genesis is None and first == state.fixed + 1 else b""
         self.send(voter, Prepare(ballot, first, chain))
 
@@ -660,6 +689,7 @@ class _Turn:
         if ballot.voter != sender or not self.is_seated():
             return
         state = self.state
+        # A promise lists no committed slots, so the candidate would take them for free.
         if ballot < state.promised or state.fixed >= first or ballot.era != self.era:
             self.refuse(sender, ballot)
             if ballot.era > self.era:
@@ -667,8 +697,11 @@ class _Turn:
             return
         if state.genesis is None and message.chain:  # E9
             self.chase(first - 1, sender)
+            # This voter is behind, or was formatted with other data. Only a catch-up can tell.
             if message.chain != state.chain:
                 return
+        # A repeated Prepare only gets its answer again. A new one also postpones this voter's own
+        # pre-vote, so that the candidate has time to finish.
         if ballot > state.promised:
             self.promise(ballot)
             self.yield_to(ballot)
@@ -688,9 +721,12 @@ class _Turn:
             return
         last = message.last or None
         runs = tuple((pair.first, pair.last, pair.ballot) for pair in message.accepted)
+        # A malformed part is ignored whole. Without the bad run, its slots would look free.
         if any(a > b or a < message.first or (last and b > last) for a, b, _ in runs):
             return
         held = next((p for p in role.parts if p.voter == sender), None)
+        # Before the first slot, any disk may answer under a voter's id (E9). The parts of two disks
+        # do not add up to a promise.
         if held is None or held.incarnation != incarnation:
             held = Part(sender, incarnation, (), ())
         part = merge_part(held, message.first, message.last, runs)
@@ -713,15 +749,19 @@ class _Turn:
             if part.voter not in role.silent and covers(part.covered, first)
         ]
         voters = [part.voter for part in done]
+        # E9: the first slot records the disk of every voter, so a majority is not enough.
         if self.state.genesis is None:
             complete = set(voters) == set(self.config.voters)
         else:
             complete = self.quorums.promise(voters) is Tally.WIN
         if not complete:
+            # The quorum is gone again, as when another disk answers under a voter's id. A plan
+            # holds only with a quorum, and Prepares are repeated only without a plan.
             if role.plan is not None:
                 self.set(role=_replace(role, plan=None))
             return
         plan = highest_named(done, first)
+        # Promises beyond the quorum rarely change the plan, and must not fetch its values again.
         if role.plan != plan:
             role = _replace(role, plan=plan, fetch_tick=self.state.tick)
             self.set(role=role)
@@ -805,6 +845,7 @@ class _Turn:
             return
         for pair in message.wanted:
             slot = pair.first
+            # A committed value has left `accepted`. The refusal makes the candidate catch up.
             if slot <= state.fixed:
                 self.refuse(sender, message.ballot)
                 return
@@ -831,6 +872,7 @@ class _Turn:
             for first, last, ballot in role.plan
         )
         held = contiguous(role.fetched, run.first, run.last, run.ballot)
+        # A copy is no progress. Otherwise repeats could prolong an election for ever.
         if is_wanted and len(held) < len(run.values):
             fetched = overlay(role.fetched, run)
             self.set(role=_replace(role, fetched=fetched, fetch_tick=tick, since_tick=tick))
@@ -851,6 +893,8 @@ class _Turn:
         values: list[bytes] = []
         for a, planned, ballot in role.plan:
             slot, b = max(a, first), min(planned, last)
+            # R3: nothing was committed in a slot that no promise names. Such a gap must be filled,
+            # since slots are committed in order.
             while len(values) < min(slot, last + 1) - first:
                 values.append(self.filler(first + len(values), role))
             while slot <= b:
@@ -860,6 +904,7 @@ class _Turn:
                 values.extend(held)
                 slot += len(held)
         assert len(values) == max(0, last - state.fixed), "the plan covers every slot once"
+        # E9: commands wait for the first slot, so the leader must propose that one itself.
         if state.genesis is None and not values:
             values.append(self.filler(first, role))
         self.set(
@@ -883,6 +928,7 @@ class _Turn:
             attempt=0,
         )
         self.propose(values)
+        # There may be no Accept from which the others would learn of the new leader.
         self.on_beat()
 
     def filler(self, slot: int, role: Candidate) -> bytes:
@@ -909,6 +955,7 @@ class _Turn:
 
     def on_propose(self, values: tuple[bytes, ...]) -> None:
         slots, size = window_left(self.state)
+        # The bytes may exceed what is left of the window, so that a large value is not starved.
         if values and len(values) <= slots and size > 0:
             self.propose(values)
 
@@ -930,6 +977,7 @@ class _Turn:
                 role=_replace(role, next_slot=last + 1, flights=(*role.flights, flight)),
             )
             self.send_to_peers(Accept(role.ballot, first, run, self.tip()))
+            # R5: as a message, the leader's own vote waits for its disk like any other.
             self.send(self.config.voter, Accepted(role.ballot, first, last))
 
     def on_accept(self, sender: int, message: Accept) -> None:
@@ -947,6 +995,7 @@ class _Turn:
             return
         self.yield_to(ballot)
         self.note_leader(ballot, 0)
+        # The tip comes first: its commits may begin the era, and give the seat, checked below.
         self.learn_tip(sender, ballot, message.tip)
         if not self.state.has_room or not self.is_seated():
             return
@@ -957,6 +1006,8 @@ class _Turn:
             self.promise(ballot)
         state = self.state
         first, values = message.first, message.values
+        # Committed slots are never overwritten. The refusal reports `fixed` to the leader, and does
+        # not depose it, since it names no higher promise. The rest still gets a vote.
         if first <= state.fixed:
             self.refuse(sender, ballot)
             values = values[state.fixed + 1 - first :]
@@ -964,6 +1015,8 @@ class _Turn:
         if not values:
             return
         last = first + len(values) - 1
+        # A repeated Accept needs no second record (I7). It gets a vote, since the first may be
+        # lost.
         if len(contiguous(state.accepted, first, last, ballot)) < len(values):
             self.records.append(AcceptRecord(ballot, first, values))
             self.state = _replace(
@@ -978,12 +1031,14 @@ class _Turn:
         if not isinstance(role, Leader) or message.ballot != role.ballot:
             return
         flights = count_votes(role.flights, message.first, message.last, sender)
+        # The vote is a repeat, or its slots are committed already.
         if flights == role.flights:
             return
         self.state = _replace(self.state, role=_replace(role, flights=flights))
         self.fix_counted()
 
     def fix_counted(self) -> None:
+        # The voters are read before the commit, which may end their era.
         role, seated = self.leading(), voters_now(self.config, self.state)
         won = 0
         for flight in role.flights:
@@ -1002,6 +1057,8 @@ class _Turn:
             role = self.leading()
         elif role.flights:
             return
+        # This ballot can propose no more if its era has ended (E6), or if recovered values lie
+        # beyond all that it has proposed (E3). A catch-up can cause the latter without any vote.
         if role.ballot.era != self.era or (not role.flights and role.barrier >= role.next_slot):
             self.restart_election(seated)
         else:
@@ -1017,6 +1074,7 @@ class _Turn:
         self.on_beat(seated)
         self.set(leader=NO_BALLOT)
         self.follow(self.state.attempt)
+        # With a full disk, this voter lets the others stand first (`unfit_wait`).
         if self.state.has_room:
             self.start_election(self.state.promised)
 
@@ -1048,6 +1106,8 @@ class _Turn:
         first, last = state.fixed + 1, state.fixed + len(values)
         self.fixed.append(FixedRun(first, state.chain, values, chains))
         marks = state.chain_marks
+        # Voters commit in runs of different lengths, so they compare at the multiples of one
+        # number.
         slot = first + -first % CHAIN_CHECK_SLOTS
         while slot <= last:
             chain = chains[slot - first]
@@ -1065,6 +1125,7 @@ class _Turn:
             chain_marks=marks,
         )
         self.after_fixed()
+        # The reports of quicker voters came before this one had a chain to compare.
         if marks is not state.chain_marks:
             self.compare_chains()
 
@@ -1084,12 +1145,16 @@ class _Turn:
         if tip.fixed <= state.fixed:
             return
         first = state.fixed + 1
+        # An equal chain proves all values, at whatever ballots they were accepted.
         values = contiguous(state.accepted, first, tip.fixed)
         if len(values) == tip.fixed - state.fixed:
             chains = chain_run(state.chain, first, values)
             if chains[-1] == tip.chain:
                 self.fix(values, chains)
                 return
+        # The chain says nothing about a part of the slots, but the ballot does, where the leader
+        # has counted the votes itself. A slot that it has learned may have another value than it
+        # proposed. If all slots are held, the chain above has differed, and none is taken.
         if tip.counted <= first:
             exact = contiguous(state.accepted, first, tip.fixed, ballot)
             if exact and len(exact) < tip.fixed - state.fixed:
@@ -1129,6 +1194,8 @@ class _Turn:
         for beat in beats:
             if beat <= role.beat_acked:
                 return
+            # An answer to a later round also confirms this one. An answer to an earlier round does
+            # not, since another leader may have been elected in between (L1).
             voters = [self.config.voter, *(ack.voter for ack in role.acks if ack.beat >= beat)]
             if self.quorums.accept(voters) is Tally.WIN:
                 sent = next(tick for number, tick in role.beat_ticks if number == beat)
@@ -1144,6 +1211,8 @@ class _Turn:
             self.refuse(sender, ballot)
             return
         self.yield_to(ballot)
+        # R9: a leader that can send but not receive must not hold off an election. Its tip is true
+        # all the same.
         if message.quorum_age_ticks < self.config.election_ticks_min:
             self.note_leader(ballot, message.quorum_age_ticks)
         self.learn_tip(sender, ballot, message.tip)
@@ -1164,9 +1233,11 @@ class _Turn:
         role = self.state.role
         if not isinstance(role, Leader) or message.ballot != role.ballot:
             return
+        # No such round was sent. The answer would confirm future rounds, and their reads.
         if message.beat > role.beat:
             return
         held = next((ack for ack in role.acks if ack.voter == sender), None)
+        # The network may reorder answers.
         if held is not None and held.beat > message.beat:
             return
         ack = Ack(
@@ -1191,6 +1262,8 @@ class _Turn:
         """If a follower has accepted slots above the last proposed one, up to ``last_accepted``,
         propose no-ops in as many of them as the limits allow now.
         """
+        # Those values are an earlier leader's, and the election's quorum did not report them. In an
+        # idle cluster, their slots would stay undecided.
         role = self.leading()
         slots, _ = window_left(self.state)
         self.propose_noops(min(last_accepted - role.next_slot + 1, slots, RUN_SLOTS_MAX))
@@ -1204,6 +1277,7 @@ class _Turn:
         if not isinstance(role, Leader | Candidate) or message.ballot != role.ballot:
             return
         self.chase(message.fixed, sender)
+        # The refusal is about committed slots or the era, so no higher ballot stands in the way.
         if message.promised <= role.ballot:
             return
         if not self.has_seat(sender, incarnation):  # E5
@@ -1230,6 +1304,8 @@ class _Turn:
         role = self.state.role
         if not isinstance(role, Leader) or role.handover is not None:
             return
+        # The caller has left the choice open. Proposals pause until the successor is up to date, so
+        # the best one answers now, and has the least to fetch.
         if to == 0:
             fresh = [
                 ack
@@ -1260,6 +1336,8 @@ class _Turn:
             return
         to = role.handover[0]
         acks = (ack for ack in role.acks if not ack.is_stalled)
+        # A successor that is behind would have its Prepare refused (R2). It may lack only the news
+        # of the last commits, which a heartbeat brings.
         if any(ack.voter == to and ack.fixed >= self.state.fixed for ack in acks):
             self.send(to, HandOver(role.ballot))
         elif role.announced < self.state.fixed:
@@ -1267,6 +1345,7 @@ class _Turn:
 
     def on_hand_over(self, sender: int, message: HandOver) -> None:
         ballot = message.ballot
+        # A late or repeated request starts no second election: the first has raised the promise.
         if ballot.voter != sender or ballot < self.state.promised or not self.state.has_room:
             return
         if isinstance(self.state.role, Follower | Polling):
@@ -1286,6 +1365,7 @@ class _Turn:
             due = self.state.tick + CHASE_PATIENCE_TICKS
             self.set(chase=CatchupState(0, hint, goal, 0, due))
         elif goal > chase.goal:
+            # The timer stays, or each new tip would postpone the request.
             self.set(chase=_replace(chase, goal=goal))
 
     def ask_for_new_slots(self) -> None:
@@ -1313,6 +1393,7 @@ class _Turn:
         if not self.has_live_leader():  # E9: all voters known from the log may be gone
             known.extend(self.config.voters)
         peers = [voter for voter in dict.fromkeys(known) if voter != self.config.voter]
+        # The only voter has nobody to ask.
         if not peers:
             return
         start = peers.index(chase.hint) if chase.hint in peers else 0
@@ -1323,6 +1404,7 @@ class _Turn:
 
     def on_catch_up_failed(self, voter: int) -> None:
         chase = self.state.chase
+        # A late failure of an earlier request must not end the present one.
         if chase is not None and chase.asked == voter:
             wait = self.config.retry_ticks << min(chase.attempt, BACKOFF_DOUBLINGS_MAX)
             self.set(chase=_replace(chase, asked=0, until_tick=self.state.tick + wait))
@@ -1336,6 +1418,8 @@ class _Turn:
         if skip < 0 or not event.values or event.first < 1:
             self.on_catch_up_failed(event.voter)
             return
+        # These slots were committed here while the reply was on its way. The sender is not at
+        # fault.
         if skip >= len(event.values):
             self.ask_more(event.voter)
             return
@@ -1354,6 +1438,7 @@ class _Turn:
     def ask_more(self, voter: int) -> None:
         chase = self.state.chase
         if chase is not None and chase.asked == voter:
+            # This voter has delivered, so it is asked again, and the back-off starts over.
             self.ask(_replace(chase, hint=voter, attempt=0))
 
     def on_install(self, event: Install) -> None:
@@ -1409,6 +1494,7 @@ class _Turn:
                     flights=flights,
                 )
             )
+            # Later flights may have their quorum already, and no further vote would commit them.
             self.fix_counted()
         elif isinstance(role, Candidate) and state.fixed >= role.first:
             # E5: before the first slot was committed, the candidate could not know the seats.
@@ -1444,6 +1530,8 @@ class _Turn:
             for voter, at, other in self.state.chain_reports:
                 if at == slot and other != chain and voter in self.voters:  # E5
                     reported.setdefault(other, set()).add(voter)
+            # Only a majority that agrees on one chain shows which side is damaged. Otherwise one
+            # damaged voter could halt the healthy ones.
             for voters in reported.values():
                 if len(voters) > len(self.voters) // 2:
                     self.set(
@@ -1546,6 +1634,7 @@ def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ba
     runs = [
         (max(a, first), b, ballot) for part in parts for a, b, ballot in part.runs if b >= first
     ]
+    # Between two neighbouring edges, the same runs cover every slot, so one slot stands for all.
     edges = sorted({edge for a, b, _ in runs for edge in (a, b + 1)})
     plan: list[tuple[int, int, Ballot]] = []
     for start, end in itertools.pairwise(edges):

@@ -60,7 +60,12 @@ class _Open(msgspec.Struct, gc=False):
 
 class Feed:
     """The Accepts for the follower ``voter``. Methods add the messages to send to ``out``, and
-    ``fixed`` is the leader's last committed slot."""
+    ``fixed`` is the leader's last committed slot.
+
+    ``_sent`` and then ``_queued`` hold the open Accepts in slot order. The window's ``flying`` is
+    the sum of ``flying`` in ``_sent``. An Accept is forgotten only after its vote, or once the
+    leader has committed it, because the algorithm never gives it out again.
+    """
 
     def __init__(self, config: Config, voter: int, is_sending: IsSending | None) -> None:
         self._voter = voter
@@ -108,6 +113,7 @@ class Feed:
         entry = _Open(accept, accept.first + len(accept.values) - 1, size, tick)
         if self._awaited is None:
             self._awaited = entry
+        # Half of the smallest window is always free to use, so a light load skips the bookkeeping.
         if self._queued or 2 * (self._window.flying + size) > WINDOW_BYTES_MIN:
             self._queued.append(entry)
             self._queued_bytes += size
@@ -119,6 +125,8 @@ class Feed:
     def beat(self, heartbeat: Heartbeat, tick: int, out: list[Send]) -> None:
         """S3: send a heartbeat, with a tip that the follower can reach."""
         self._beat, self._owed = heartbeat.beat, None
+        # One heartbeat is timed until an answer comes. If each new one took its place, no round
+        # trip longer than their interval would be measured.
         self._timed = self._timed or (heartbeat.beat, tick)
         tip = self._reachable(heartbeat.tip, tick)
         if tip is not heartbeat.tip:
@@ -128,6 +136,7 @@ class Feed:
 
     def _reachable(self, tip: Tip, tick: int) -> Tip:
         """S3: ``tip``, or an older one if ``tip`` names slots that are still on their way."""
+        # An Accept's own tip is from before its proposal, so it names only earlier slots.
         sent, queued = self._sent, self._queued
         if sent and sent[0].accept.first <= tip.fixed and self._is_busy(tick):
             return sent[0].accept.tip
@@ -142,6 +151,7 @@ class Feed:
         return self._large_tick == tick or self._is_sending(self._voter)
 
     def _send(self, entry: _Open, tick: int, out: list[Send]) -> None:
+        # A repeat takes the place of the earlier copy in the window.
         self._window.flying += entry.size - entry.flying
         entry.flying, entry.since_tick, entry.beat = entry.size, tick, self._beat
         accept = entry.accept
@@ -156,6 +166,7 @@ class Feed:
     def _send_more(self, tick: int, out: list[Send]) -> None:
         while self._queued and (entry := self._take_queued(tick)):
             self._queued_bytes -= entry.size
+            # The time in the queue says nothing about the link, and must not count as a round trip.
             entry.first_tick = tick
             self._send(entry, tick, out)
             self._sent.append(entry)
@@ -169,10 +180,13 @@ class Feed:
         entry, room = self._queued[0], self._window.room(tick)
         if entry.size <= room:
             return self._queued.popleft()
+        # The run was sized for the quick followers. Sent whole, it would keep a slow one from
+        # hearing heartbeats.
         ballot, first, values, tip = msgspec.structs.astuple(entry.accept)
         if not self._window.fits(tick, len(values[0])):
             return None
         head = clip(values, room)
+        # One value is larger than the room. It cannot be split, and the link is nearly idle.
         if len(head) == len(values):
             return self._queued.popleft()
         size = sum(map(len, head))
@@ -184,6 +198,7 @@ class Feed:
 
     def on_vote(self, first: int, last: int, tick: int, out: list[Send]) -> None:
         """S2: take a vote. Earlier Accepts without one were missed, and later ones wait again."""
+        # A vote for later slots counts too: an Accept that was given up (S4) never gets its own.
         if self._awaited is not None and last >= self._awaited.last:
             self._awaited = None
         kept: list[_Open] = []
@@ -199,6 +214,7 @@ class Feed:
                 continue  # nothing says which copy this vote answers
             has_progress = True
             for earlier in kept:
+                # A small Accept may overtake a large one, so its vote shows no loss of that.
                 if entry.size > SMALL_BYTES or earlier.size <= SMALL_BYTES:
                     earlier.fate = _Fate.MISSED
         self._sent = kept
@@ -212,17 +228,21 @@ class Feed:
     def on_ack(self, ack: HeartbeatAck, fixed: int, tick: int, out: list[Send]) -> None:
         """S2: the follower has answered a heartbeat, so what was sent before is not on its way."""
         if self._timed is not None and ack.beat >= self._timed[0]:
+            # If a later heartbeat is answered first, the time would include a loss.
             if ack.beat == self._timed[0]:
                 self._round_trips.append(tick - self._timed[1])
                 self._quickest_trip = min(self._quickest_trip, self._round_trips[-1])
             self._timed = None
         self._await_link(fixed, tick)
         for entry in self._sent:
+            # The answer says nothing about an Accept that may have arrived after the heartbeat.
             if entry.beat >= ack.beat or entry.fate is not _Fate.UNKNOWN:
                 continue
             if entry.last > ack.last_accepted:
                 entry.fate = _Fate.MISSED
                 continue
+            # The bytes have left the link, and a slow disk must not close the window. The entry
+            # stays: `last_accepted` may hide a gap, or be from another leader's values.
             entry.fate = _Fate.HELD
             self._window.arrive(tick, entry.flying)
             entry.flying = 0
@@ -261,6 +281,7 @@ class Feed:
             return
         for entry in self._sent:
             if entry.fate is _Fate.UNKNOWN and (entry.size > SMALL_BYTES or entry.last <= fixed):
+                # The next heartbeat may still overtake the Accept, so its answer shows no loss.
                 entry.since_tick, entry.beat = tick, self._beat + 1
 
     def _repeat(self, fixed: int, tick: int, out: list[Send]) -> None:
@@ -269,6 +290,8 @@ class Feed:
         for entry in self._sent:
             is_needed = entry.last > fixed
             may_repeat = entry.fate is not _Fate.UNKNOWN
+            # S2: a commit may wait for this vote, and a few small copies cost less than waiting for
+            # a sign of loss. All entries share the allowance, so the copies jam no link.
             if is_needed and not may_repeat:
                 spare_bytes -= entry.size
                 may_repeat = spare_bytes >= 0 and entry.repeats <= STEADY_REPEATS
@@ -281,12 +304,15 @@ class Feed:
                 kept.append(entry)
             else:  # S4
                 self._window.flying -= entry.flying
+                # The follower has a gap, and its catch-up will bring the queued commits too.
                 if entry.fate is _Fate.MISSED:
                     self._drop_queued(fixed)
         self._sent = kept
 
     def _is_overdue(self, entry: _Open, tick: int) -> bool:
         wait = self._backoff.wait(entry.repeats)
+        # The back-off follows the quickest vote, which shows no queue. Without a known loss, the
+        # Accept or its vote may still wait in one, and copies would keep the link jammed.
         if entry.fate is not _Fate.MISSED:
             wait = max(wait, min(2 * max(self._round_trips), self._patience_ticks))
         return tick - entry.since_tick >= wait

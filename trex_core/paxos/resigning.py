@@ -59,7 +59,11 @@ def has_stalled(config: Config, sync_ticks: int) -> bool:
 
 
 class _Attempts:
-    """RS5: the resignations for one reason."""
+    """RS5: the resignations for one reason.
+
+    ``_tried`` has one entry for each attempt during the present fault. So its length gives the
+    back-off, and its counts say whose turn it is.
+    """
 
     def __init__(self, patience_ticks: int) -> None:
         self._patience_ticks = patience_ticks
@@ -73,6 +77,7 @@ class _Attempts:
         if tick > self._next_tick + (self._patience_ticks << DOUBLINGS_MAX):
             self._tried.clear()  # that was another fault
         tried = self._tried
+        # Among equals, the order of `able` decides.
         best = min(able, key=lambda ack: (tried.count(ack.voter), -ack.fixed))
         self._next_tick = tick + (self._patience_ticks << min(len(tried), DOUBLINGS_MAX))
         tried.append(best.voter)
@@ -80,7 +85,11 @@ class _Attempts:
 
 
 class Resigning:
-    """Decides when one voter resigns."""
+    """Decides when one voter resigns.
+
+    The times of both problems are 0 unless this voter leads and RS1 holds. The attempts outlast a
+    leadership, so a sick voter that is elected again keeps its back-off.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -101,12 +110,15 @@ class Resigning:
         if not isinstance(role, Leader) or not self._is_quorum(state, (a.voter for a in able)):
             self._disk_ticks = self._links_ticks = 0  # RS1
             return None
+        # Not the sync's whole age: after a stall of all disks, the leader's may merely be the last
+        # to come back. The minimum also begins the time again with each new sync (RS4).
         self._disk_ticks = min(self._disk_ticks + 1, symptoms.sync_ticks)
         is_stuck = not has_committed and self._is_cut_off(state, role, able, symptoms)
         self._links_ticks = self._links_ticks + 1 if is_stuck else 0
         quick = [ack for ack in able if ack.voter not in symptoms.slow_voters]
         are_quick = self._is_quorum(state, (ack.voter for ack in quick))
         reason = self._reason(has_committed and are_quick, symptoms.has_backlog)
+        # The algorithm ignores a second hand-over, which would only use up an attempt.
         if reason is None or role.handover is not None:
             return None
         if are_quick:
@@ -119,10 +131,14 @@ class Resigning:
         return Resignation(reason, StartHandOver(successor, at_once=reason == "links"))
 
     def _reason(self, commits_quickly: bool, has_backlog: bool) -> Reason | None:
+        # The links come first. A hand-over for the disk waits for the open proposals, and these
+        # cannot commit.
         if self._links_ticks >= self._patience_ticks:
             return "links"
         if commits_quickly and self._disk_ticks >= self._patience_ticks:
             return "disk"
+        # This leader proposes nothing (BL3). So no commit will come as evidence, and all writes
+        # wait.
         if has_backlog and self._disk_ticks >= self._patience_ticks // 2:
             return "disk"
         return None
@@ -134,9 +150,11 @@ class Resigning:
 
     def _is_cut_off(self, state: State, role: Leader, able: list[Ack], symptoms: Symptoms) -> bool:
         """RS3: true if the oldest open proposal cannot get the votes of a majority."""
+        # Without a proposal, it is no symptom that nothing commits.
         if not role.flights:
             return False
         may_vote = {ack.voter for ack in able if ack.voter not in symptoms.still_links}
+        # A vote that has arrived counts, whatever has become of its link since.
         may_vote.update(role.flights[0].votes)
         if not has_stalled(self._config, symptoms.sync_ticks):
             may_vote.add(self._config.voter)

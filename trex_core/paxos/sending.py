@@ -50,7 +50,13 @@ from trex_paxos.core.wire.messages import (
 
 
 class Sender:
-    """Paces the messages of one voter. ``is_sending`` is None if no message overtakes another."""
+    """Paces the messages of one voter. ``is_sending`` is None if no message overtakes another.
+
+    ``_feeds`` has one feed for each other voter while this one leads, and is empty otherwise. Feeds
+    last for one ballot, and so for one set of voters. Their open Accepts can go with them, because
+    the next election recovers whatever may be committed (R3). ``_vote`` names only stored values,
+    so a copy of it need not wait for the disk (R5).
+    """
 
     def __init__(self, config: Config, is_sending: IsSending | None) -> None:
         self._config = config
@@ -68,6 +74,7 @@ class Sender:
         rooms = [(feed.room(tick), voter) for voter, feed in self._feeds.items()]
         rooms.append((WINDOW_BYTES_MAX, config.voter))
         quorums, voters = config.quorums(voters_now(config, state)), []
+        # The quorum with the most room decides, so that a slow minority delays no commit.
         for room, voter in sorted(rooms, reverse=True):
             voters.append(voter)
             if quorums.accept(voters) is Tally.WIN:
@@ -89,6 +96,7 @@ class Sender:
         role = state.role
         if type(role) is Leader:
             return self._lead(state, role, event, sends)
+        # This voter has just stopped leading, and must repeat nothing.
         if self._ballot is not NO_BALLOT:
             self._ballot, self._feeds = NO_BALLOT, {}
         if not sends:
@@ -114,6 +122,7 @@ class Sender:
         for send in sends:
             message, feed = send.message, self._feeds.get(send.to)
             if feed is not None and type(message) is Accept:
+                # All followers get the same object, so its values are summed only once.
                 if message is not sized:
                     sized, size = message, sum(map(len, message.values))
                 feed.add(message, size, state.tick, out)
@@ -133,6 +142,8 @@ class Sender:
         elif type(message) is HeartbeatAck and message.ballot == self._ballot:
             feed.on_ack(message, state.fixed, state.tick, out)
         elif type(message) is Refused:
+            # A follower refuses slots that it has committed, so no vote will come for them. Its
+            # `fixed` is true under any ballot.
             feed.on_fixed(message.fixed, state.fixed, state.tick, out)
 
     # --- a follower -------------------------------------------------------------------------
@@ -140,6 +151,7 @@ class Sender:
     def voted(self, vote: Accepted, tick: int) -> None:
         """Record that ``vote`` is stored, and leaves now."""
         last = self._vote
+        # Merged over a gap, the vote would name slots that this voter has not accepted.
         if last and last.ballot == vote.ballot and last.first <= vote.first <= last.last + 1:
             vote = Accepted(vote.ballot, last.first, max(last.last, vote.last))
         self._vote, self._vote_tick = vote, tick
@@ -153,6 +165,7 @@ class Sender:
             return []  # that leader is being replaced
         first = max(vote.first, state.fixed + 1)
         held = contiguous(state.accepted, first, vote.last, vote.ballot)
+        # The leader soon repeats small values (S2), and that brings a new vote.
         if sum(map(len, held)) <= SMALL_BYTES:
             return []
         self._vote_tick = state.tick

@@ -77,7 +77,12 @@ def _is_late_vote(state: State, event: Receive) -> bool:
 class VoteGate:
     """The state of one voter's algorithm, with the records and votes that wait for the disk.
     ``is_sending`` is for the :class:`Sender`, which all other messages pass. A shell that
-    has a bound of its own passes None as ``unsynced_bytes_max``."""
+    has a bound of its own passes None as ``unsynced_bytes_max``.
+
+    ``state`` is ahead of the disk. A vote passes from ``votes`` to ``_held``, under the number of a
+    write that covers all records before it, and only :meth:`release` gives it out. The numbers in
+    ``_held`` never fall, so votes leave in order.
+    """
 
     def __init__(
         self,
@@ -121,6 +126,7 @@ class VoteGate:
         :class:`HaltedError` if this voter must stop. Such a step has no effect.
         """
         before = self.state
+        # The step is saved, but the sender still needs the vote, to open that follower's window.
         if type(event) is Receive and _is_late_vote(before, event):
             return Effects(sends=tuple(self.sender.pace(before, event, [])))
         if type(event) is Tick and self._awaits_promises():
@@ -128,6 +134,7 @@ class VoteGate:
         if self.has_backlog and type(event) is Receive and type(event.message) is Accept:
             return Effects()  # BL1
         after, effects = step(self.config, before, event)
+        # Before anything is kept, so that a broken step reaches neither the disk nor a peer.
         check_step(self.config, before, event, after, effects)
         if after.halted:
             raise HaltedError(after.halted)
@@ -135,6 +142,7 @@ class VoteGate:
         for record in effects.records:
             self.records.append(record)
             held_ticks = FIXED_HELD_TICKS if type(record) is FixedRecord else 1
+            # The oldest record sets the time. Otherwise a steady flow would put off the write.
             self._due_tick = min(self._due_tick, after.tick + held_ticks)
             self._made_bytes += ITEM_BYTES
             if type(record) is AcceptRecord or type(record) is LearnedRecord:
@@ -142,6 +150,7 @@ class VoteGate:
         at_once = []
         for send in effects.sends:
             if type(send.message) in VOTES:
+                # Votes count towards the backlog too: repeated Accepts make votes without records.
                 self._hold(send)
                 self._made_bytes += ITEM_BYTES
             else:
@@ -156,6 +165,7 @@ class VoteGate:
     def _awaits_promises(self) -> bool:
         """R12: count this tick, and return True if an election may still wait for disks."""
         tick = self.state.tick + 1
+        # An election has succeeded. What was measured for it must not delay the next one.
         if self.state.leader != NO_BALLOT:
             self._sync_ticks = self._patient_tick = self._testing_since = 0
         elif self._holds_votes() or (self._held and self.votes):
@@ -219,8 +229,11 @@ class VoteGate:
         records, self.records = self.records, []
         number = store(records)
         self._due_tick = _NEVER_TICK
+        # R12: a new vote with a sync of its own is timed afresh. A repeated vote has no record, and
+        # would make a slow disk look quick.
         if self._patient_tick and self.votes and records and not self._holds_votes():
             self._sync_ticks = self._patient_tick = 0  # the disk may be quick again
+        # A write without votes is tracked too, since its end reduces the backlog.
         if self.votes or records:
             self._held.append((number, self.votes, self._made_bytes))
             self.votes = []
@@ -233,6 +246,7 @@ class VoteGate:
             _, held, self._synced_bytes = self._held.popleft()
             votes += held
         self.has_backlog = self._made_bytes - self._synced_bytes > self._unsynced_bytes_max
+        # S5: the sender repeats votes without this gate, so it learns of them only now.
         for vote in votes:
             if type(vote.message) is Accepted and vote.to != self.config.voter:
                 self.sender.voted(vote.message, self.state.tick)
