@@ -55,6 +55,11 @@ class HeldLease:
     lease. The end of the block does not set ``lost``.
     """
 
+    # Invariants:
+    # - `_lost` is final. A lease can also be not `held` for a while, without being lost: during a
+    #   revocation that then fails, or while one with `on_revival` has lapsed.
+    # - `held` reads the clock itself, so it is right even if the keeper's task never runs.
+
     def __init__(self, lease: int, ttl_ms: int, sure_until_s: float) -> None:
         self.id: Final = lease
         self.ttl_ms: Final = ttl_ms
@@ -83,6 +88,7 @@ class HeldLease:
     def lost(self) -> anyio.Event:
         """The event that is set when the lease is lost. Reading this property checks the clock,
         because no timer runs while a call blocks the event loop."""
+        # Setting the event wakes tasks, which is safe only in the thread of their event loop.
         on_loop = (os.getpid(), threading.get_ident()) == (self._process, self._thread)
         if on_loop and self.is_kept and clock_s() >= self.lost_at_s:
             self._lost.set()
@@ -126,7 +132,12 @@ def _may_hurry(leases: Collection[HeldLease], now_s: float) -> bool:
 
 
 class LeaseKeeper:
-    """Renews the leases of one client, in a single task: :meth:`run`."""
+    """Renews the leases of one client, in a single task: :meth:`run`.
+
+    A lease is in ``_held`` from the start of its block until the block ends or :meth:`lose` is
+    called. It never returns, so each loss is reported once. The task has one renewal in flight at a
+    time, and blocks may begin and end meanwhile.
+    """
 
     def __init__(self, driver: Driver, fleet: Fleet | None = None) -> None:
         """``fleet`` is the driver's, whose patience and spares depend on the leases."""
@@ -172,9 +183,11 @@ class LeaseKeeper:
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
         self._extend(held, sent_s)
+        # After `_extend`, which would take a new lease for a revived one.
         held.logs_loss, held.on_revival = logs_loss, on_revival
         now_s = clock_s()
         if now_s >= held.renew_at_s:
+            # After a failure the lease keeps the time of its grant, and `run` retries or drops it.
             with suppress(TrexError):
                 if lease in await self._driver.renew((lease,), ttl_ms / 1000):
                     self._extend(held, now_s)
@@ -184,6 +197,7 @@ class LeaseKeeper:
             with keeping(self._driver.cluster.cluster_id_bytes, lease):
                 yield held
         finally:
+            # The lease may have run out before `run` could notice. That loss is reported too.
             if held.lost.is_set():
                 self.lose(held)
             held.is_kept = False
@@ -196,6 +210,8 @@ class LeaseKeeper:
         set."""
         ended = set(leases)
         affected = [each for each in self._held if each.id in ended]
+        # Before the command is sent: the voters may end the lease, and give its lock to another
+        # client, before the answer arrives. A count, since such commands can overlap.
         for lease in affected:
             lease.revocations += 1
         try:
@@ -234,10 +250,12 @@ class LeaseKeeper:
             await self._renew(now_s)
 
     async def _renew(self, now_s: float) -> None:
+        # A copy: the answer says nothing about a lease that is added during the wait.
         asked = list(self._held)
         late_s = max(0.0, now_s - min(each.renew_at_s for each in asked))
         # FL3: a fleet that asked again would double the work of a leader that is already late.
         share = 2 * RENEW_AT if self._fleet.is_large else RENEW_AT
+        # This task also reports the expiries, so it must be back before the first of these.
         patience_s = min(min(each.lost_at_s - now_s, each.ttl_ms / 1000 * share) for each in asked)
         is_hurried = late_s > DELAYED_S and _may_hurry(asked, now_s)
         try:
@@ -245,6 +263,8 @@ class LeaseKeeper:
             with short_turns() if is_hurried else nullcontext():
                 alive = frozenset(await self._driver.renew(ids, max(0.0, patience_s)))
         except TrexError:
+            # A failure does not show that a lease has ended. The pause is random, since all clients
+            # lose a leader together.
             for lease in asked:
                 lease.renew_at_s = clock_s() + _retry_s(lease) * _random.uniform(0.5, 1.0)
             return
@@ -254,6 +274,7 @@ class LeaseKeeper:
             if lease.id not in alive:
                 self.lose(lease)
             elif not lease.lost.is_set():
+                # From the sending, not from the answer, which may have been delayed for any time.
                 self._extend(lease, now_s)
                 # Busy threads that have delayed this renewal will probably delay the next one too.
                 lease.renew_at_s -= min(late_s, lease.ttl_ms / 1000 * RENEW_AT / 2)

@@ -87,7 +87,12 @@ class Attempt:
 
 
 class Dialer:
-    """Makes the connection attempts of one task. The attempts run in ``group``."""
+    """Makes the connection attempts of one task. The attempts run in ``group``.
+
+    An attempt is first in ``_running``, which is ordered by age, and then in ``_ended`` for at most
+    ``silence_s``. If :meth:`dial` returns it, its connection is the caller's. Otherwise the dialer
+    releases it. For each place and way, all but the oldest and the newest attempt are cancelled.
+    """
 
     def __init__(
         self, group: TaskGroup, greet: Greet, silence_s: float, release: Release = _close
@@ -120,6 +125,7 @@ class Dialer:
     async def pause(self, pause_s: float) -> None:
         """Wait for ``pause_s``, or until an attempt has ended."""
         if not self._ended:
+            # A new event loses no result: `_ended` is empty, and nothing runs before the wait.
             self._wake = anyio.Event()
             with anyio.move_on_after(pause_s):
                 await self._wake.wait()
@@ -149,6 +155,7 @@ class Dialer:
         # repaired.
         for surplus in running[1:]:
             surplus.scope.cancel()
+        # The pause grows with the oldest attempt's wait, so a slow voter gets fewer handshakes.
         waited_s = attempt.began - running[0].began if running else 0.0
         pause_s = max(waited_s, AGAIN_SILENCES_MIN * self._silence_s)
         pause_s = min(pause_s, AGAIN_SILENCES_MAX * self._silence_s)
@@ -168,12 +175,14 @@ class Dialer:
             with attempt.scope:
                 attempt.result = await greet(attempt.place)
         except NoRelay:
+            # Not a result: as a failed attempt, it would make the search avoid this voter.
             self._wake.set()
             return
         except _LinkLost as lost:
             attempt.result = lost
         finally:
             self._running.remove(attempt)
+        # The greeting may have succeeded just as it was cancelled, and then has a connection.
         if attempt.scope.cancel_called:
             attempt.close()
             return

@@ -73,6 +73,15 @@ class Dispatcher:
 
     :meth:`run` is the dispatcher's task. Call ``schedule_send`` after changing the pipeline.
     ``end_waits`` wakes the callers of all commands.
+
+    Invariants:
+
+    - At most one connection carries commands. It is ended before the next one begins, so that all
+      unanswered commands go again in order (PL3).
+    - A request that waits is in ``_queue``, or in flight on ``_connection``. A withdrawn one may
+      stay in the queue, but is never sent.
+    - Each open link has one owner, which closes it or passes it on: an attempt of the dialer, the
+      spares, a ``Renewal``, or :meth:`_serve`. So no two tasks read from one link.
     """
 
     def __init__(
@@ -162,6 +171,8 @@ class Dispatcher:
         try:
             link = await _link_to(place, cluster_id, self._credentials, ATTEMPT_S)
         except _LinkLost as lost:
+            # A proxy that cannot reach the voter accepts the connection, and then hangs up. A knock
+            # (a bare TCP connection) takes that for a busy voter, so its pause ends here.
             if has_hung_up(lost.__cause__):
                 self._hung_up.add(place)
                 self._knock_at = 0.0
@@ -208,6 +219,7 @@ class Dispatcher:
         """The leader according to one follower; 0 if that follower does not say in time (FL4)."""
         if not (followers := self._followers()):
             return self.leader
+        # A follower with a spare can answer without a handshake.
         connected = [each for each in followers if self._spares.has(each)]
         place = self._pacing.random.choice(connected or followers)
         self._spares.open(place)  # in the background, so that the timeout wastes no handshake
@@ -224,10 +236,13 @@ class Dispatcher:
             return False
         oldest = loop_time() - BUSY_S_MAX
         for link, (asked, since) in self._asked.items():
+            # On a relayed link, the acknowledgements are the follower's and prove nothing.
             if asked == voter and since > oldest and not link.is_relayed:
                 link.outflow.look()
                 if link.outflow.is_reported and not link.outflow.waiting_bytes:
                     return True
+        # A handshake is taken to wait in the voter's queue if the port has answered a knock since
+        # the attempt began. An earlier knock may be from before a cut.
         began = dialer.dialing_since(voter)
         return began is not None and oldest < began <= self._reached_at.get(voter, -math.inf)
 
@@ -235,6 +250,7 @@ class Dispatcher:
         """As :meth:`greet`, for the leader at ``place``, through the voter at ``follower``. Raises
         :class:`NoRelay` if the leader is not cut off, or the follower does not relay."""
         if not await self._is_cut_off(place):
+            # The leader is only busy, and a relay would cost it one more handshake.
             self._knock_pause_s = min(2 * self._knock_pause_s or 1.0, KNOCK_AGAIN_S_MAX)
             self._knock_at = loop_time() + self._pacing.jittered(self._knock_pause_s)
             self._reached_at[place.id] = loop_time()
@@ -242,6 +258,7 @@ class Dispatcher:
         try:
             outer, _ = await self._greet_again(follower)
         except _LinkLost as lost:
+            # The attempt is in the leader's name, so this failure would count against it.
             raise NoRelay(str(lost)) from lost
         cluster_id, began = self._topology.cluster.cluster_id_bytes, loop_time()
         try:
@@ -257,6 +274,7 @@ class Dispatcher:
     async def _try_relay(self, dialer: Dialer, follower: VoterEntry, status: Status) -> None:
         """Begin an attempt through ``follower``, if it hears a leader that this client has lost."""
         places = self._topology.places_of(status.leader)
+        # The direct way comes first, so only a leader that was tried and lost gets a relay.
         is_due = status.leader in self._why_lost and loop_time() >= self._knock_at
         if status.offers_relay and is_due and places:
             dialer.relay(places[0], partial(self._greet_through, follower))
@@ -269,6 +287,7 @@ class Dispatcher:
         others = [
             each for each in self._topology.places if each.id not in (place.id, self._carrier)
         ]
+        # A leader with several addresses may answer at another, which a jump could pass over.
         is_leader = place.id == self._named and len(self._topology.places_of(place.id)) == 1
         if is_leader and others:
             self._named = 0
@@ -303,6 +322,7 @@ class Dispatcher:
                 await self._visit(Dialer(group, self._greet_again, silence_s, self._spares.release))
                 group.cancel_scope.cancel()
         finally:
+            # In a forked process, the connections are the parent's.
             if not why_not_here("client", self._contact.process):
                 self._spares.close()
 
@@ -314,13 +334,18 @@ class Dispatcher:
             wanted = await self._wait_for_work()
             if why_not_here("client", contact.process):
                 return
+            # All names now, so that a failover works even if the name server has died by then.
             prefetch(each.host for each in topology.places)
+            # This client already waits at that voter. Ask another one whether it still leads.
             if self._is_in_line(dialer, place.id):
                 place = topology.after(place)
             attempt = await dialer.dial(place)
+            # An earlier attempt, at another place, may have ended first.
             place, voter, hint = attempt.place, attempt.place.id, 0
             try:
                 with attempt as (link, status):
+                    # Followers go on naming a lost leader. If that counted, `_after` would draw
+                    # again each time, and could draw a dead follower again and again.
                     if status.role == "leader" or status.leader not in self._why_lost:
                         self._named = status.leader
                     if status.role == "leader":
@@ -330,6 +355,7 @@ class Dispatcher:
                         self._pause_s, rest_s, hints = pacing.pause_s_min, REST_S_MIN, 0
                         self.leader, self._carrier = voter, status.relayed_by
                         self.connections += 1
+                        # Otherwise the visit was only to refresh the list of voters.
                         if wanted:
                             attempt.is_kept = True
                             hint = await self._serve(dialer, link, place, topology.mismatch(status))
@@ -343,6 +369,8 @@ class Dispatcher:
                             continue  # to the same follower, unless the leader has answered
                         await self._try_relay(dialer, place, status)
             except _TurnedAway as refusal:
+                # The certificate is refused, and a retry would not help. The callers wake now, and
+                # make their error from `turned_away`.
                 self._lost(place, str(refusal))
                 contact.turned_away = (loop_time(), str(refusal))
                 self._end_waits()
@@ -395,6 +423,7 @@ class Dispatcher:
         except BaseException:
             link.close()
             raise
+        # `_serve_on` has cleared `_why_lost`, so an entry is about this connection.
         is_silent = place.id in self._why_lost and not link.has_ended
         link.outflow.look()
         # Much unsent data would compete with its own copy on the next connection.
@@ -460,6 +489,7 @@ class Dispatcher:
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
         self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up
+        # A move to another link with the same leader is no outage, so the program sees none.
         if successor is None:
             contact.has_leader = False
             contact.states.suspended()
@@ -472,8 +502,12 @@ class Dispatcher:
         state of the connection, False if it is only time to refresh the list of voters."""
         pacing = self._pacing
         while not (self._has_work() or self._contact.states.watched):
+            # No caller waits, so the search is over. The next call must not inherit the long pauses
+            # of an outage.
             self._spares.end_search()
             self._pause_s = min(self._pause_s, pacing.pause_s_max)
+            # After a lost connection, the voters may be changing, so look soon. The time is random,
+            # since all idle clients have lost theirs together.
             idle_s = (
                 pacing.random.uniform(0, pacing.look_s) if self._cut_off else pacing.look_idle_s
             )
@@ -530,5 +564,7 @@ class Dispatcher:
         self._wake.set()
 
     async def _woken(self) -> None:
+        # The event is replaced only after the wait, so a wake-up before this call is not lost. It
+        # may be stale, so each caller checks its condition again.
         await self._wake.wait()
         self._wake = anyio.Event()

@@ -280,6 +280,12 @@ class Driver:
     :class:`Rejected` without being sent. The administrative requests work on any cluster.
     """
 
+    # Invariants:
+    # - A command holds one permit exactly while it is in `_tickets`. One with an unknown outcome
+    #   stays there after its caller has left, so the limit also bounds such commands.
+    # - A ticket's `done` only ends the wait. What became of the command is in `call.end`.
+    # - All state belongs to one event loop of one process, so no lock guards it.
+
     def __init__(
         self,
         cluster: ClusterConfig,
@@ -301,6 +307,7 @@ class Driver:
         """The default deadline of a call, in seconds."""
         self.slot = 0
         """The highest slot that a write or a read of this driver has returned."""
+        # The longest election timeout: by then the followers have given up on a dead leader too.
         silence_s = max(0.5, cluster.timing.election_ticks_max * cluster.timing.tick_ms / 1000)
         pacing = Pacing(silence_s, LOOK_S, LOOK_IDLE_S, PAUSE_S_MIN, PAUSE_S_MAX, _random)
         topology = self._topology = Topology(cluster, machine)
@@ -375,9 +382,12 @@ class Driver:
         """The state of the connection. Raises Unavailable in a forked process."""
         self._contact.check_process()
         record = self._contact.states
+        # The first read makes the dispatcher stay with the leader, even with nothing to send.
         if not record.watched:
             record.watched = True
             self._dispatcher.schedule_send()
+        # The leader's last answer is too old, as after a pause of this process. Correct the state
+        # here, since the dispatcher may not have run yet.
         if record.is_stale:
             record.suspended()
             self._dispatcher.confirm_leader()
@@ -430,6 +440,7 @@ class Driver:
             self._command_permits.acquire_nowait()
         except anyio.WouldBlock:
             await self._acquire(self._command_permits, deadline_s, since)
+        # Nothing is awaited from here on, so a cancellation cannot lose the permit.
         call = PendingCommand(Kind.COMMAND, command, self._ended, submitted_s=since)
         ticket = self._tickets[call] = Ticket(call, OneShot(), since)
         self._pipeline.add(call)
@@ -453,6 +464,7 @@ class Driver:
         return await self._finish(ticket, loop_time() + self._given_s(deadline_s))
 
     async def _finish(self, ticket: Ticket, ends: float) -> Outcome:
+        # PL7 needs the deadline of this wait. That of `begin` was only for the permit.
         ticket.call.ends_s = ends
         try:
             await ticket.done.wait(self._deadlines, ends)
@@ -461,6 +473,8 @@ class Driver:
                 self._contact.uncertain = True
                 error.add_note("The command was sent and may be applied.")
             raise
+        # The wait also ends at the deadline. A command that may still be applied goes on to
+        # `_settled`, which reports it as unknown.
         if ticket.call.end is None and self._give_up(ticket):
             raise self._contact.not_done(ticket.since)
         return self._settled(ticket)
@@ -518,6 +532,7 @@ class Driver:
                     f"command {call.sequence} of session {call.session} was applied and "
                     "acknowledged earlier. Its result is no longer kept"
                 )
+            # Only SESSION_EXPIRED is left, since the pipeline sends a command again after a GAP.
             case Outcome() if call.copies:
                 raise OutcomeUnknown(
                     f"session {call.session} expired before this command was answered. It may have "
@@ -551,6 +566,8 @@ class Driver:
         ends = loop_time() + deadline_s
         if not linearizable:
             answer = await self._query_any(question, ends)
+            # A follower learns of a commit a moment after the client, so a short wait often spares
+            # the leader this read.
             for pause_s in FOLLOWER_S:
                 if answer.slot >= at_least:
                     break
@@ -564,6 +581,8 @@ class Driver:
             assert isinstance(reply, Answer), f"an Answer was expected, not {type(reply)}"
             if reply.slot >= at_least:
                 return self._seen(reply)
+            # Even the leader lacks that slot. Ask again only if there is time for the answer, or
+            # the error would blame the leader and not name the slot.
             if ends - loop_time() >= 2 * PAUSE_S_MAX:
                 await anyio.sleep(PAUSE_S_MAX)
                 if ends - loop_time() >= PAUSE_S_MAX / 2:  # a busy machine sleeps longer
@@ -605,6 +624,7 @@ class Driver:
         if table != "claim":  # claims do not exist below this level
             what = "wait for a change"
             await self._reach_level(AWAIT_LEVEL, what, min(deadline_s, self.deadline_s))
+        # A watch takes no permit: it may wait for hours, and would keep reads out.
         watch = PendingRequest(lambda number: Await(number, table, key, version), is_watch=True)
         watch.span = Span(since, since + deadline_s)
         self._dispatcher.add(watch)
@@ -615,6 +635,7 @@ class Driver:
         if isinstance(watch.reply, Refusal):
             raise _refused(watch.reply)
         if watch.reply is None:
+            # Without a leader, the row may have changed unseen, so "unchanged" could be false.
             if self._contact.closed or not self._contact.has_leader:
                 raise self._contact.not_done(since)
             return version
@@ -627,6 +648,7 @@ class Driver:
         """
         since = loop_time()
         with anyio.move_on_after(deadline_s) as scope:
+            # One caller asks for all that wait, since `find_leader` opens connections of its own.
             async with self._level_lock:
                 if self._topology.level < level:
                     leader = await self.find_leader(deadline_s)
@@ -679,6 +701,7 @@ class Driver:
         ends = loop_time() + deadline_s
         wanted = _checked_ids(leases, "lease")
         alive: list[int] = []
+        # Even without leases, one request is sent, so a return always means that a leader answered.
         for first in range(0, len(wanted) or 1, RENEW_LEASES_MAX):
             some = wanted[first : first + RENEW_LEASES_MAX]
             renewal = PendingRequest(partial(Renew, leases=some), is_urgent=True)
@@ -892,6 +915,7 @@ class Driver:
                 if beside is not None:
                     group.start_soon(beside)
                 yield self
+                # Before the cancellation, since this request needs the dispatcher.
                 await self._close_own_session()
                 group.cancel_scope.cancel()
         finally:
@@ -899,6 +923,8 @@ class Driver:
 
     async def _close_own_session(self) -> None:
         session = self._pipeline.session
+        # A pinned session is the caller's. In a busy one, commands may still be on their way, and
+        # closing it could keep them from being applied.
         if session and not self._pipeline.pinned and not self._pipeline.busy:
             try:
                 await self.close_session(session, min(CLOSE_S, self.deadline_s))

@@ -82,6 +82,15 @@ class LeaderConnection:
 
     Call :meth:`run` once, and :meth:`end` after :meth:`run` has returned or lost the link.
     Meanwhile, call :meth:`schedule_send` whenever there is something new to send.
+
+    Sending and receiving happen in callbacks of the event loop, and :meth:`run` only decides when
+    to leave. So replies can change any field while :meth:`run` awaits something. Invariants:
+
+    - A request that waits is in exactly one of ``queue``, ``_requests`` and ``_watches``. Each copy
+      gets a new id, so a late reply cannot settle a later copy.
+    - ``_leaving`` never becomes false again.
+    - Silence counts only while an answer is due. ``_pinged`` is true from the status request
+      half-way through a silence until the voter sends anything.
     """
 
     def __init__(
@@ -172,6 +181,8 @@ class LeaderConnection:
             silence_s = max(self._silence_s, self._contact.fleet.patience_s())  # FL3
             wait_s = half_s = silence_s / 2
             if self._leaving:
+                # Wait a moment for the replies on their way. Without its reply, a command that was
+                # refused would count as possibly applied.
                 wait_s = self._leave_at - now
                 if not self._answer_due or wait_s <= 0:
                     return
@@ -179,6 +190,7 @@ class LeaderConnection:
                 if self._is_look_due(busy=False):
                     self.schedule_send()
             elif silence_s > self._silence_s and self._is_check_due(silent_s):
+                # Only a fleet's longer patience is worth ending early.
                 await self._leave_if_cut(ask_follower, is_cut_off)
                 continue
             elif silent_s < half_s:
@@ -220,6 +232,7 @@ class LeaderConnection:
         if await self._has_all_arrived():
             return
         named = await ask_follower()
+        # If `silent_since` has moved, the voter has answered during these questions.
         if named and await is_cut_off() and self.silent_since == since:
             self.hint = named
             raise _LinkLost("its machine does not answer")
@@ -278,6 +291,7 @@ class LeaderConnection:
         # The link may be used again (FL1). Everything then goes under new ids, as on a new link.
         self._link.deliver_no_more()
         self._link.ended_watches.extend(self._watches)
+        # A request without an answer may have been carried out. A watch changes nothing.
         for request in self._requests.values():
             request.maybe_done = True
         self._queue.extendleft((*self._watches.values(), *reversed(self._requests.values())))
@@ -294,6 +308,8 @@ class LeaderConnection:
             request.maybe_done = True
             self._unanswered = True
         elif request.is_watch and self._watches.pop(request.id, None) is not None:
+            # The voter limits a connection's watches, and would keep this one until its row
+            # changes.
             self._link.ended_watches.append(request.id)
             self.schedule_send()
 
@@ -323,6 +339,8 @@ class LeaderConnection:
         if self._leaving or not link.is_writable:
             return
         now = link.now()
+        # An idle time is no silence. But a further request must not restart the count, or a steady
+        # writer would never leave a dead leader.
         if not self._answer_due:
             self.silent_since = now
         if self._pause_timer:
@@ -332,6 +350,8 @@ class LeaderConnection:
         batch = self._next_batch(now)
         if batch:
             link.write(batch)
+            # A batch is limited in size. Only a write schedules the next: after an empty batch that
+            # would spin, and a reply will make room.
             if self._pipeline.unsent:
                 self.schedule_send()
 
@@ -399,6 +419,7 @@ class LeaderConnection:
     # --- receiving --------------------------------------------------------------------------
 
     def _on_replies(self, replies: list[ClientReply], now: float) -> None:
+        # `replies` is empty if only a part of a large reply has come. That is a sign of life too.
         self.silent_since = self._contact.answered_at = now
         self._pinged = self._unanswered = False
         self._has_answered = True
@@ -407,6 +428,8 @@ class LeaderConnection:
         for reply in replies:
             away = self._take(reply, now)
             if away is not None:
+                # A reply that names no leader must not erase a hint. And the connection that was to
+                # take over goes to this same voter, so it is of no use now.
                 self.hint = away or self.hint
                 self.is_retired = False
                 if not self._leaving:
@@ -429,6 +452,7 @@ class LeaderConnection:
         request = self._requests.pop(reply.id, None) or self._watches.pop(reply.id, None)
         if request is not None:
             if isinstance(reply, Refusal) and reply.reason not in FINAL:
+                # This reason leaves open whether the request was proposed.
                 request.maybe_done |= reply.reason == RefusalReason.LEADERSHIP_LOST
                 request.is_urgent &= reply.reason in LEADS_NO_MORE  # else this request pauses, too
                 self._queue.append(request)
@@ -442,6 +466,7 @@ class LeaderConnection:
         expired = self._pipeline.expired
         bounced = not self._pipeline.receive(reply, now)
         if self._pipeline.expired != expired:
+            # The program sees LOST, until a status from after this moment confirms the leader.
             self._contact.states.lost()
             self.confirm_leader()
         if not bounced:
@@ -449,6 +474,7 @@ class LeaderConnection:
             return None
         if isinstance(reply, Refusal):
             return self._bounced(reply)
+        # An outcome bounces if it was committed behind a gap (PL2). The voter still leads.
         self._pause()
         return None
 

@@ -108,7 +108,19 @@ class Ticket(msgspec.Struct, eq=False):
 
 
 class Pipeline:
-    """The commands of one client, from their submission to their answer."""
+    """The commands of one client, from their submission to their answer.
+
+    Invariants:
+
+    - A command that may still be sent is in exactly one of ``_queue`` (it has no sequence number),
+      ``_pending`` (it has one in the current session) and ``_leftover`` (in an expired session).
+      ``_pending`` is ordered by sequence number.
+    - ``_ready`` lists the numbered commands that must be sent again, ordered by ``place``.
+    - ``_copies`` has the unanswered copies on this connection, by request id. A command may have
+      several. Its ``id`` names the newest, or is 0 while it waits to be sent again.
+    - A command's ``copies`` falls only on proof that a copy was not applied. Every "surely not
+      proposed" rests on that.
+    """
 
     def __init__(self, session: int = 0, next_sequence: int = 1) -> None:
         self.session = session
@@ -192,11 +204,15 @@ class Pipeline:
         bytes_left = bytes_max
         while self._ready and bytes_left > 0 and self.in_flight < self._limit:
             call = self._ready.popleft()
+            # An earlier copy may have been answered while the command waited here.
             if call.end is None:
                 out.append(self._copy(call))
+                # With an allowance for the frame, so that empty commands fill a batch too.
                 bytes_left -= len(call.command) + 64
+        # A new command must not overtake these: it would be committed behind a gap (PL2).
         if self._ready:
             return out
+        # First, so that no session is opened for commands that nobody wants any more.
         while self._queue and self._queue[0].given_up:
             self._queue.popleft()
         if self._queue and self.session == 0:
@@ -229,11 +245,13 @@ class Pipeline:
                 if reply.reason in FINAL:  # no session, so no command: none has a sequence yet
                     self.refuse_queued(reply, lambda _command: True)
                     return True
+                # PL2: the slow start also applies to the commands that wait for this session.
                 self._limit = 1
                 return False
             self.session, self._next = reply.slot, 1
             return True
         call = self._copies.pop(reply.id, None)
+        # The copy is from before a cut or a move to a new session, or another copy was answered.
         if call is None or call.end is not None:
             return True
         if not isinstance(reply, Outcome):
@@ -248,6 +266,8 @@ class Pipeline:
             case _:
                 if self._limit < COPIES_MAX:
                     self._limit *= 2
+                # A SKIP has no caller and no times. And an answer for which the caller still waits
+                # has missed no deadline (OL1).
                 if call.kind != Kind.SKIP:
                     ends_s = call.ends_s if call.given_up else inf
                     self._overload.answered(now_s, call.submitted_s, call.sent_s, ends_s)
@@ -256,6 +276,7 @@ class Pipeline:
 
     def cut(self) -> None:
         """Record that the connection ended. All unanswered commands are sent again, in order."""
+        # Each command keeps its count of `copies`: what was sent may still be applied.
         self._copies.clear()
         self._open_id = 0
         self._limit = COPIES_MAX
@@ -271,6 +292,8 @@ class Pipeline:
         return [*self._leftover, *self._pending.values()]
 
     def _unanswered(self, call: PendingCommand) -> int:
+        # The lowest sequence number of this session that still needs its result. The voters forget
+        # the results below it, so it must never be too high.
         if call.session == self.session and self._pending:
             return next(iter(self._pending))
         return min(
@@ -289,6 +312,7 @@ class Pipeline:
 
     def _again(self, calls: Iterable[PendingCommand]) -> None:
         everything = {call.place: call for call in (*self._ready, *calls) if call.end is None}
+        # The later copies in flight will bounce too. Without an id, they start no further retry.
         for call in everything.values():
             call.id = 0
         self._ready = deque(everything[place] for place in sorted(everything))
@@ -310,6 +334,8 @@ class Pipeline:
     def _refused(self, call: PendingCommand, refusal: Refusal) -> bool:
         if refusal.reason in SURELY_NOT_PROPOSED:
             call.copies -= 1
+        # While another copy may be applied, even a final refusal cannot say "not done". The command
+        # then bounces like any other.
         if refusal.reason in FINAL and call.copies == 0:
             if call.kind == Kind.SKIP:  # even a SKIP is refused, so later commands will be too
                 self._forget(call)
@@ -323,6 +349,7 @@ class Pipeline:
         """Replace ``call``, which will never be sent again, by a SKIP with the same sequence
         number, so that later commands are not blocked (PL4)."""
         skip = PendingCommand(Kind.SKIP, b"", session=call.session, sequence=call.sequence)
+        # A new session uses the same numbers again, so the number alone does not identify `call`.
         if self._pending.get(call.sequence) is call:
             self._pending[call.sequence] = skip
         else:
@@ -336,10 +363,12 @@ class Pipeline:
 
     def _expired(self, call: PendingCommand, reply: Outcome) -> None:
         self.expired = max(self.expired, call.session)
+        # The other commands cannot simply move: some may have been applied before the expiry.
         if call.session == self.session and not self.pinned:
             self._leftover.extend(self._pending.values())
             self._pending.clear()
             self.session, self._next = 0, 1
+        # PL5, PL6: a new session would not recognize an earlier copy, and could apply it twice.
         if call.copies or self.pinned:
             self._finish(call, reply)
             return
@@ -353,6 +382,7 @@ class Pipeline:
         self._leftover = [other for other in self._leftover if id(other) not in gone]
         self._ready = deque(other for other in self._ready if id(other) not in gone)
         self._copies = {key: other for key, other in self._copies.items() if id(other) not in gone}
+        # Backwards, so that they end up in order at the front of the queue.
         for other in reversed(moved):
             other.copies = 0
             if other.given_up or other.kind == Kind.SKIP:

@@ -58,8 +58,10 @@ async def link_through(
                 raise _LinkLost(why)
             return link
     except BaseException:
+        # Also after a cancellation: the follower may be copying already, and then reads no frames.
         follower.close()
         raise
+    # Outside the `try`, since a refusal leaves the connection usable.
     raise NoRelay("the follower has refused")
 
 
@@ -78,10 +80,16 @@ async def ask_any_way(
 
 class _AnyWay:
     """Opens one connection to the voter at ``place``: directly, or through another voter if that
-    one leads and is cut off."""
+    one leads and is cut off.
+
+    The direct attempt goes on beside the relays. ``_link`` is set once, by the first to succeed,
+    and all other connections are closed. Only the connections race: the caller's request is sent
+    afterwards, so it cannot be carried out twice.
+    """
 
     def __init__(self, place: VoterEntry, cluster: ClusterConfig, credentials: Credentials) -> None:
         self._place = place
+        # Id 0 stands for whichever voter has that address, and a relay needs the leader's id.
         self._others = [each for each in cluster.voters if place.id not in (0, each.id)]
         random.SystemRandom().shuffle(self._others)
         self._cluster_id = cluster.cluster_id_bytes
@@ -99,6 +107,7 @@ class _AnyWay:
                     self._group.start_soon(self._go_directly, timeout_s)
                     await self._go_round()
         except BaseException:
+            # The caller may be cancelled after a way has won, and then never gets the link.
             if self._link is not None:
                 self._link.close()
             raise
@@ -111,6 +120,7 @@ class _AnyWay:
             self._link = link
             self._group.cancel_scope.cancel()
         else:
+            # Two ways can succeed before the cancellation reaches the second.
             link.close()
 
     async def _go_directly(self, timeout_s: float) -> None:
@@ -126,10 +136,14 @@ class _AnyWay:
         if not self._others:
             return
         if not await is_cut_off(self._place.host, self._place.client_port):
+            # The port is open: either the voter is busy, or a proxy answers in its place. Only the
+            # end of the direct attempt tells which.
             await self._has_failed.wait()
             if not (self._lost and has_hung_up(self._lost.__cause__)):
                 return
         async with anyio.create_task_group() as asking:
+            # One after the other, since each costs a handshake. A silent one delays the next only
+            # by NEXT_S, and may still succeed.
             for other in self._others:
                 ended = anyio.Event()
                 asking.start_soon(self._ask, other, asking.cancel_scope, ended)
@@ -143,16 +157,21 @@ class _AnyWay:
                 with anyio.fail_after(OFFER_S):
                     follower = await _link_to(other, self._cluster_id, self._credentials, OFFER_S)
                     status = await follower.ask(StatusRequest(1))
+                # A follower that refuses the certificate names the leader only if it keeps up with
+                # it. No relay would open, so report the refusal and not a timeout.
                 if isinstance(status, Refusal) and status.leader == self._place.id:
                     self._denied = Unauthorized(status.detail)  # by the rules of that leader
                     self._group.cancel_scope.cancel()
                 if not isinstance(status, Status) or not status.leader:
                     return
                 if status.leader != self._place.id:
+                    # Relays go only to the leader, so no other voter can help. The direct attempt
+                    # goes on.
                     asking.cancel()
                 elif status.offers_relay:
                     place, cluster_id = self._place, self._cluster_id
                     self._found(await link_through(follower, place, cluster_id, self._credentials))
+                    # The relayed link runs inside this connection, which must not be closed below.
                     follower = None
         finally:
             ended.set()

@@ -119,7 +119,18 @@ def answer_query(
 
 class Leadership:
     """The pending requests and the lease clock of the leader ``role``. ``clock`` returns
-    seconds."""
+    seconds.
+
+    Invariants:
+
+    - Rounds and read indexes count only under ``ballot``. So even if the same voter leads again,
+      the requests that :meth:`end` returns must be confirmed again.
+    - The loop folds each proposal at once and whole. ``pending`` and ``lease_session`` already name
+      the slots that its values will get.
+    - ``leases`` is None until this leader's session is applied (LC2), and then stays.
+    - Each lease that :meth:`expired_leases` returns must be proposed, or passed to
+      :meth:`keep_leases`. Otherwise it can neither be renewed nor end under this leader (LC4).
+    """
 
     def __init__(
         self,
@@ -183,6 +194,7 @@ class Leadership:
     def end(self) -> list[tuple[Caller, Read]]:
         """End this leadership and refuse the pending commands. Returns the pending watches and
         reads, which a later leadership may answer."""
+        # Not NOT_LEADER, which means "surely not proposed": the next leader may commit these.
         for caller, request_id, _ in self.pending.values():
             self._refuse(caller, request_id, RefusalReason.LEADERSHIP_LOST)
         reads = [(read.caller, read.request) for read in (*self.renewals, *self.reads)]
@@ -228,6 +240,7 @@ class Leadership:
             slot = role.next_slot + len(values)
             command = submit.command
             if submit.kind == Kind.OPEN:
+                # The owner comes from the certificate, so no client can open another's session.
                 command = caller.holder.grant.name.encode()
             elif allowed != (caller, submit.session):
                 # An OPEN in flight has no owner yet. A session that was never proposed counts as
@@ -240,6 +253,8 @@ class Leadership:
                 if why := self._replica.why_not_owner(submit.session, owner):
                     self._refuse(caller, submit.id, RefusalReason.UNAUTHORIZED, why)
                     continue
+                # A later slot of this very proposal may open that session for another owner, so a
+                # check of a future session is not remembered.
                 if submit.session < slot:
                     allowed = caller, submit.session
             if submit.kind == Kind.COMMAND and (refusal := self._refusal(command)):
@@ -343,6 +358,8 @@ class Leadership:
         ticks of a busy leader are late, and so are the rounds. Otherwise None. ``clients`` is the
         number of this voter's clients.
         """
+        # The clock asks for a round only when it has counted the last. Otherwise each turn would
+        # begin one while the quorum is slow.
         is_counted = role.beat == self._lease_round
         if is_counted and self.leases is not None and self.leases.needs_round(self._now_ms()):
             return Beat()
@@ -359,6 +376,7 @@ class Leadership:
         """As :meth:`answer_reads`, for the requests on leases. Answers nothing and returns False
         while leases exist but this leader's lease clock has not started.
         """
+        # LC2: an earlier leader's expiry could still end a lease that this answer calls alive.
         counts = self.leases is not None or not self._replica.lease_times_ms()
         return counts and self._serve(self.renewals, role, enough)
 
@@ -366,6 +384,7 @@ class Leadership:
         """Answer the reads that are ready, and call ``enough`` after each. If ``enough`` returns
         True, stop and return True: the remaining reads need another turn.
         """
+        # These watches were confirmed before they began to wait, so they need no further round.
         for caller, request in self.awaits.take_woken():
             if caller.open:
                 self._answer(caller, request)
@@ -408,6 +427,7 @@ class Leadership:
             case LeaseQuery(lease=lease):
                 body = encode_body(self._left_ms(lease))
             case AwaitEnd(id=number):
+                # It has queued like a read, so that it cannot overtake the watch that it ends.
                 self.awaits.end(caller, number)
                 return
             case Await(version=version):
@@ -506,6 +526,7 @@ class Leadership:
             self._advance_leases(role)
         if self.leases is None:
             return ()
+        # LC5: what had arrived by the oldest of these ticks has been read (READ_TICKS).
         due_ms = read_ms = self._ticks_ms[0]
         if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
             # FL8. Each lease has its own limit too, since one crowd can follow another.
@@ -535,6 +556,7 @@ class Leadership:
         if unread:
             for lease in due:
                 holder = self._holders.get(lease)
+                # If no holder is known, as after an election, any unread caller may be the one.
                 if holder is None or holder() in unread:
                     waiting.add(lease)
         return waiting
@@ -542,6 +564,8 @@ class Leadership:
     def _advance_leases(self, role: Leader) -> None:
         """Advance the clock that times the leases, if a quorum has acknowledged a newer heartbeat
         round. That clock starts once this leader's session is open."""
+        # LC2. A slot below `counted` proves no session: either this leader has proposed none, or it
+        # has since learned slots that another leader may have filled.
         if self.leases is None and not (
             role.counted <= self.lease_session <= self._replica.applied
         ):
@@ -553,10 +577,12 @@ class Leadership:
         if self.leases is None:
             self.leases = LeaseClock(self._heartbeat_ms, times_ms, now_ms)
         elif self._slots_seen != self._replica.applied:
+            # A snapshot has skipped slots, whose grants and ends `applied` has not seen.
             self.leases.reconcile(times_ms, now_ms)
         self._slots_seen = self._replica.applied
         self._lease_round = role.beat_acked
         self.leases.advance(now_ms, role.beat_acked)
+        # A snapshot replaces the marks, and the old controller would act on outdated ones.
         if self._members is None or self._members.memory is not self._replica.marks:
             self._members = MemberController(self._replica.marks, now_ms)
         self._members.advance(now_ms)

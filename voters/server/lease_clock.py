@@ -60,7 +60,15 @@ class _Term:
 
 class LeaseClock:
     """The remaining times of all leases under one leadership. All times are in milliseconds, and
-    ``heartbeat_ms`` is the heartbeat interval."""
+    ``heartbeat_ms`` is the heartbeat interval.
+
+    Invariants:
+
+    - ``_expiring`` is a subset of ``_terms``. A lease leaves both when its end is applied.
+    - Each other lease of ``_terms`` has an entry in the heap ``_queue``. A renewal leaves that
+      entry alone, so that it costs no work on the heap. :meth:`expire` corrects the entries that
+      are too early, and drops those of ended leases.
+    """
 
     def __init__(self, heartbeat_ms: int, leases: Mapping[int, int], now_ms: int) -> None:
         """``leases`` maps each lease that exists to its time to live; a new leader gives each lease
@@ -116,12 +124,14 @@ class LeaseClock:
             return
         self._round = acked_round
         began_ms, self._advanced_ms = self._advanced_ms, now_ms
+        # `end_ms` assumes that all time counts, so an ordinary round need not visit the leases.
         if now_ms - began_ms <= self._short_round_ms:
             return
         uncounted_ms = 0
         for term in self._terms.values():
             if term.end_ms <= began_ms:
                 continue  # the lease had run out before this round
+            # LC1. A lease that was renewed during the round has seen only the rest of it.
             round_ms = now_ms - max(began_ms, term.renewed_ms)
             share_ms = max(self._short_round_ms, term.time_ms // 2)
             counts_ms = min(term.longest_round_ms, share_ms)
@@ -152,6 +162,7 @@ class LeaseClock:
         ``read_ms`` count, because a renewal that arrived later may still be unread (LC5)."""
         due: list[int] = []
         queue = self._queue
+        # The time since the last advance may yet turn out to be a pause (LC1).
         until_ms = min(self._advanced_ms, read_ms)
         while queue and queue[0][0] <= until_ms and len(due) < count_max:
             queued, lease = heapq.heappop(queue)
@@ -172,6 +183,7 @@ class LeaseClock:
         """
         term = self._terms[lease]
         self._note_uncounted(term.end_ms)
+        # Just beyond the clock, so that `expire` returns it again only after the next advance.
         term.end_ms = self._advanced_ms + 1
         self.give_up((lease,))
 

@@ -57,7 +57,15 @@ class QueuedRead(msgspec.Struct):
 
 
 class ReadQueue:
-    """Requests of one kind that a leader has taken and not yet answered."""
+    """Requests of one kind that a leader has taken and not yet answered.
+
+    Invariants:
+
+    - ``unconfirmed`` is in the order of arrival, in which rounds and slots never fall. So its first
+      request is the next to become ready, and a round for its last one serves all.
+    - ``_ready`` has no empty dictionary or queue, and ``_ready_counts`` has the same serials.
+    - ``_count`` and ``bytes`` cover both the unconfirmed and the ready requests.
+    """
 
     def __init__(self) -> None:
         self.unconfirmed: Final[deque[QueuedRead]] = deque()
@@ -88,6 +96,7 @@ class ReadQueue:
         return True
 
     def _fits_reserve(self, caller: Caller, size: int) -> bool:
+        # Small means that a full reserve of such requests stays within READS_BYTES_MAX.
         if self._count >= 2 * READS_MAX or size * READS_MAX > READS_BYTES_MAX:
             return False
         serial = caller.holder.serial
@@ -124,11 +133,13 @@ class ReadQueue:
         connection that are shed: removed too, because they have been ready for more than
         READY_S_MAX seconds. So each connection gets one answer per turn, however long the wait was.
         """
+        # The round-robin: both keys are taken from the front, and put back at the end.
         serial = next(iter(self._ready))
         callers = self._ready.pop(serial)
         caller = next(iter(callers))
         reads = callers.pop(caller)
         first, shed = reads.popleft(), []
+        # Only queries are shed. A refused renewal, for example, could cost its holder the lease.
         while reads and reads[0].ready_s < now_s - READY_S_MAX and type(reads[0].request) is Query:
             shed.append(reads.popleft())
         for read in (first, *shed):

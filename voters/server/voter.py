@@ -144,6 +144,14 @@ quorum" instead of "not the leader"."""
 class Voter(OwnClients):
     """A running voter, created by :func:`open_voter`. All work runs on one event loop."""
 
+    # Invariants:
+    # - Only `_fold` changes `state`. A turn never awaits, so no other task sees half of one.
+    # - A vote leaves only through `_send_votes`, when its records are durable.
+    # - `replica` may be behind `state.fixed`. The slots between them wait in `_applying`.
+    # - `_leadership` follows the role only at `_note_leadership`, and any fold may change the role.
+    #   So the code that proposes or answers reads checks both.
+    # - `failure` keeps the first fatal error, and no turn runs after it.
+
     def __init__(
         self,
         cluster: ClusterConfig,
@@ -370,6 +378,7 @@ class Voter(OwnClients):
         for port in (self._transport, self._clients):
             await port.bind()
             self._ports.push_async_callback(port.aclose)
+        # The stack closes in reverse, so the last replies leave before their port closes.
         self._ports.push_async_callback(self._relays.aclose)
         self._ports.callback(self._clients.flush)
 
@@ -425,10 +434,12 @@ class Voter(OwnClients):
         why_unsaved = ""
         if saves and self.failure is None:
             why_unsaved = await self._applying.writer.write_last(self.replica, until_s)
+            # `_apply_rest` ran out of time, so even a snapshot that was written lacks slots.
             if self.replica.applied < self.state.fixed:
                 why_unsaved = LATE
         await self._applying.aclose()
         try:
+            # After a failure the state cannot be trusted, so nothing more of it is stored.
             if self.failure is None:
                 self._journal.append(self._gate.records)  # their votes are never sent
                 with suppress(JournalFailedError):  # `close` raises it again, after unlocking
@@ -488,6 +499,7 @@ class Voter(OwnClients):
     def _on_tick(self) -> None:
         turns = self._turns
         now_s = turns.tick(self._on_tick)
+        # Only real ticks: one that was slept through is no sign that sockets were read (LC5).
         if self._leadership is not None:
             self._leadership.tick()
         turns.is_for_votes = turns.is_for_votes and self._may_apply_later(now_s)
@@ -541,6 +553,7 @@ class Voter(OwnClients):
         self._propose()
         self._write()
         self._clients.flush()  # refusals
+        # This was no whole turn, so it has folded no queued event and has woken no waiter.
         if self._events or self._waiters.waiting:
             self._turns.schedule()
 
@@ -554,6 +567,7 @@ class Voter(OwnClients):
         if self._rest.is_calm(self.state, now_s, has_work=bool(has_work or self._gate.records)):
             self._sleep(now_s)
         elif turns.skipped:
+            # Work has ended the sleep, and the timer must return to the next tick.
             turns.skip(0, now_s)
 
     def _count_slept(self, ticks: int, now_s: float) -> None:
@@ -586,6 +600,8 @@ class Voter(OwnClients):
         turns.applied_s = now_s
         if self._applying.downloaded:
             self._install_all()
+        # Twice: the requests need the leadership that the input has brought, and the events that
+        # are folded for them may change the role again.
         self._note_leadership()
         self._take_requests()
         self._propose_and_apply()
@@ -600,6 +616,8 @@ class Voter(OwnClients):
             self._periodic.each_second(self.state, self._leadership, now_s)
         if self._waiters.waiting:
             self._waiters.wake()
+        # Events that were queued after the last fold, such as this voter's own vote, must not wait
+        # for the next input.
         if self._events:
             turns.schedule()
 
@@ -608,6 +626,7 @@ class Voter(OwnClients):
         turn is only about Accepts and their votes, and so may end early.
         """
         turns = self._turns
+        # Reset first, so that a `schedule` during this turn makes the next one a whole turn.
         only_votes, turns.is_for_votes = turns.is_for_votes, True
         if turns.is_sync_done:
             turns.is_sync_done = False
@@ -628,6 +647,7 @@ class Voter(OwnClients):
                     self._report.certificates.uses.merge(use)
             self._events.append(event)
             only_votes = only_votes and type(event.message) in (Accept, Accepted)
+        # The tick comes last, so that a heartbeat that has already arrived prevents a timeout.
         if turns.is_tick_due:
             turns.is_tick_due = False
             self._transport.tick()
@@ -665,6 +685,7 @@ class Voter(OwnClients):
     def _take_requests(self) -> None:
         """Handle the requests other than commands. If they are too many, schedule another turn."""
         requests = self._requests
+        # Reads that have waited for an election are taken or refused once its result is known.
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
             self._turns.schedule()
@@ -740,6 +761,8 @@ class Voter(OwnClients):
         algorithm says that this voter must stop.
         """
         before = self.state
+        # Until the cluster is formed, the level for its first slot depends on what the other voters
+        # have reported so far.
         if before.genesis is None and isinstance(event, Receive):
             self._roles.compare_data(before, event)
             if self.config.level != (level := self._admin.levels.first()):
@@ -747,6 +770,7 @@ class Voter(OwnClients):
         effects = self._gate.step(event)
         after = self.state = self._gate.state
         role, was = after.role, before.role
+        # A leader's role is a new object after most steps, which is no change of role.
         leads_on = type(role) is Leader and type(was) is Leader  # under the same ballot
         if (role is not was and not leads_on) or after.leader != before.leader:
             self._roles.add(before, after)
@@ -757,6 +781,7 @@ class Voter(OwnClients):
         for send in effects.sends:
             message = send.message
             if send.to == self._me:
+                # Queued, so that steps do not nest: the rest of these effects comes first.
                 self._events.append(self._to_myself(send))
             else:
                 if type(message) is Heartbeat:
@@ -834,9 +859,13 @@ class Voter(OwnClients):
 
     def _install_all(self) -> None:
         """Replace the applied state by a downloaded snapshot, if the snapshot is still ahead."""
+        # This hands all committed runs to the applier and the publisher. Left in `fixed`, they
+        # would outlast the reset below, and be applied on top of the snapshot.
         self._apply()
         while self._applying.downloaded:
             snapshot = self._applying.downloaded.popleft()
+            # Judged before the fold, which moves `fixed`. The algorithm gets even an overtaken
+            # snapshot, so that its catch-up asks for the rest.
             overtaken = snapshot.slot <= self.state.fixed
             self._fold(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
             if overtaken:
@@ -858,6 +887,7 @@ class Voter(OwnClients):
         if ballot == (leadership.ballot if leadership is not None else None):
             return
         if leadership is not None:
+            # First, so that commands that are committed get their result and not a refusal.
             self._apply()
             self._leadership = None
             self._requests.deferred_reads += leadership.end()
@@ -907,6 +937,8 @@ class Voter(OwnClients):
             slots = 0
         if self._gate.has_backlog:
             slots = 0  # BL3: the commands wait in the inbox
+        # Before the return below: a lease whose expiry does not fit must go back to the clock
+        # (LC4). Expiries get their slots first, so a flood of writes keeps no dead holder's lock.
         leadership.keep_leases(expired[slots:])
         if slots == 0:
             return
@@ -928,6 +960,7 @@ class Voter(OwnClients):
         room = self._gate.sender.room(self.state)
         if not room:
             return []
+        # A command that is larger than the links' capacity would otherwise never be proposed.
         room = max(room, len(submits.first().command))
         return self._clients.take_submits(slots, min(size, room))
 
@@ -973,6 +1006,7 @@ class Voter(OwnClients):
         role, leadership = self.state.role, self._leadership
         if leadership is None or not isinstance(role, Leader):
             return
+        # Renewals first, and with a budget of their own, so that a flood of reads ends no lease.
         if leadership.renewals and leadership.answer_renewals(role, answer_budget(self._clients)):
             self._turns.schedule()
         waiting = leadership.reads or leadership.awaits.woken
@@ -998,6 +1032,7 @@ class Voter(OwnClients):
         answered: asyncio.Future[bool] = self._loop.create_future()
 
         def reply(done: bool, _detail: str) -> None:
+            # The timeout below cancels the future, and the hand-over may end later.
             if not answered.done():
                 answered.set_result(done)
 
@@ -1031,6 +1066,7 @@ class Voter(OwnClients):
             self._enforce_rights()
         status = self.status(request.id)
         if by := client.relayed_by:
+            # The asking client is left out: `relayed_by` already reports its own relay.
             others = status.relayed_clients - 1
             status = msgspec.structs.replace(status, relayed_by=by, relayed_clients=others)
         if client.holder.is_outside:  # its certificate does not say what it may do

@@ -34,6 +34,9 @@ class Applying:
     That work begins between two slots, because all voters must save and hash the state after the
     same slot: otherwise they could not compare their states, or continue each other's downloads.
     ``wake`` schedules a turn, and ``hashed`` gets each hash of the state.
+
+    The committed slots that ``replica`` lacks are, in order, those of ``applier.runs`` and then
+    those of ``fixed``. :meth:`apply` returns each run once, when it moves to the applier.
     """
 
     def __init__(

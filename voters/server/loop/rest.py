@@ -31,14 +31,21 @@ def counting_ticks(config: Config, state: State) -> int:
         ticks = min(2 * config.heartbeat_ticks + LATE_TICKS, config.election_ticks_min // 2)
         return min(state.heard_tick + ticks, state.deadline) - state.tick - 1
     if type(role) is Leader and role.beat_ticks and role.handover is None:
+        # The tick that begins a round or steps down must be a real one, hence one less.
         next_round = role.beat_ticks[-1][1] + config.heartbeat_ticks - state.tick
         steps_down = config.election_ticks_min - role.quorum_age(state.tick)  # R9
         return min(next_round, steps_down) - 1
+    # Elections and hand-overs are short and urgent, so they get every tick.
     return 0
 
 
 class Rest:
-    """Notices when one voter has become calm."""
+    """Notices when one voter has become calm.
+
+    Calm is only about the timer: any input still starts a turn at once. A part that counts ticks
+    need not report work, since it is late by one sleep at most. A part that must act at each tick
+    has to be in ``has_work``.
+    """
 
     def __init__(self) -> None:
         self._fixed = 0

@@ -28,6 +28,10 @@ class TurnScheduler:
 
     However many parts ask for a turn, only one turn is scheduled. So all that arrives meanwhile is
     handled as one batch.
+
+    Between :meth:`tick` and :meth:`stop` there is exactly one timer, set for ``skipped`` ticks
+    after ``_next_tick_s``. A skipped tick moves to ``_slept`` only when its time has come, and
+    :meth:`take_slept` returns it once. So sleeping never makes the algorithm's time run fast.
     """
 
     def __init__(
@@ -81,9 +85,12 @@ class TurnScheduler:
         Returns the event loop's current time, in seconds.
         """
         now_s, self._on_tick = self._loop.time(), on_next_tick
+        # The timer was set behind all skipped ticks, so their time has come.
         self._pass(self.skipped)
         self._next_tick_s += self._tick_s
         if self._next_tick_s <= now_s:  # missed ticks are not made up for
+            # A burst of ticks after a pause would run out the election timeout before any other
+            # voter could be heard.
             self._next_tick_s = now_s + self._tick_s
             self._count("loop.late_tick")
         self._tick_timer = self._loop.call_at(self._next_tick_s, on_next_tick)
@@ -103,6 +110,7 @@ class TurnScheduler:
 
     def take_slept(self) -> int:
         """How many skipped ticks have passed since the last call."""
+        # Input has ended the sleep early. The timer stays right, since `_pass` keeps its time.
         if self.skipped and self.now_s >= self._next_tick_s:
             self._pass(min(self.skipped, 1 + int((self.now_s - self._next_tick_s) / self._tick_s)))
         slept, self._slept = self._slept, 0
