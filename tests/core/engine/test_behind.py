@@ -5,14 +5,14 @@ import pytest
 from tests.core.engine.group import MIB, Group, envelope, serving
 from tests.core.engine.simulation.mixed import old_modules
 from tests.core.engine.test_network import leave_behind, pieces
-from tests.releases import EIGHTH, NINTH
+from tests.releases import EIGHTH, NINTH, TENTH
 from trex_paxos.core.engine import ahead
 from trex_paxos.core.engine.messages import Entries, SnapshotPart
 from trex_paxos.core.wire.messages import WINDOW_SLOTS_MAX, Accept, Accepted, Ballot, Tip
 from trex_paxos.engine import Engine
 
 FAR = 2 * WINDOW_SLOTS_MAX + 50
-RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH}
+RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH, "0.9.0": TENTH}
 
 
 def needed():
