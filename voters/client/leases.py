@@ -146,6 +146,8 @@ class LeaseKeeper:
         self._margin_s = driver.cluster.timing.lease_drift_ms / 1000
         self._held: set[HeldLease] = set()
         self._wake = anyio.Event()
+        self._renewal: anyio.CancelScope | None = None
+        """The wait for the newest renewal."""
 
     def check_ttl(self, ttl_ms: int) -> None:
         """Raises ``ValueError`` if the time to live is no longer than the margin for
@@ -192,6 +194,10 @@ class LeaseKeeper:
                 if lease in await self._driver.renew((lease,), ttl_ms / 1000):
                     self._extend(held, now_s)
         self._held.add(held)
+        # A renewal of longer leases may be waiting, and would keep `run` from this one's expiry.
+        if self._renewal is not None:
+            lost_at = anyio.current_time() + held.lost_at_s - clock_s()
+            self._renewal.deadline = min(self._renewal.deadline, lost_at)
         self._wake.set()
         try:
             with keeping(self._driver.cluster.cluster_id_bytes, lease):
@@ -247,7 +253,8 @@ class LeaseKeeper:
                     await self._wake.wait()
                     self._wake = anyio.Event()
                 continue
-            await self._renew(now_s)
+            with anyio.CancelScope() as self._renewal:
+                await self._renew(now_s)
 
     async def _renew(self, now_s: float) -> None:
         # A copy: the answer says nothing about a lease that is added during the wait.

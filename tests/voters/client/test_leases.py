@@ -14,6 +14,7 @@ from trex_paxos.core.cluster import TimingConfig
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters import Fenced, Unavailable
 from trex_paxos.voters.client.leases import LeaseKeeper
+from trex_paxos.voters.driver.connection_state import clock_s
 
 pytestmark = pytest.mark.anyio
 TTL_MS = 60_000
@@ -134,3 +135,24 @@ async def test_an_outage_shortens_the_turns_only_until_the_lease_has_lapsed(cloc
             clock.now_s += pause_s
             await keeper._renew(clock.now_s)
     assert voters.turns_s == [0.001, 0.001, usual_s, usual_s, 0.001]
+
+
+async def test_a_short_lease_is_lost_while_the_renewal_of_a_long_one_hangs():
+    asked, lost = anyio.Event(), anyio.Event()
+
+    async def renew(_leases, _deadline_s):
+        asked.set()
+        await anyio.sleep_forever()
+
+    cluster = SimpleNamespace(timing=SimpleNamespace(lease_drift_ms=0), cluster_id_bytes=b"c")
+    keeper = LeaseKeeper(SimpleNamespace(cluster=cluster, renew=renew, lose=lost.set))
+    async with anyio.create_task_group() as group, keeper.keep(1, 3_600_000, clock_s()) as long:
+        long.renew_at_s = clock_s()
+        group.start_soon(keeper.run)
+        await asked.wait()
+        # Sent "later", so that even a slow machine does not renew it at once.
+        async with keeper.keep(2, 100, clock_s() + 1):
+            with anyio.fail_after(30):
+                await lost.wait()
+        assert long.held
+        group.cancel_scope.cancel()
