@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from tests.core.engine.group import CLUSTER, Tape, replayed
+from tests.core.engine.group import CLUSTER, Tape, replayed, serving
 from tests.core.engine.test_deploys import Changed, reports, with_commands
 from tests.engine import test_blocking
 from tests.engine.test_guide import run, snippet
@@ -95,6 +95,28 @@ async def test_a_closing_follower_learns_of_what_was_answered(monkeypatch, is_ca
     assert machine.data == b"ab"
 
 
+@pytest.mark.parametrize("voters", [(1,), (1, 2, 3)])
+async def test_a_brief_run_decides_the_last_commands_of_a_crash_or_warns(
+    voters, caplog, monkeypatch
+):
+    group, memory = serving(), MemoryNetwork()
+    group.submit(1, b"a")
+    machines = {voter: Tape() for voter in voters}
+    has_majority = len(voters) > 1
+    if has_majority:
+        monkeypatch.setattr("trex_paxos.engine.voter.ELECTION_S_MAX", SOON_S)
+        monkeypatch.setattr("trex_paxos.engine.voter.ELECTION_TICKS", 10**6)
+    async with AsyncExitStack() as stack:
+        for voter, machine in machines.items():
+            storage = Storage()
+            storage.records = group.disks[voter]
+            opening = open_engine(machine, storage, memory.endpoint(voter), tick_s=0.005)
+            await stack.enter_async_context(opening)
+        assert machine.data == b""
+    assert machine.data == (b"a" if has_majority else b"")
+    assert (f"engine.close.undecided voter={voters[-1]}" in caplog.text) != has_majority
+
+
 async def test_the_snapshot_follows_a_write_that_is_open():
     storage = Storage()
     async with alone(storage) as voter:
@@ -123,7 +145,7 @@ async def test_a_last_snapshot_that_fails_is_logged_and_loses_nothing(caplog, pa
     assert await state_of(storage) == b"a"
 
 
-async def test_a_close_ends_although_its_snapshot_hangs(monkeypatch):
+async def test_a_close_ends_although_its_snapshot_hangs(monkeypatch, caplog):
     storage, before, opened = Storage(), set(threading.enumerate()), AsyncExitStack()
     storage.append = lambda records: storage.records.extend(records)  # noqa: PLW0108
     voter = await opened.enter_async_context(alone(storage))
@@ -133,6 +155,7 @@ async def test_a_close_ends_although_its_snapshot_hangs(monkeypatch):
         patch.setattr("trex_paxos.engine.voter.LAST_WRITE_S", 0.1)
         with pytest.raises(EngineFailedError, match="has not returned"):
             await opened.aclose()
+    assert "engine.close.failed" in caplog.text
     if storage.is_stuck:  # on a busy machine, the deadline may have come before the snapshot
         await assert_in_use(storage)
     storage.may_write.set()

@@ -55,8 +55,8 @@ class Engine:
         if strict_replay and (changed := self._node.store.log.changed):  # P10
             raise EngineStorageError(
                 f"{replay_differs(changed)}. The storage is unchanged. To keep the earlier "
-                "results, run the old code once and close it. To accept the new ones, omit "
-                "strict_replay"
+                "results, run the old code once and close it, while a majority of the voters "
+                "runs. To accept the new ones, omit strict_replay"
             )
         self._is_closed = False
         self._failure: EngineFailedError | None = None
@@ -239,6 +239,11 @@ class Engine:
 def barrier(engine: Engine) -> int:
     """A linearizable query that does not call the machine. As a method, it would be public."""
     return engine._request(engine._node.query, Query(Ask.NOTHING))  # noqa: SLF001
+
+
+def last_accepted(engine: Engine) -> int:
+    """The highest slot that ``engine`` has accepted. It may not know yet that it is committed."""
+    return engine._node.last_accepted  # noqa: SLF001
 
 
 def check_slot(name: str, slot: object) -> None:

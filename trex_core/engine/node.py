@@ -471,6 +471,11 @@ class Node:
         """The newest slot that the machine has applied."""
         return self._replica.applied
 
+    @property
+    def last_accepted(self) -> int:
+        """The highest slot that this voter has accepted."""
+        return self._gate.state.last_accepted
+
     def leader(self) -> Ballot:
         """The ballot of the leader that would serve this engine's requests, or NO_BALLOT."""
         state = self._gate.state

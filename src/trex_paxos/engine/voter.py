@@ -16,7 +16,7 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from trex_paxos.core.engine.engine import Engine, barrier, check_slot
+from trex_paxos.core.engine.engine import Engine, barrier, check_slot, last_accepted
 from trex_paxos.core.engine.results import REPLAY_DIFFERS
 from trex_paxos.core.engine.values import (
     EngineFailedError,
@@ -42,10 +42,17 @@ LAST_WRITE_S: Final = 30.0
 """How long a closing voter waits for the storage's current call and its last snapshot."""
 LAST_COMMITS_TICKS: Final = 10
 """How long a closing voter tries to learn of the last commits."""
+ELECTION_TICKS: Final = 200
+ELECTION_S_MAX: Final = 4.0
+"""How long it waits instead, if slots from before its start are undecided. They need a leader."""
 REPORT_TICKS: Final = 50
 QUICK_APPEND_S: Final = 0.005
 """After a slower append, the next one runs in the storage's thread even with ``append_in_loop``."""
 _STOPPED: Final = "The voter has stopped. Open it again"
+_UNDECIDED: Final = (
+    "Slots from before this start are undecided, and may hold answered commands. Before you change "
+    "`apply`, run this code while a majority of the voters runs"
+)
 
 _in_use: Final[dict[int, object]] = {}
 """The ids of the storages that serve an engine. A storage's own lock cannot see that one object is
@@ -103,6 +110,7 @@ class _Runner:
         self.changes: Final = Changes(engine)
         self._takes_requests = self._is_running = True
         """The first ends as a close begins, and the second once the last commits are learned."""
+        self._accepted_at_start = last_accepted(engine)
         self._written = 0
         """The number of the newest durable write."""
         self._is_end_logged = False
@@ -154,11 +162,21 @@ class _Runner:
         """Begin a close. A follower learns of a commit a moment after its caller. If it stopped in
         that moment, it would apply the command after the deploy, with other code than the rest."""
         self._takes_requests = False
-        with suppress(TrexError, EngineFailedError):  # the others may have closed already
-            if self._is_running and self._engine.leader is not None:
-                # The ticks, which end other requests, are cancelled when the event loop ends.
-                with anyio.move_on_after(LAST_COMMITS_TICKS * tick_s):
-                    await self.answer_to(barrier(self._engine), math.inf)
+        engine, wait_s = self._engine, LAST_COMMITS_TICKS * tick_s
+        if is_recovering := engine.applied < self._accepted_at_start:
+            wait_s = min(ELECTION_TICKS * tick_s, ELECTION_S_MAX)
+        # The others may have closed already. And the ticks, which end other requests, are cancelled
+        # when the event loop ends.
+        with suppress(TrexError, EngineFailedError), anyio.move_on_after(wait_s):
+            if self._is_running and (is_recovering or engine.leader is not None):
+                await self.answer_to(barrier(engine), math.inf)
+                if self._is_running and engine.applied < (in_flight := last_accepted(engine)):
+                    await self.changes.wait(in_flight - 1, math.inf)
+                    # If all voters close together, this round tells the others of those commits.
+                    await self.answer_to(barrier(engine), math.inf)
+        if self._is_running and engine.applied < self._accepted_at_start:
+            fields = {"voter": self._reported.voter, "why": _UNDECIDED}
+            log_event(LOG, logging.WARNING, "engine.close.undecided", fields)
 
     async def store_last_snapshot(self) -> None:
         """End a close, after :meth:`stop`. An error is only logged, since the log has all data."""
@@ -180,7 +198,7 @@ class _Runner:
         except Exception as error:  # noqa: BLE001 - whatever a user's storage raises
             why = f"The storage raised {error!r}"
         if why:
-            advice = "The next start replays the log. Start the same code, and close it again"
+            advice = "The next start replays the log. Mend the cause, but keep `apply` as it is"
             fields = {"voter": self._reported.voter, "why": why, "advice": advice}
             log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
 
@@ -506,9 +524,12 @@ async def _thread_for(storage: EngineStorage) -> AsyncIterator[tuple[Workers, As
             with anyio.fail_after(LAST_WRITE_S, shield=True):
                 await last_calls.aclose()
         except TimeoutError:
-            raise EngineFailedError(
+            why = (
                 f"A call of the storage has not returned {LAST_WRITE_S:g} s after the voter "
                 "stopped. End this process before the storage is used again"
-            ) from None
+            )
+            # A block that was cancelled, as by SIGTERM, raises only its cancellation.
+            log_event(LOG, logging.ERROR, "engine.close.failed", {"why": why})
+            raise EngineFailedError(why) from None
         finally:
             thread.close()

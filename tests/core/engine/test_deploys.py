@@ -5,6 +5,7 @@ import pytest
 from tests.core.engine.group import MIB, Group, Tape, replayed, serving
 from tests.core.engine.simulation.mixed import old_modules
 from tests.releases import EIGHTH, TENTH
+from trex_paxos.core.engine.engine import last_accepted
 from trex_paxos.core.engine.messages import SnapshotPart
 from trex_paxos.core.engine.results import REPLAY_DIFFERS
 from trex_paxos.engine import (
@@ -217,3 +218,11 @@ def test_an_older_release_ignores_the_new_fields_and_its_storage_opens_unchecked
     group.start(1)
     group.settle()
     assert reports(Engine(Changed(), group.disks[1])), "the first write adds the checksums"
+
+
+def test_a_crash_leaves_the_last_answered_command_undecided():
+    group = serving()
+    group.submit(1, b"a")
+    answered = group[1].applied
+    group.start(1)
+    assert group[1].applied < last_accepted(group[1]) == answered
