@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial, wraps
+from types import BuiltinMethodType, MethodType
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from jinja2 import Template, Undefined, UndefinedError, nodes
@@ -136,6 +137,10 @@ class TracingSandbox(SandboxedEnvironment):
 
 
 def _printed(value: object) -> object:
+    # In `parsed.items`, Jinja2 prefers Python's method to a field of the JSON.
+    if isinstance(value, BuiltinMethodType | MethodType):
+        name = value.__name__
+        origin_of(value.__self__).refuse(f"has a method .{name}. For a field, write [{name!r}]")
     return with_origin(_Printed(value), value._origin) if isinstance(value, Traced) else value
 
 

@@ -92,6 +92,14 @@ def test_a_members_text_that_a_block_has_captured_does_not_fail_the_file(name, c
     assert template.text(tagged("maybe", "1", "{a b")) == b"web/1 1\n"
 
 
+def test_a_method_is_never_printed_in_place_of_a_field():
+    with pytest.raises(RenderError, match=r"write \['items'\]"):
+        text("{{ (config.a | from_json).items }}", a='{"items": 1}')
+    assert text("{{ (config.a | from_json)['items'] }}", a='{"items": 1}') == "1"
+    titles = for_each("{{ (m.attributes.tags | from_json).title }}")
+    assert titles.text(tagged('"text"', '{"title": "a"}')) == b"a\n"
+
+
 def test_json_brings_only_plain_words_into_a_file():
     bad = ["a;\nb", "", -1, ["a"], {"a": "b"}, {"a;": "b"}, ["a;"]]
     start = "{% set x = m.attributes.tags | from_json %}"
