@@ -273,7 +273,8 @@ class Agent:
         if (self._http or self._settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
                 "it does not hear the voters, so after a reload its port would have no ring to "
-                "answer from. Reload when the voters are back. A restart loses the ring too"
+                "answer from. Reload when the voters are back. A restart loses the ring too, "
+                "unless the agent has a store"
             )
 
     async def _hand_over(self) -> None:
