@@ -21,6 +21,7 @@ from trex_paxos.dashboard.admin.ignore_rules import (
     has_rule,
     rule_for,
     with_rule,
+    without_strays,
 )
 from trex_paxos.runtime.durable import write_whole
 from trex_paxos.runtime.files import read_regular
@@ -43,6 +44,7 @@ _DOCKERFILE_FOLDERS: Final = ("docker", ".docker", ".devcontainer")
 _SIGNS_OF_A_REPOSITORY: Final = (".git", ".hg")
 _GUARDED: Final = ("ca.key", "keys.toml", "admin/node.key")
 """The files in ``authority/`` and ``credentials/`` that give control of the whole cluster."""
+_OF_HOLDERS: Final = ("*/node.key", "*/keys.toml")
 
 
 def keep_from_git(folder: Path, names: Sequence[str]) -> None:
@@ -94,22 +96,34 @@ def _is_ignore_file(file: Path) -> bool:
 
 
 def _exclude(file: Path, root: Path, paths: Sequence[Path]) -> bool:
-    """Exclude ``paths`` in ``file``, an ignore file of the context ``root``. True if it changed."""
+    """Exclude ``paths`` in ``file``, an ignore file of the context ``root``. True if it changed,
+    and there is nothing to warn of."""
     keys = (path / name for path in paths for name in _GUARDED)
     guarded = [key for key in keys if os.path.lexists(root / key)]
+    found = (key for path in paths for name in _OF_HOLDERS for key in (root / path).glob(name))
+    of_holders = sorted(key.relative_to(root) for key in found)
+    leaks: dict[str, Path] = {}
 
     def add(lines: list[str]) -> list[str]:
         for path in paths:
-            lines = excluding(lines, path, guarded)
-        for key in guarded:
-            if negation := admitting(lines, key):
-                sys.stderr.write(
-                    f"Warning: images get {key}, because of the line {negation!r} in {file}. "
-                    "Negate only what an image needs, such as the folder of one holder.\n"
-                )
+            # Only with a new rule. What the user has negated after an old one stays negated.
+            if (new := excluding(lines, path, guarded)) != lines:
+                lines = without_strays(new, path, [*guarded, *of_holders])
+        for key in (*guarded, *of_holders):
+            negation = admitting(lines, key)
+            # A holder's folder that a line names is what an image is meant to get.
+            is_named = any(key.parent.name in line for line in lines if admitting([line], key))
+            if negation and (key in guarded or not is_named):
+                leaks.setdefault(negation, key)
         return lines
 
-    return _edit(file, add, [rule_for(path) for path in paths])
+    has_changed = _edit(file, add, [rule_for(path) for path in paths])
+    for negation, key in leaks.items():
+        sys.stderr.write(
+            f"Warning: images get {key}, because of the line {negation!r} in {file}. "
+            "Negate only what an image needs, such as the folder of one holder.\n"
+        )
+    return has_changed and not leaks
 
 
 def _edit(file: Path, add: Callable[[list[str]], list[str]], rules: Sequence[str]) -> bool:

@@ -47,12 +47,32 @@ def excluding(lines: list[str], path: Path, guarded: Sequence[Path]) -> list[str
     place = next((at for at, line in enumerate(lines) if _negates_below(line, path)), len(lines))
     if not has_rule(lines, rule):
         return with_rule(lines, rule, place)
+    if has_rule(lines[:place], rule):
+        return lines
     # 0.9.0 has put its rule last, where it overrules the exception.
     for at in range(place, len(lines)):
         if lines[at].strip() == rule and _is_below_heading(lines, at):
             moved = with_rule(lines[:at] + lines[at + 1 :], rule, place)
             if all(admitting(lines, key) for key in guarded if admitting(moved, key)):
                 return moved
+    return lines
+
+
+def without_strays(lines: list[str], path: Path, keys: Sequence[Path]) -> list[str]:
+    """``lines``, so that none of ``keys`` below ``path`` gets in by chance. The first rule for
+    ``path`` cannot overrule a line like ``!**/*.toml`` that follows an exception."""
+    meant = [
+        line
+        for line in lines
+        if not line.strip().startswith("!") or _negates(line, path) or _negates_below(line, path)
+    ]
+    unwanted = [key for key in keys if key.is_relative_to(path) and not admitting(meant, key)]
+    if any(admitting(lines, key) for key in unwanted):
+        # The whole rule again, which also covers later holders, and then its exceptions.
+        exceptions = [line for line in lines if _negates_below(line, path)]
+        lines = with_rule(lines, rule_for(path), len(lines)) + exceptions
+        # The user may have excluded a key inside an exception.
+        lines += [rule_for(key) for key in unwanted if admitting(lines, key)]
     return lines
 
 

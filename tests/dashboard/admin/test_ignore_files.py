@@ -12,6 +12,7 @@ import pytest
 from tests.command import ROOT, TREX, Ran
 from trex_paxos.dashboard.admin import cluster_init
 from trex_paxos.dashboard.admin.authority import protect_keys
+from trex_paxos.dashboard.admin.ignore_rules import admitting
 from trex_paxos.dashboard.local import LocalCluster
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is missing")
@@ -210,8 +211,33 @@ def test_the_rule_of_0_9_0_is_moved_unless_that_lets_the_admins_key_in():
 
 @pytest.mark.parametrize("wide", [f"!{CREDENTIALS}", "!ops", "!ops/c/credentials/*"])
 def test_a_negation_that_lets_the_admins_key_in_is_reported(wide, capsys):
-    protected(NARROW, wide)
+    protected(CREDENTIALS, NARROW, wide)
     assert f"admin/node.key, because of the line {wide!r}" in capsys.readouterr().err
+
+
+def test_the_rule_and_its_exception_are_repeated_after_a_wide_negation():
+    assert protected(NARROW, "!ops") == [
+        CREDENTIALS,
+        NARROW,
+        "!ops",
+        AUTHORITY,
+        CREDENTIALS,
+        NARROW,
+    ]
+
+
+def test_a_later_negation_lets_no_other_holders_key_in():
+    Path(".dockerignore").write_text("!ops/c/credentials/listener\n!**/*.toml\n!**/*.key\n")
+    assert "Warning" not in trex("init", "ops/c", "--voters=1")
+    lines = Path(".dockerignore").read_text().splitlines()
+    found = [*Path("ops").rglob("*.key"), *Path("ops").rglob("keys.toml")]
+    assert {key.parent.name for key in found if admitting(lines, key)} == {"listener"}
+
+
+def test_a_negation_of_all_voters_is_reported():
+    Path(".dockerignore").write_text("!ops/c/credentials/voter-*\n")
+    said = trex("init", "ops/c", "--voters=1")
+    assert "images get ops/c/credentials/voter-1/" in said and "no image gets" not in said
 
 
 def test_an_insertion_keeps_the_users_bytes_and_mode():
