@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.cli.key_steps import Progress
 
 cert_app = typer.Typer(
-    help="Certificates: issue, renew, list, revoke, trust.", no_args_is_help=True
+    help="Certificates: issue, renew, show, revoke, trust.", no_args_is_help=True
 )
 keys_app = typer.Typer(help="Keys that encrypt datagrams: show, rotate.", no_args_is_help=True)
 
