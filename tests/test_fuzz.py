@@ -140,6 +140,7 @@ KNOWN = {
     "trex_core/engine/records.py": "engine.records",
     "trex_core/engine/leading.py": None,  # the owner of a session, which a leader has packed
     "trex_core/engine/commands.py": None,  # the same
+    "trex_core/engine/results.py": None,  # as many whole numbers as a checked record holds
     "src/trex_paxos/engine/file_format.py": "engine.file",
     "src/trex_paxos/engine/lock_file.py": None,  # two numbers with a checksum
     "src/trex_paxos/engine/connection.py": None,  # three fields of a fixed size, after TLS
@@ -177,6 +178,7 @@ KNOWN = {
     "voters/txnfile.py": "http.txn",
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
     "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
+    "dashboard/render/parsing.py": None,  # tests/dashboard/render/test_filters.py
     "dashboard/agent/dns/answers.py": None,  # tests/dashboard/agent/dns/test_bad_input.py
     "dashboard/agent/dns/wire.py": None,  # the same
     "dashboard/agent/reading.py": None,  # the operator's own file
