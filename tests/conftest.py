@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import shutil
 import signal
@@ -152,6 +153,21 @@ def signals_stay_unblocked() -> Iterator[None]:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     yield
     assert signal.pthread_sigmask(signal.SIG_SETMASK, before) == before
+
+
+@pytest.fixture(scope="module", autouse=True)
+def logging_stays_in_its_module() -> Iterator[None]:
+    """A command that a test runs in this process sets up logging, as for a program of TRex. Later
+    tests of the library would then get other records."""
+    from trex_paxos.runtime.logs import _StandardError
+
+    root, ours = logging.getLogger(), logging.getLogger("trex")
+    level = ours.level
+    yield
+    ours.setLevel(level)
+    for handler in root.handlers[:]:
+        if isinstance(handler, _StandardError):
+            root.removeHandler(handler)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -128,7 +128,8 @@ def test_an_error_of_trex_is_logged_with_the_bytes_of_version_0_2_0(kind, digest
 def test_an_error_that_moved_into_the_core_is_logged_with_the_bytes_of_version_0_6_0():
     raised = raised_of(Rejected("x"), service_of(ListsAll), level=SERVICES_LEVEL)
     assert hashlib.sha256(raised.arguments).hexdigest().startswith("778a1ff0c95402fb")
-    assert type(error_of(raised, service_of(ListsAll))) is Rejected
+    # By its full name, since another test may have loaded this class from an older release too.
+    assert repr(type(error_of(raised, service_of(ListsAll)))) == repr(Rejected)
 
 
 def test_a_service_may_list_the_root_of_the_errors():

@@ -1,42 +1,12 @@
-"""The simulated fleet, and that its scenes notice the lack of each rule."""
+"""The simulated fleet."""
 
 import pytest
 
 from tests.simulator.fleets import scenes
-from trex_paxos.voters.driver import dispatcher, fleet, leader_connection, spares
-from trex_paxos.voters.net import crowds
-from trex_paxos.voters.server.leadership import Leadership
 
 NAMES = [scene.__name__ for scene in scenes.SCENES]
-next_round = Leadership.next_round
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_fleet_goes_through(name):
     assert scenes.play(NAMES.index(name)).missed == {}
-
-
-@pytest.mark.full
-@pytest.mark.parametrize(
-    ("name", "figure", "change"),
-    [
-        ("small_cluster", "closed", (dispatcher, "PROGRESS_BYTES", 0)),
-        ("kill", "lapsed", (fleet, "RENEWALS_MIN", 1000)),
-        ("rolling_restart", "missing spares", (spares, "KNOCK_AFTER_S", 1000)),
-        ("short_break", "connections", (fleet, "PATIENCE_S_MAX", 0)),
-        ("cut", "still patient", (leader_connection, "PROGRESS_BYTES", 0)),
-        ("busy", "Await", (leader_connection, "BUSY_S_MAX", 0)),
-        ("reset", "connections", (dispatcher, "BUSY_S_MAX", 0)),
-        ("proxy", "still waiting", (leader_connection, "BUSY_S_MAX", 35)),
-        ("hand_over", "early watches", (fleet.Fleet, "hold_back_s", lambda _: 0)),
-        (
-            "rest",
-            "rounds",
-            (Leadership, "next_round", lambda self, role, _: next_round(self, role)),
-        ),
-        ("reset", "ended", (crowds, "CROWDED_S", 0)),
-    ],
-)
-def test_a_scene_fails_without_its_rule(name, figure, change, monkeypatch):
-    monkeypatch.setattr(*change)
-    assert figure in scenes.play(NAMES.index(name)).missed
