@@ -38,7 +38,7 @@ T = TypeVar("T")
 class OverdueLease:
     """One wait for another process's lease, which has lasted beyond its time to live.
 
-    That usually proves that its holder lives. But a crowded leader ends no lease (FL8)."""
+    That usually proves that its holder lives. But a crowded leader ends no lease (FL7)."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver

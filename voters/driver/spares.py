@@ -26,7 +26,7 @@ from trex_paxos.voters.driver.own_certificate import look_at
 TEND_S: Final = 4.0
 """The longest time between two looks for missing spares. It does not grow while a voter is down.
 The spares must come together after its restart, or `trex status` would see no queue there, and let
-the next voter stop too early (FL9)."""
+the next voter stop too early (FL8)."""
 REFUSED_S_MAX: Final = 128.0
 """The longest pause after a voter has refused a spare. Each refusal has cost it a handshake."""
 KNOCK_AFTER_S: Final = 5.0

@@ -82,9 +82,6 @@ time.
 HANDSHAKES_MAX: Final = 256
 """Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
 one pass of the loop, which must not take as long as an election timeout."""
-BEHIND: Final = 64
-"""While this many renewals and status requests could be answered and are not, at most 50 handshakes
-begin in a second (FL6)."""
 REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
 """Maximum size of a request: a larger request closes the connection. A smaller request that exceeds
 the limit for its kind gets a refusal.
@@ -430,8 +427,6 @@ class VoterHooks(NamedTuple):
     divert: Callable[[ClientConnection, ClientRequest], bool | None] | None
     """May keep a request back, to ``enqueue`` the request later. Returns None if the request is
     not kept, and False if too many requests are waiting."""
-    ready_renewals: Callable[[], int] = int
-    """Returns how many renewals wait only for their answer to be written."""
     followed: Callable[[], int] = int
     """Returns the leader if this voter keeps up with one, and else 0."""
 
@@ -531,12 +526,7 @@ class ClientServer(FrameServer):
             self._waiting_max,
         )
         self._queue.note_waiting = self.crowds.note
-        self._queue.is_behind = self._is_behind
         return self._queue
-
-    def _is_behind(self) -> bool:
-        unanswered = len(self.urgent) + self.hooks.ready_renewals()
-        return unanswered >= BEHIND and self.clients >= FLEET
 
     @property
     def clients(self) -> int:

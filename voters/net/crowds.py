@@ -4,12 +4,11 @@ The holder of a lease may be among them, and cannot renew while it waits. The mo
 callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's are in
 ``voters.driver.fleet``):
 
-- FL6. Handshakes give way to the renewals and status requests of connected clients.
-- FL7. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
-- FL8. No lease ends while a fleet waits to connect.
-- FL9. Meanwhile the status says ``is_crowded``, and `trex status` lets no voter stop.
+- FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
+- FL7. No lease ends while a fleet waits to connect.
+- FL8. Meanwhile the status says ``is_crowded``, and `trex status` lets no voter stop.
 
-Anybody can open connections, without a certificate. So FL8 and FL9 each have a time limit.
+Anybody can open connections, without a certificate. So FL7 and FL8 each have a time limit.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ RECONNECT_S_MAX: Final = 60.0
 REPORT_S_MAX: Final = 120.0
 """For at most this many seconds in a row, the status reports a fleet that waits."""
 REPORT_LAG_S: Final = 1.0
-"""The report outlasts FL8 by this time, in which the leader ends the overdue leases. A join that
+"""The report outlasts FL7 by this time, in which the leader ends the overdue leases. A join that
 asked in between would take a dead holder's lease for a living one."""
 
 
@@ -54,7 +53,7 @@ class Crowds:
             self._fleet_until_s = now_s + CROWDED_S
 
     def keeps_leases(self, now_s: float, leads_since_s: float) -> bool:
-        """True if the holders of expired leases may be waiting (FL8).
+        """True if the holders of expired leases may be waiting (FL7).
 
         All clients must come to a new leader, so there a small crowd counts. Later it does not:
         twenty workers that start together would delay the end of every dead holder's lock."""
@@ -63,5 +62,5 @@ class Crowds:
         return now_s < min(self._fleet_until_s, self._fleet_since_s + RECONNECT_S_MAX)
 
     def is_reported(self, now_s: float) -> bool:
-        """The value of ``Status.is_crowded`` (FL9)."""
+        """The value of ``Status.is_crowded`` (FL8)."""
         return now_s < min(self._fleet_until_s + REPORT_LAG_S, self._fleet_since_s + REPORT_S_MAX)

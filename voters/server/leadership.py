@@ -366,7 +366,7 @@ class Leadership:
         if self.reads.needs_round(role):
             return Beat()
         if self.renewals.needs_round(role):
-            # FL7: a fleet's renewals would begin one round after the other. They can wait, since
+            # FL6: a fleet's renewals would begin one round after the other. They can wait, since
             # a renewal counts from its arrival (LC3). A LeaseQuery in this queue is a read.
             is_renewal = type(self.renewals.unconfirmed[-1].request) is Renew
             return None if is_renewal and clients >= FLEET else Beat()
@@ -529,7 +529,7 @@ class Leadership:
         # LC5: what had arrived by the oldest of these ticks has been read (READ_TICKS).
         due_ms = read_ms = self._ticks_ms[0]
         if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
-            # FL8. Each lease has its own limit too, since one crowd can follow another.
+            # FL7. Each lease has its own limit too, since one crowd can follow another.
             due_ms -= int(RECONNECT_S_MAX * 1000)
         due = self.leases.expire(EXPIRIES_PER_TURN, due_ms)
         if not due:

@@ -119,11 +119,6 @@ class ReadQueue:
             self._ready_counts[serial] += 1
 
     @property
-    def ready(self) -> int:
-        """The number of requests that are ready."""
-        return self._count - len(self.unconfirmed)
-
-    @property
     def has_ready(self) -> bool:
         """True if :meth:`take` may be called."""
         return bool(self._ready)

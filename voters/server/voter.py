@@ -304,7 +304,6 @@ class Voter(OwnClients):
             leads=lambda: self._leadership is not None,
             read_rules=lambda: self._rules.run(),  # noqa: PLW0108 - made after the server
             divert=divert,
-            ready_renewals=lambda: self._leadership.renewals.ready if self._leadership else 0,
             followed=self._missed.followed,
         )
         return ClientServer(

@@ -487,7 +487,7 @@ class _Judge:
         elif writes is False and not _has_ended(self.known[self.leader]):
             state = "disks stalled" if why.endswith(DISKS_STALLED) else "no quorum"
         goes = self.leader != 0 and writes is not False
-        # FL9: a voter is a good successor only when the holders have their connections to it.
+        # FL8: a voter is a good successor only when the holders have their connections to it.
         is_crowded = any(each.is_crowded for each in self.speaking)
         needed = {each.voter for each in self.speaking} if is_crowded else set()
         voters = tuple(

@@ -32,7 +32,7 @@ def _loses_nothing(world):
 
 
 def rest(world):
-    """FL2, FL7."""
+    """FL2, FL6."""
     leader = world.leader()
     before = leader.state.role.beat
     for writer in world.tenants[:WRITERS]:
@@ -101,7 +101,7 @@ def busy(world):
 
 
 def reset(world):
-    """FL4, FL8: a firewall forgets all connections to a leader that has led for over a minute."""
+    """FL4, FL7: a firewall forgets all connections to a leader that has led for over a minute."""
     world.wait(42)
     for connection in list(world.leader().connections):
         connection.reset()
@@ -121,7 +121,7 @@ def proxy(world):
 
 
 def flood(world):
-    """The limit of FL8."""
+    """The limit of FL7."""
     world.leader().strangers = FLEET
     world.tenants[-1].kill()
     world.wait(58)

@@ -252,8 +252,6 @@ class QueueingAcceptor(TlsAcceptor):
         super().__init__(listening, factory, context, limits, count, refused)
         self.note_waiting: Callable[[int, float], None] = lambda _waiting, _now_s: None
         """Gets the number of waiting connections and the loop's time, before each handshake."""
-        self.is_behind: Callable[[], bool] = lambda: False
-        """Returns True if connected clients wait for the server. Handshakes then give way."""
         self._waiting: deque[socket.socket] = deque()
         self._waiting_max = waiting_max
         self._takes_newest = False
@@ -265,8 +263,7 @@ class QueueingAcceptor(TlsAcceptor):
     async def pause(self) -> None:
         """Wait until the next connection may be accepted, by the limits on the number and the rate
         of TLS handshakes. If too many are in progress, they get more time before one is dropped."""
-        is_full = self._pending_max is not None and len(self.new) > self._pending_max
-        if is_full or self.is_behind():
+        if self._pending_max is not None and len(self.new) > self._pending_max:
             await asyncio.sleep(FULL_PAUSE_S)
         await super().pause()
 
