@@ -170,7 +170,7 @@ class _Runner:
         with suppress(TrexError, EngineFailedError), anyio.move_on_after(wait_s):
             if self._is_running and (is_recovering or engine.leader is not None):
                 await self.answer_to(barrier(engine), math.inf)
-                if self._is_running and engine.applied < (in_flight := last_accepted(engine)):
+                if engine.applied < (in_flight := last_accepted(engine)):
                     await self.changes.wait(in_flight - 1, math.inf)
                     # If all voters close together, this round tells the others of those commits.
                     await self.answer_to(barrier(engine), math.inf)
