@@ -748,7 +748,8 @@ async def test_a_lease_nobody_renews_is_lost_before_its_time(monkeypatch, is_sil
         raise Unavailable("no answer")
 
     monkeypatch.setattr(keeper, "SLEPT_S", slept_s)
-    monkeypatch.setattr(keeper, "anyio", SimpleNamespace(Event=anyio.Event, move_on_after=waiting))
+    timed = SimpleNamespace(Event=anyio.Event, CancelScope=anyio.CancelScope, move_on_after=waiting)
+    monkeypatch.setattr(keeper, "anyio", timed)
     async with FakeCluster() as fake, connect(fake.config, folder(fake.config)) as client:
         monkeypatch.setattr(client.driver, "renew", renew)
         async with client.lease(1000) as lease:
