@@ -100,11 +100,10 @@ def _exclude(file: Path, root: Path, paths: Sequence[Path]) -> bool:
     and there is nothing to warn of."""
     keys = (path / name for path in paths for name in _GUARDED)
     guarded = [key for key in keys if os.path.lexists(root / key)]
-    found = (key for path in paths for name in _OF_HOLDERS for key in (root / path).glob(name))
-    of_holders = sorted(key.relative_to(root) for key in found)
     leaks: dict[str, Path] = {}
 
     def add(lines: list[str]) -> list[str]:
+        of_holders = _negated_keys(lines, root, paths)
         for path in paths:
             # Only with a new rule. What the user has negated after an old one stays negated.
             if (new := excluding(lines, path, guarded)) != lines:
@@ -124,6 +123,17 @@ def _exclude(file: Path, root: Path, paths: Sequence[Path]) -> bool:
             "Negate only what an image needs, such as the folder of one holder.\n"
         )
     return has_changed and not leaks
+
+
+def _negated_keys(lines: Sequence[str], root: Path, paths: Sequence[Path]) -> list[Path]:
+    """The holders' keys below ``paths`` that some negation matches. No other key can get in, and
+    checking all keys of a fleet against all ``lines`` would take seconds."""
+    negations = [line for line in lines if line.strip().startswith("!")]
+    if not negations:
+        return []
+    found = (key for path in paths for name in _OF_HOLDERS for key in (root / path).glob(name))
+    keys = (key.relative_to(root) for key in found)
+    return sorted(key for key in keys if admitting(negations, key))
 
 
 def _edit(file: Path, add: Callable[[list[str]], list[str]], rules: Sequence[str]) -> bool:
