@@ -189,8 +189,12 @@ class VoteGate:
         elif tick >= self._test_tick and type(self.state.role) is Follower:
             # A candidate's wait delays nobody, since it keeps asking. A test would delay its votes.
             self._testing_since = tick
-            self.records.append(PromiseRecord(self.state.promised))
-            self.hurry()
+            self.add_test_write()
+
+    def add_test_write(self) -> None:
+        """Have the promise stored again at once. That changes nothing, but needs a sync."""
+        self.records.append(PromiseRecord(self.state.promised))
+        self.hurry()
 
     def _holds_votes(self) -> bool:
         return any(votes for _, votes, _ in self._held)
