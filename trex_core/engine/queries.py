@@ -68,7 +68,7 @@ class Queries:
         self._confirmed: OrderedDict[int, tuple[int, Query]] = OrderedDict()
         """The queries that wait only for a slot, each with that slot."""
         self._early: dict[int, Query] = {}
-        """Those that wait for their ``at_least``. It may never come, so they hold up no other."""
+        """The queries that wait for ``at_least``. It may never come, so they hold up no other."""
         self._early_slot = 0
         """The applied slot at which those were last tried."""
         self._asked = AskRead(NO_BALLOT, 0)

@@ -31,14 +31,14 @@ class Server(NamedTuple):
     """The encoded records of one member."""
 
     rank: bytes
-    """Its place when SRV is cut. Each agent has another order, so that all servers get load."""
+    """The member's place when SRV is cut. Each agent has another order, to spread the load."""
     weight: int
     kind: int
     host: bytes
-    """Its record of that ``kind``: A, AAAA or CNAME."""
+    """The member's record of that ``kind``: A, AAAA or CNAME."""
     target: bytes
     srv: bytes
-    """Its SRV record, which ends with ``target``; empty without a port."""
+    """The member's SRV record, which ends with ``target``; empty without a port."""
 
 
 def host_and_port(address: str | None) -> tuple[str, int]:

@@ -54,7 +54,7 @@ class Query(NamedTuple):
 
 class Reply(Struct, frozen=True, gc=False):
     """An answer's encoded records. ``is_cut`` says that some did not fit, and ``is_truncated`` that
-    the asker is told so."""
+    the answer reports this with the flag TC."""
 
     code: Rcode = Rcode.NOERROR
     answers: Sequence[bytes] = ()

@@ -30,7 +30,7 @@ class DiskTrial:
         self._next_ms = 0
 
     def unproven(self, voters: Iterable[int]) -> list[int]:
-        """Those of ``voters`` whose disks have not been seen to work yet."""
+        """The ``voters`` whose disks have not been seen to work yet."""
         return [each for each in voters if self._stalls.syncs[each] == self._syncs_before[each]]
 
     def is_over(self, state: State) -> bool:
