@@ -9,6 +9,10 @@ A linearizable read or a lease renewal is answered when the conditions of ``paxo
 
 Renewals have a queue of their own, and their own time in each turn. So reads do not delay them.
 
+*Members* are the processes that register in the metadata. Their *controller* runs only in the
+leader, and proposes commands (*steps*) that update them, for example when a member's lease expires.
+Rules LC1 to LC5 are stated in ``lease_clock``.
+
 The sender of a request is a :class:`Caller`: a client's connection, or any other front end.
 """
 
@@ -104,6 +108,8 @@ def answer_query(
         return
     if ring_reads is not None and ring_reads.take(caller, request):
         return
+    # A call to a service has reached a cluster that runs none. The refusal says so, which helps
+    # more than an error about a query that cannot be decoded.
     if is_service(request.query) and name_of(replica.machine) == METADATA:
         refuse(caller, request.id, RefusalReason.MALFORMED, replica.why_inadmissible(request.query))
         return
@@ -149,8 +155,8 @@ class Leadership:
         """
         self.ballot: Final = role.ballot
         self.barrier: Final = last_recovered(role)
-        """The last slot that this leader recovered. This slot must be committed before any read is
-        answered.
+        """The last slot that this leader recovered. This slot must be applied before any read is
+        answered, because an earlier leader may have committed it.
         """
         self.pending: Final[dict[int, tuple[Caller, int, bytes]]] = {}
         """Proposed commands by slot: the caller, the request id and the proposed value."""
@@ -161,6 +167,8 @@ class Leadership:
         """Pending watch requests."""
         self.leases: LeaseClock | None = None
         self.lease_session = 0
+        """The id of this leader's own session; 0 until it is proposed. The id of any session is the
+        slot of its OPEN."""
         self._members: MemberController | None = None
         """Starts with the lease clock."""
         self._lease_guard = LeaseGuard(replica, self.barrier)
@@ -176,6 +184,7 @@ class Leadership:
         self._ring_reads = ring_reads
         self._keys = keys
         self._lease_round = 0
+        """The acknowledged heartbeat round at which the lease clock last advanced."""
         self._began_s = clock()
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
@@ -204,6 +213,7 @@ class Leadership:
 
     def quorum_has_room(self, state: State, role: Leader) -> bool:
         """True if the voters with free disk space form an accept quorum."""
+        # No disk is known to be full. Silent voters alone must not be reported as full disks.
         if state.has_room and all(ack.has_room for ack in role.acks):
             return True
         fresh = state.tick - ROOM_ACK_HEARTBEATS * self._config.heartbeat_ticks
@@ -243,8 +253,9 @@ class Leadership:
                 # The owner comes from the certificate, so no client can open another's session.
                 command = caller.holder.grant.name.encode()
             elif allowed != (caller, submit.session):
-                # An OPEN in flight has no owner yet. A session that was never proposed counts as
-                # expired.
+                # A session's id is the slot of its OPEN. Until that slot is applied, the owner is
+                # unknown, and the check below would let anybody use the session. A session that was
+                # never proposed may pass: its command is answered as expired.
                 if self._replica.applied < submit.session < slot:
                     detail = f"session {submit.session} is not open yet. Try again"
                     self._refuse(caller, submit.id, RefusalReason.BUSY, detail)
@@ -270,7 +281,8 @@ class Leadership:
                 submit.unanswered,
                 bytes(command),  # msgspec takes no subclass, which a long call is
             )
-            # A caller that is named here was proven when the request arrived.
+            # The name was verified when the request arrived. Below NAMES_LEVEL it is left out,
+            # because some replica may not know values with a name.
             if submit.caller is not None and self._replica.level >= NAMES_LEVEL:
                 value = ValueWithCaller(**msgspec.structs.asdict(value), caller=submit.caller.name)
             values.append(encode_value(value))
@@ -309,6 +321,7 @@ class Leadership:
             return
         caller, request_id, mine = waiting
         if delivered is not None and mine == value:
+            # A service's check for determinism may have replaced the result with an error.
             body = self._replica.replies.get(delivered.slot, delivered.body)
             caller.reply(Outcome(request_id, delivered.slot, delivered.status, body))
         else:
@@ -366,8 +379,9 @@ class Leadership:
         if self.reads.needs_round(role):
             return Beat()
         if self.renewals.needs_round(role):
-            # FL6: a fleet's renewals would begin one round after the other. They can wait, since
-            # a renewal counts from its arrival (LC3). A LeaseQuery in this queue is a read.
+            # FL6: with very many clients, renewals would begin one round after the other. They can
+            # wait for the regular heartbeat, since a renewal counts from its arrival (LC3). A
+            # LeaseQuery in this queue is a read, and gets its round at once.
             is_renewal = type(self.renewals.unconfirmed[-1].request) is Renew
             return None if is_renewal and clients >= FLEET else Beat()
         return None
@@ -432,6 +446,7 @@ class Leadership:
                 return
             case Await(version=version):
                 found = self._replica.version_for(caller.holder.grant, request)
+                # The caller has this version already. Any other is a change, to be told at once.
                 if found == version:
                     self._wait(caller, request)
                     return
@@ -495,6 +510,10 @@ class Leadership:
         Such an expiry may still be accepted but not committed at a voter that took no part in this
         election. A later leader could recover the expiry after this leader has renewed the lease.
         """
+        # Only the recovered slots, once applied, show whether there are leases or members to look
+        # after. Without any, no slot is spent on a session. `role.counted` is the first slot from
+        # which this leader has counted the votes itself. If a catch-up has moved it past the OPEN,
+        # another leader may have filled that slot, so the OPEN is proposed again.
         if (
             self.leases is not None
             or self.lease_session >= role.counted  # in flight; a learned slot is another leader's
@@ -529,7 +548,9 @@ class Leadership:
         # LC5: what had arrived by the oldest of these ticks has been read (READ_TICKS).
         due_ms = read_ms = self._ticks_ms[0]
         if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
-            # FL7. Each lease has its own limit too, since one crowd can follow another.
+            # FL7: a live holder cannot renew while it waits in a crowd of connecting clients. A
+            # lease gains at most RECONNECT_S_MAX, or one crowd after another would keep a dead
+            # holder's lease for ever.
             due_ms -= int(RECONNECT_S_MAX * 1000)
         due = self.leases.expire(EXPIRIES_PER_TURN, due_ms)
         if not due:

@@ -55,7 +55,9 @@ class _Term:
     end_ms: int
     """When the lease runs out, if all time from the last advance on counts."""
     longest_round_ms: int
+    """The longest round since the renewal, which limits what a later round counts (LC1)."""
     is_late: bool = False
+    """True once this term was counted as late. That count is only for monitoring."""
 
 
 class LeaseClock:
@@ -133,6 +135,7 @@ class LeaseClock:
                 continue  # the lease had run out before this round
             # LC1. A lease that was renewed during the round has seen only the rest of it.
             round_ms = now_ms - max(began_ms, term.renewed_ms)
+            # Without this limit, a second long pause could use up a lease's whole time.
             share_ms = max(self._short_round_ms, term.time_ms // 2)
             counts_ms = min(term.longest_round_ms, share_ms)
             if round_ms > counts_ms:

@@ -126,7 +126,7 @@ class ReadQueue:
     def take(self, now_s: float) -> tuple[QueuedRead, list[QueuedRead]]:
         """Remove the next ready request. Returns that request, and the queries of the same
         connection that are shed: removed too, because they have been ready for more than
-        READY_S_MAX seconds. So each connection gets one answer per turn, however long the wait was.
+        READY_S_MAX seconds. The first request is never shed, so each connection makes progress.
         """
         # The round-robin: both keys are taken from the front, and put back at the end.
         serial = next(iter(self._ready))

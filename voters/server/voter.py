@@ -18,6 +18,10 @@ This module has the order of these steps. The state of each job is in a separate
 (when to take a turn, applying, the periodic work), ``leadership`` (state that exists only while
 this voter leads), ``requests`` (requests other than commands), ``admin`` and ``publisher``.
 
+*Fixed* means committed. The *stream* carries the committed log to the *listeners*, which keep
+copies but do not vote. A *tip* announces the last committed slot and the log's hash there.
+``genesis`` is None until the cluster's first slot is known, and ``eras`` says who the voters are.
+
 This module makes no protocol decisions. Fatal errors (a broken invariant, a failed disk, a fenced
 journal, an unknown feature level) stop the voter with :class:`VoterFailedError`.
 """
@@ -146,7 +150,8 @@ class Voter(OwnClients):
 
     # Invariants:
     # - Only `_fold` changes `state`. A turn never awaits, so no other task sees half of one.
-    # - A vote leaves only through `_send_votes`, when its records are durable.
+    # - A vote first leaves through `_send_votes`, when its records are durable. Only after that may
+    #   the gate repeat it among a step's other messages.
     # - `replica` may be behind `state.fixed`. The slots between them wait in `_applying`.
     # - `_leadership` follows the role only at `_note_leadership`, and any fold may change the role.
     #   So the code that proposes or answers reads checks both.
@@ -294,6 +299,8 @@ class Voter(OwnClients):
         # The voter cannot know which keys the commands of a user's state machine change.
         names = what_changes if isinstance(self.replica.machine, MetadataMachine) else nothing_named
         divert = None
+        # A large call to a user's service is slow to decode. It gets a queue of its own, so that it
+        # does not hold up the turns.
         if service := self.replica.service:
             divert = load_add_on("service.voter").LongCalls(service, self._turns.schedule).take
         hooks = VoterHooks(
@@ -313,6 +320,8 @@ class Voter(OwnClients):
     def _make_rights(self, archive: ArchiveChild) -> tuple[RevocationCheck, RuleCheck]:
         me, credentials, clients = self._me, self._credentials, self._clients
         file = None
+        # The built-in machine keeps the revoked certificates in its state. A user's machine owns
+        # the whole log, so there each voter keeps them in a file.
         if not isinstance(self.replica.machine, MetadataMachine):
             file = RevocationFile(me, self._applying.snapshots.directory.parent, self._transport)
         parts = clients, self._transport, archive, self._catchup
@@ -323,6 +332,7 @@ class Voter(OwnClients):
         def leader() -> int:
             voter, timing = self.state.leader.voter, self.cluster.timing
             heard_ms = self._report.heard_ms(voter, self._loop.time())
+            # No client is relayed to a leader that this voter has not heard lately (-1: never).
             return voter if 0 <= heard_ms < timing.election_ticks_min * timing.tick_ms else 0
 
         address_of = self._transport.relay_address
@@ -420,6 +430,9 @@ class Voter(OwnClients):
         until_s = time.monotonic() + STOP_SNAPSHOT_S
         self._running = False
         self._turns.stop()
+        # `results` exists only if a user's code runs the commands. That code may change before the
+        # next start, and a replay could then give other results. A last snapshot leaves nothing to
+        # replay.
         saves = is_clean and self._applying.results is not None
         if saves:
             await self._apply_rest(until_s)
@@ -562,6 +575,8 @@ class Voter(OwnClients):
         if slept := turns.take_slept():
             self._count_slept(slept, now_s)
         self._work(now_s)
+        # These need a turn at every tick: an unfinished write is timed in ticks, a client whose
+        # input is paused must be resumed, and a listener's request for slots may expire.
         has_work = self._gate.oldest_write or self._clients.held or self._publisher.awaits_slots
         if self._rest.is_calm(self.state, now_s, has_work=bool(has_work or self._gate.records)):
             self._sleep(now_s)
@@ -593,6 +608,8 @@ class Voter(OwnClients):
         turns = self._turns
         only_votes = self._read_input(now_s)
         self._fold_all()
+        # A change of role and unsent replies (`dirty`) are handled late in the turn, so with either
+        # of them the turn must not end early.
         only_votes = only_votes and not (self._roles.changes or self._clients.dirty)
         if not self._do_urgent_work(only_votes=only_votes):
             return
@@ -635,9 +652,13 @@ class Voter(OwnClients):
         for event in self._transport.drain(DATAGRAMS_PER_TURN):
             heard_s[event.sender] = now_s
             stalls.heard(event.sender, event.message)
+            # Too many committed slots wait to be applied. Further votes would let that backlog,
+            # which is kept in memory, grow without limit.
             if is_full and type(event.message) is Accept:
                 self.count("accept.backlog_full")  # like a lost datagram: the leader resends
                 continue
+            # Two messages also carry news for parts outside the algorithm: how old this voter's
+            # copy is, and the hashes that show whether the voters' states differ.
             if type(event.message) is Heartbeat:
                 self._report.age.hear(event.message)
             elif type(event.message) is ChainReport:
@@ -656,11 +677,15 @@ class Voter(OwnClients):
     def _count_tick(self, now_s: float, began_ms: int) -> None:
         self._report.age.before_tick(self.state, self._publisher.tip_slot, began_ms)
         self._events.append(Tick(self._batcher.is_busy(now_s)))
+        # A leader whose disk or links hold up the commits may still get its heartbeats through. No
+        # follower would then start an election, so the leader must give way itself.
         if resignation := self._sickness.tick(now_s):
             self._events.append(resignation)
         self._batcher.flush()
         self._publisher.expire(now_s)
         oldest_write, is_sending = self._gate.oldest_write, self._transport.is_sending
+        # A follower that gets no Accepts keeps up by fetching committed slots, which hides the
+        # fault. Repeating an unanswered Accept shows whether the fault lasts.
         for to, accept in self._report.stalls.tick(self.state, oldest_write, is_sending):
             self._transport.send(to, accept)
 
@@ -671,10 +696,14 @@ class Voter(OwnClients):
         """
         if self._leadership is None and type(self.state.role) is Follower:
             self._write()  # the leader waits for the votes
+            # `awaits_slots`: a listener has asked for slots that the publisher lacks. The publisher
+            # gets slots only from `_apply`, so that cannot wait for a tick.
             if only_votes and not (self._events or self._publisher.awaits_slots):
                 return False  # the rest is not urgent: a tick applies many runs at once
             self._apply()  # before any request is answered
         elif only_votes:
+            # The turn goes on only for slots to apply, own votes whose write has not begun, or
+            # unsent parts of the stream.
             if not (self._applying.fixed or self._gate.votes or self._publisher.waiting):
                 return False  # the votes committed nothing: most of a leader's turns
             if not self._clients.submits:  # nothing to propose: reply first
@@ -710,8 +739,11 @@ class Voter(OwnClients):
         """Go on with all that has waited for slots to be applied, or for another leader."""
         requests, applying = self._requests, self._applying
         self._answer_reads()
+        # These reads have waited for a hash ring to be built. True means that their time in this
+        # turn has run out.
         if requests.ring_reads.waiting and requests.ring_reads.answer(answer_budget(self._clients)):
             self._turns.schedule()
+        # The backlog for which `_ask_catchup` has put off this catch-up is applied now.
         if self._catchup_due is not None and not applying.applier.runs:
             self._ask_catchup(*self._catchup_due)
         if self._admin.handovers.waiting:
@@ -775,6 +807,8 @@ class Voter(OwnClients):
             self._roles.add(before, after)
         if effects.fixed:
             self._applying.fixed.extend(effects.fixed)
+            # This vote has completed a quorum. The batcher sends the next Accepts to that quorum at
+            # once, and may gather those for the slower followers until a tick.
             if type(was) is Leader and type(event) is Receive and type(event.message) is Accepted:
                 self._batcher.decided(was, event.sender)
         for send in effects.sends:
@@ -783,6 +817,8 @@ class Voter(OwnClients):
                 # Queued, so that steps do not nest: the rest of these effects comes first.
                 self._events.append(self._to_myself(send))
             else:
+                # The algorithm has no clock and does not see the disk. So the age of the leader's
+                # tip, and whether this voter's disk has stalled, are added here.
                 if type(message) is Heartbeat:
                     message = self._report.age.stamped(message, clock_ms())
                 elif type(message) is HeartbeatAck:
@@ -805,6 +841,8 @@ class Voter(OwnClients):
 
     def _send(self, to: int, message: PeerMessage) -> None:
         if type(message) is Accept:
+            # On a congested link even small Accepts go by TCP. As datagrams, a window of them would
+            # overflow the link's queue (S7).
             self._transport.send(to, message, by_tcp=self._gate.sender.is_crowded(to))
             self._report.stalls.sent(to, message)
         else:
@@ -848,6 +886,8 @@ class Voter(OwnClients):
             self._answer_commits()
         for run in runs:
             self._publisher.fixed(run, ballot, leading)
+        # A tip follows soon after the last slots of a burst. A listener that has lost those slots
+        # gets no later one that would show the gap.
         if leading and runs:
             self._stream.streamed_tick = self.state.tick
 
@@ -868,6 +908,7 @@ class Voter(OwnClients):
             overtaken = snapshot.slot <= self.state.fixed
             self._fold(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
             if overtaken:
+                # Free the state that was decoded in advance, after the download.
                 self.replica.prepare_restore(None)
                 continue
             self._applying.applier.clear()
@@ -910,6 +951,7 @@ class Voter(OwnClients):
         if detail == TOO_MANY_READS:
             self._clients.overload.note("reads", caller.holder.grant.name)
         leader = self.state.leader.voter
+        # The leader's address lets a client follow the refusal even if it does not know that voter.
         if not detail and leader and leader != self._me:
             detail = next(
                 (with_port(seat.host, seat.client_port) for seat in self._seats.where(leader)), ""
@@ -934,6 +976,8 @@ class Voter(OwnClients):
         if not leadership.quorum_has_room(self.state, role):
             self._refuse_submits(RefusalReason.DISK_FULL, "the disks of too many voters are full")
             slots = 0
+        # Too many records wait for this voter's disk. The followers can commit without that disk,
+        # so further proposals would pile up records in memory.
         if self._gate.has_backlog:
             slots = 0  # BL3: the commands wait in the inbox
         # Before the return below: a lease whose expiry does not fit must go back to the clock
@@ -988,7 +1032,7 @@ class Voter(OwnClients):
     # --- reads ------------------------------------------------------------------------------
 
     def _forget(self, client: ClientConnection) -> None:
-        """Drop the watches of a client whose connection has closed."""
+        """Drop the relay and the watches of a client whose connection has closed."""
         self._relays.gone(client)
         if self._leadership is not None:
             self._leadership.awaits.gone(client)
@@ -1061,7 +1105,8 @@ class Voter(OwnClients):
     def _status_for(self, client: ClientConnection, request: StatusRequest) -> Status:
         self._report.certificates.client_asked(client, request, wall_ms())
         if client.holder.grant.role == "admin":
-            # `trex cert shut-out` takes the applied slot of this status for the rights in force.
+            # `trex cert shut-out` assumes that all revocations and rules up to this status's
+            # applied slot are in force. So they cannot wait for the periodic check.
             self._enforce_rights()
         status = self.status(request.id)
         if by := client.relayed_by:

@@ -252,13 +252,14 @@ class Journal:
 
         journal = Journal.open(directory, cluster_id, voter)     # locks, reads, judges
         for state, runs in journal.replay(state): ...            # state: first_state or a snapshot
-        identity = journal.start(state)                          # cuts, new segment, boot + 1
+        identity = journal.start(state)                          # new segment, next boot number
         loop.add_reader(journal.wakeup_fd, on_wakeup)
         journal.append(effects.records); batch = journal.submit(state)
         def on_wakeup(): done = journal.completed()              # all batches <= done are synced
         journal.close()                                          # orderly stop
 
-    Call all methods from the event loop's thread.
+    Call the methods from the event loop's thread. ``close`` blocks, so another thread may call it
+    once the loop has stopped using the journal.
 
     Invariants:
 
@@ -409,6 +410,8 @@ class Journal:
         # The torn write must be gone before the next segment has a header: in any segment but the
         # last, it counts as damage. Zeros keep the file's size, which recovery checks too.
         if found.cut is not None:
+            # A torn write lies either at the end of the last segment, or in the header of a newer
+            # file. Such a file holds nothing that was synced, and is deleted.
             if found.cut.number == found.last.number:
                 disk.overwrite(last, bytes(found.cut.size_bytes), found.cut.offset)
             else:
@@ -485,7 +488,9 @@ class Journal:
         except Empty:
             # The disk is not fast now, so the next batches must not stop the loop again.
             self._quick_syncs_needed = QUICK_SYNCS
-        # The thread sets `_done` before it reads this. So it wakes the loop, or `synced` is new.
+        # No finished sync is missed, because the sync thread sets `_done` before it reads this
+        # flag. If it reads False, it wakes the loop. If it reads True, `_done` is set already, and
+        # the caller of `submit` sees that in `synced`.
         self._is_awaited = False
         if self._failure is not None:
             raise self._failure
@@ -603,6 +608,8 @@ class Journal:
                 while self._waiting:
                     self._jobs.put(self._next_job())
             except ValueError as error:
+                # A record is too large to encode. The failure is raised only at the end, so that
+                # the threads end and the locks are released.
                 self._fail(error)
             # The keeper ends last, because these batches may need further segments.
             syncing, keeper = self._threads

@@ -310,6 +310,7 @@ def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]
     if not _is_length_certain(data, 0):
         raise UnreadableError("the length is not certain")
     found, entry = _open(data, 0, end, cluster_id)
+    # The checksum also holds for a file that was copied or renamed to another segment's name.
     if not isinstance(entry, SegmentHeader) or found.salt != number or found.counter != 0:
         raise UnreadableError("not the header of this segment")
     return Identity(cluster_id, found.sender, found.incarnation, found.boot), entry, end
@@ -594,7 +595,8 @@ def _survey_segment(
                         number, identity, entry, end, len(data), entry.last_slot, False
                     )
                     last_slot, stopped = entry.last_slot, False
-                    # A start shortens the earlier segment. `_check_order` checks the ends of those.
+                    # Only the last segment must have its full size, since each start truncates the
+                    # segment before its own. `_check_order` checks where the others end.
                     filled_bytes = entry.size_bytes if is_last else 0
                 case Batch(records=records):
                     last_slot = max(last_slot, highest_slot(records))
@@ -643,7 +645,8 @@ def _check_order(
     if not found:
         return
     before = found[-1]
-    # The file is from another format of this voter, or from an older copy of its folder.
+    # Each formatting gives a new incarnation, and each start a higher boot number. So this file is
+    # from another journal of this voter, or from an older copy of its folder.
     if who.incarnation != before.identity.incarnation or who.boot < before.identity.boot:
         raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
     # A segment that has lost whole entries at its end looks intact. Only its successor shows that.

@@ -85,8 +85,11 @@ class Applying:
         every, small_bytes = schedule.every, schedule.small_bytes
         traced = LOG.isEnabledFor(logging.DEBUG)
         for slot, value, delivered in applier.apply():
+            # A slot that a crash took out of the journal is applied again here, and not in the
+            # replay at the start. If its result differs from the earlier one, which a client may
+            # have seen, the voter stops.
             if results is not None and not results.applied(slot, delivered):
-                results.require_same()  # a crash took this slot out of the journal
+                results.require_same()
             if leadership is not None:
                 leadership.applied(slot, value, delivered)
             if traced:
@@ -103,6 +106,7 @@ class Applying:
                     self.hasher.start()
         if results is not None:
             results.files.flush()  # before any reply
+        # A leader proposes no commands while slots wait to be applied, so it needs a turn now.
         if had_backlog and not applier.runs:
             self._wake()  # for the commands that have waited
         return runs

@@ -31,7 +31,9 @@ def counting_ticks(config: Config, state: State) -> int:
         ticks = min(2 * config.heartbeat_ticks + LATE_TICKS, config.election_ticks_min // 2)
         return min(state.heard_tick + ticks, state.deadline) - state.tick - 1
     if type(role) is Leader and role.beat_ticks and role.handover is None:
-        # The tick that begins a round or steps down must be a real one, hence one less.
+        # `beat_ticks` has (round, tick at which it was sent) for the newest heartbeats. A leader
+        # steps down when no quorum has answered for an election timeout. The tick that does so, or
+        # that begins a round, must not be slept through, hence one less.
         next_round = role.beat_ticks[-1][1] + config.heartbeat_ticks - state.tick
         steps_down = config.election_ticks_min - role.quorum_age(state.tick)  # R9
         return min(next_round, steps_down) - 1
@@ -53,6 +55,8 @@ class Rest:
 
     def is_calm(self, state: State, now_s: float, *, has_work: bool) -> bool:
         """Call this after each turn. ``has_work`` is about the parts outside the algorithm."""
+        # The algorithm has work while values are uncommitted, a catch-up runs (`chase`), or the
+        # disk is full.
         is_open = state.accepted or state.chase or not state.has_room
         if has_work or is_open or state.fixed != self._fixed:
             self._fixed, self._worked_s = state.fixed, now_s

@@ -110,7 +110,8 @@ class TurnScheduler:
 
     def take_slept(self) -> int:
         """How many skipped ticks have passed since the last call."""
-        # Input has ended the sleep early. The timer stays right, since `_pass` keeps its time.
+        # Input has ended the sleep early, so only some of the skipped ticks have passed. The timer
+        # need not move: `_pass` adds to `_next_tick_s` what it takes from `skipped`.
         if self.skipped and self.now_s >= self._next_tick_s:
             self._pass(min(self.skipped, 1 + int((self.now_s - self._next_tick_s) / self._tick_s)))
         slept, self._slept = self._slept, 0

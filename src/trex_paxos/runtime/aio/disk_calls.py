@@ -225,7 +225,8 @@ class DiskPoll(Generic[T]):
         if call is not None and call.is_done:
             self._late = None
             return call.result()
-        # On a disk that is always slower than the wait, every answer takes this way.
+        # The new call has no answer yet, but the previous one has. Without this, a disk that is
+        # always slower than the wait would never be heard.
         if late is not None and late.is_done:
             self._late = call
             return late.result()

@@ -242,6 +242,7 @@ class LoopThread(Generic[T_co]):
         child."""
         self.check()
         until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        # In short waits, so that a signal such as Ctrl-C is noticed (see SIGNAL_S).
         while not self._over.wait(min(SIGNAL_S, until_s - time.monotonic())):
             if time.monotonic() >= until_s:
                 return False

@@ -175,6 +175,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             _tasks[self._task] = error
         self._leave.set()
         cancelled = isinstance(error, asyncio.CancelledError)
+        # `_ended` has cancelled the owner only to interrupt the block. Unless that is taken back, a
+        # timeout or task group around the block would take the owner for cancelled from outside.
         if self._cancelled_owner and asyncio.current_task() is self._owner:
             if not cancelled:  # the block ended before the cancellation arrived
                 # Receive it here, or it would hit some await after the block.
@@ -204,8 +206,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._leave.set()
         self._scope.cancel()
         again: asyncio.CancelledError | None = None
-        # The shield holds against anyio, which would cancel each of these waits at once. The loop
-        # holds against `Task.cancel`, which ignores the shield.
+        # A cancelled anyio scope around the caller would end each of these waits at once, which the
+        # shield prevents. `Task.cancel` ignores the shield, so the wait is also repeated.
         with anyio.CancelScope(shield=True):
             while not self._task.done():
                 try:
