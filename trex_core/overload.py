@@ -86,6 +86,7 @@ class Overload:
                 self._prolong(now)
         # Only now, since `_pause` compares with the answer before this one.
         self._answered, self._took = now, took
+        # The time of a command that was in flight during a pause would predict too long a wait.
         if sent >= self._resumed:  # OL2
             self._answer_time = now - sent
         elif now > self._missed + TRUSTED_SPANS * self._span:
@@ -96,11 +97,14 @@ class Overload:
     def _miss(self, now: float, took: float, patience: float) -> None:
         if now >= self.until:  # a new overload
             self._patience, self._late_since = patience, now
+        # A caller with a much shorter timeout may miss it even in a healthy queue. Its misses must
+        # not keep the overload alive for the more patient callers.
         if SAME_PATIENCE * patience < self._patience:  # OL4
             return
         self._patience = max(self._patience, patience)
         self._span, self._missed, self.until = took, now, now + took
         self._late_since = min(self._late_since, now)
+        # Every answer has been too late for a while, so there is a jam beyond this queue.
         if now - self._late_since > self._brief:  # OL5
             self._jammed_until = now + TRUSTED_SPANS * took
 
@@ -132,6 +136,7 @@ class Overload:
             return False
         # While answers are brief, a window doubles in each round trip, and so does their time.
         reserve = 2 * min(answer_time, self._brief)
+        # Without a jam, only a command's own wait shows a queue that leaving out could shorten.
         if now > self._jammed_until:  # OL5
             reserve = min(reserve, now - submitted)
         if now - submitted + answer_time <= self._brief or deadline - now >= answer_time + reserve:

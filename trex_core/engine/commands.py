@@ -54,7 +54,8 @@ from trex_paxos.core.wire.messages import (
 OWNER: Final = struct.Struct(">HQQ")
 """The name of a session's owner: voter, incarnation and boot (P3)."""
 SENT_MAX: Final = SESSION_RESULTS_MAX
-"""Maximum number of commands that are sent and not applied yet."""
+"""Maximum number of commands that are sent and not applied yet. A session keeps no more results
+than this, and an engine that catches up by a snapshot answers its callers from those."""
 SENT_BYTES_MAX: Final = 4 << 20
 BUSY_COMMANDS: Final = 3
 """This many keep a link busy, even if each is larger than the window."""
@@ -103,6 +104,7 @@ class Commands:
         """The leader to which the commands below ``_cursor`` were sent."""
         self._cursor = 1
         self._must_open = False
+        """True if the requests for the session and for ``start_slot`` are due, unless answered."""
         self._tick = 0
         self._forwarding = Forwarding(0)
         self._overload = Overload(BRIEF_TICKS)
@@ -149,12 +151,16 @@ class Commands:
 
     def on_probed(self, state: State, sender: int, reply: Probed) -> None:
         """Take the reply to a probe."""
-        # The leader holds back Accepts from a voter whose votes are late, and more commands would
-        # delay the votes further.
+        # A reply usually frees the window for more commands. There are two exceptions. First, this
+        # voter may lack Accepts, which the leader holds back while its votes are late. More
+        # commands would delay those votes further.
         is_behind = state.last_accepted < reply.fixed
-        # A leader's probe to itself passes no link, so it would undo the window of an overload.
+        # Second, a leader's probe to itself is answered at once. In an overload, that would release
+        # the commands that must wait here, where they can still be left out.
         is_overloaded_leader = sender == self._me[0] and self._tick < self._overload.until
         has_enough = is_overloaded_leader and len(self._sent) >= BUSY_COMMANDS
+        # Catch-up and changes of the voters send probes too. Only the leader's reply says anything
+        # about the forwarded commands.
         if sender == self._ballot.voter:
             self._forwarding.on_probed(self._tick, reply, not (is_behind or has_enough))
 
@@ -167,6 +173,8 @@ class Commands:
             self._cursor, self._must_open = 1, True
         if self._must_open:
             self._open(leader)
+        # P9: no command leaves before all slots from before the start are applied. Otherwise a
+        # forgotten instance's command with the same number could be taken for this one's.
         if not self._is_current:
             self._is_current = self.start_slot is not None and self.start_slot <= applied
         if not (self.session and self._is_current and (self._unsent or self._cursor < self._next)):
@@ -210,6 +218,7 @@ class Commands:
 
     def _size_of(self, sequence: int) -> int | None:
         """The bytes of the command that has or would get ``sequence``; None if there is none."""
+        # A repeat is within the limits below already, and later numbers wait for it.
         if sequence < self._next:
             return len(self._sent[sequence].command or b"")
         while self._unsent and len(self._sent) < SENT_MAX and self._sent_bytes < SENT_BYTES_MAX:
@@ -250,6 +259,8 @@ class Commands:
         sent = self._sent.get(value.sequence)
         # A command that was given up cannot be compared: the log may have it, or its skip.
         is_other = sent is not None and sent.command not in (None, value.command)
+        # This instance has not sent that command, so an earlier one had the same boot number. Going
+        # on would give callers the results of that instance's commands.
         if value.sequence >= self._next or is_other:  # P9
             raise HaltedError(_USED_BEFORE)
         self._answer(value.sequence, outcome, cause)
@@ -273,10 +284,12 @@ class Commands:
 
     def use_sessions(self, sessions: Sessions) -> None:
         """Check ``sessions``. Call this after one opens or closes, or a snapshot is installed."""
+        # This instance has no session yet, or the leader has closed it.
         if self.session not in sessions.open:
             self._change_session(sessions)
         if (session := sessions.open.get(self.session)) is None:
             return
+        # The session has applied numbers that this instance has not given out.
         if session.next > self._next:  # P9
             raise HaltedError(_USED_BEFORE)
         # A snapshot may include commands that this machine has never applied one by one.
@@ -291,6 +304,7 @@ class Commands:
         self._sent, self._sent_bytes, self._next, self._cursor = {}, 0, 1, 1
         self._forwarding = Forwarding(self._tick)
         owners = {name: OWNER.unpack(each.owner) for name, each in sessions.open.items()}
+        # A session of this storage with a higher boot number is from a start that it has forgotten.
         if any(owner[:2] == self._me[:2] and owner > self._me for owner in owners.values()):  # P9
             raise HaltedError(_USED_BEFORE)
         own = [name for name, owner in owners.items() if owner == self._me]
@@ -310,8 +324,10 @@ def _fitting(sent: Iterable[_Sent]) -> tuple[bytes | None, ...]:
 
 
 def _failure(outcome: Delivered, cause: Exception | None) -> Failed:
-    # Only a machine that does not undo has a second line (``GuardedMachine.apply``).
+    # The body is the exception's class name. Its message follows on a second line only if the
+    # machine keeps the changes of a failed command (``GuardedMachine.apply``).
     name, line_break, message = outcome.body.decode(errors="replace").partition("\n")
+    # The exception itself is at hand, unless the outcome has come with a snapshot.
     if cause is not None:
         message = message_of(cause)
     return with_cause(Failed("failed", name, outcome.slot, message, not line_break), cause)

@@ -65,6 +65,7 @@ class Forwarding:
     def on_probed(self, tick: int, reply: Probed, opens_window: bool) -> None:
         """Take the leader's reply to a probe. Commands sent before that probe have arrived, or are
         lost. The reply to the next probe follows the Accepts of those that did arrive."""
+        # A batch of the probe's own tick may have left after the probe, so it stays in flight.
         while opens_window and self._batches and self._batches[0].tick < reply.tick:
             self._arrive(tick)
         # An earlier probe may have been ahead of the commands. `_leader_fixed` is set only once:

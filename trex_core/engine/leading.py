@@ -121,11 +121,14 @@ class Leading:
         if message.ballot != self.ballot or state.eras is None:
             return None
         match message:
+            # A repeated or outdated change would take a slot, and have no effect.
             case AskChange(change=change) if not why_no_effect(state.eras, change):
                 self._others[era_value(change, Value(Kind.ERA, self.ballot))] = voter
             case _ if not state.eras.now.has(voter, incarnation):
                 pass  # a storage that does not vote may only ask for a change
             case Forward(session=session):
+                # A session's id is the slot that opened it, so a higher one is newer. Nobody waits
+                # for the commands of the old one any more.
                 if voter not in self._inboxes or self._inboxes[voter].session < session:
                     self._inboxes[voter] = _Inbox(session)
                 # A lower session is that of an earlier instance.
@@ -141,6 +144,7 @@ class Leading:
                 # `close_unused` ends.
                 value = Value(Kind.OPEN, self.ballot, command=OWNER.pack(*sender))
                 self._others[encode_value(value)] = voter
+            # With 0, the algorithm itself chooses a successor that answers.
             case AskHandOver(to=to) if to == 0 or self._could_lead(state, role, to):
                 return StartHandOver(to)
             case _:
@@ -161,6 +165,7 @@ class Leading:
         in_use: dict[int, tuple[int, int]] = {}
         for name in sorted(sessions.open):
             voter, incarnation, boot = OWNER.unpack(sessions.open[name].owner)
+            # Among the sessions of one instance the lowest stays, since `Commands` uses that one.
             if era.has(voter, incarnation) and boot > in_use.get(voter, (0, 0))[0]:
                 in_use[voter] = boot, name
         for name in sorted(set(sessions.open) - {name for _, name in in_use.values()}):
@@ -169,6 +174,8 @@ class Leading:
 
     def next_event(self, state: State, role: Leader) -> Propose | Beat | None:
         """Reply to the confirmed reads, and return the algorithm's next event, if there is one."""
+        # A read waits until a quorum has answered a heartbeat that was sent after it arrived.
+        # Otherwise a newer leader might have committed slots that the read would miss.
         while self._reads and self._reads[0][0].is_reached(role.beat_acked, state.fixed):
             index, asker, request = self._reads.popleft()
             self._outbox.send(asker[0], ReadSlot(asker, request, index.slot))
@@ -205,6 +212,7 @@ class Leading:
             return None
         slots, size = window_left(state)
         size = min(size, self._sender.room(state))  # S1
+        # A window is full, or a hand-over runs. The values stay queued for a later call.
         if not size:
             return None
         values: list[bytes] = []

@@ -1,5 +1,10 @@
 """The shell of the algorithm inside an engine. It passes each input to its part, and carries out
-the effects. It makes no protocol decisions."""
+the effects. It makes no protocol decisions.
+
+A cluster is *founded* once its first slot is committed. ``state.genesis`` and ``state.eras`` are
+None until this voter has that slot. The *first state* is the machine's state before it. No slot
+holds that state, so a voter that was no founder must copy it as a snapshot (P8).
+"""
 
 from __future__ import annotations
 
@@ -154,6 +159,7 @@ class Node:
         self._leading: Leading | None = None
         self._comparing = Comparing(self._instance_id, self._replica)
         self._warnings = [NO_LEVELS] if isinstance(machine, Leveled) else []
+        # P10: the replay gave other results than the stored ones, as after a deploy of new code.
         if log.changed:
             self._warnings.append(f"{replay_differs(log.changed)}. {PAST_CHANGED}")
         self._dropped: Counter[str] = Counter()
@@ -230,6 +236,7 @@ class Node:
         self._peers.tick(state, has_leader=self.leader() != NO_BALLOT)
         if self._leading is not None and isinstance(state.role, Leader):
             self._leading.tick(state, state.role)
+        # Each `advance` sends its probes and its request again, so it runs at the pace of retries.
         if state.tick % RETRY_TICKS == 0:
             for request, change in list(self._changes.items()):
                 change.advance(state, self.leader(), self.requests, self._outbox)
@@ -240,6 +247,7 @@ class Node:
 
     def _each_period(self, state: State) -> None:
         others = self._peers.others(state)
+        # Voters of another history are ignored, but still told, so that both sides can warn.
         for voter in sorted({*others, *self._storage_checks.foreign(state)}):
             self._storage_checks.send_info(voter)
         for voter in self._rivals.to_probe(state):
@@ -260,9 +268,13 @@ class Node:
         try:
             header, notice, messages = open_envelope(data, self._me)
         except FrameError as error:
+            # P4: a damaged or misdirected envelope counts as lost. The reason is kept for `status`,
+            # since wrong addresses may be why there is no leader.
             self._dropped[error.reason] += 1
             self._peers.dropped(state, error.reason)
             return
+        # A paused voter takes no input, because its new boot number is not durable yet, or too much
+        # waits for its storage. The checks keep out other histories, and old copies of a storage.
         if self.store.pauses_voter or not self._storage_checks.admits(state, header, notice):
             return
         self._peers.on_envelope(state, header)
@@ -272,10 +284,14 @@ class Node:
         if is_founded and is_unknown and self.leader() == NO_BALLOT:
             # E7: all voters that this one knows may have been replaced while it was away.
             self._catching_up.ask_unknown(state, header.sender)
+        # Before the first slot, a joining voter votes with nobody, and a founder not with those
+        # that list other voters. Otherwise two majorities could each found a cluster.
         may_vote = self._peers.may_vote_with(state, header.salt)
         for message in messages:
             if type(message) is SnapshotPart and not is_founded:
                 continue  # P8: only a cluster's state is copied, not what one machine began with
+            # This storage was formatted with a saved state that is ahead of the running cluster. So
+            # that state is not from the cluster's history, and a warning must say so.
             if state.genesis is None and is_founded and _is_cluster_behind(message, state):
                 self._storage_checks.ignore_foreign(state, (header.sender, header.incarnation))
                 return
@@ -313,11 +329,15 @@ class Node:
 
     def _should_drop(self, sender: InstanceId, message: PeerMessage) -> bool:
         """True if ``message`` is treated as lost, which is always safe."""
+        # A leader that has long committed nothing must give way, even if its heartbeats still pass.
         if type(message) is HeartbeatAck:  # R9: without these, the leader steps down
             return self._leading is not None and self._leading.is_stalled
         state = self._gate.state
+        # The network may repeat old messages for ever, which would keep a dead leader in office.
         if type(message) is Heartbeat:
             return self._replay_filters[sender[:2]].is_old(state, message)
+        # An Accept is also dropped if it would fill the memory of a voter that is far behind, or if
+        # its commands would be applied to a machine that lacks the cluster's first state.
         return type(message) is Accept and (
             self._replay_filters[sender[:2]].is_old(state, message)
             or not self._ahead.admits(state, message)
@@ -330,6 +350,7 @@ class Node:
         if self._gate.state.genesis is not None or self._has_copied_state:
             return False
         genesis = genesis_of(values, None)
+        # The first slot lists the founders' storages, and a founder has the first state already.
         if genesis is None or self._me.incarnation in genesis.incarnations:
             return False
         self._catching_up.lacks_first_state = True
@@ -338,6 +359,8 @@ class Node:
     def _on_entries(self, sender: InstanceId, entries: Entries) -> None:
         state = self._gate.state
         is_next = entries.values and entries.first == state.fixed + 1
+        # Two logs with different hash chains at the same slot are different histories, as when one
+        # side was formatted again under the same cluster id.
         if is_next and state.genesis is not None and entries.chain_before != state.chain:  # P8
             self._storage_checks.ignore_foreign(state, sender[:2])
         # Called for its effect: with `lacks_first_state` set, these entries are not learned, and
@@ -346,6 +369,8 @@ class Node:
         self._step(self._catching_up.on_entries(state, sender[0], entries))
 
     def _on_probe(self, sender: InstanceId, probe: Probe) -> None:
+        # P6: a change of the voters needs proof that this storage works, and an idle one gives
+        # none. The asker watches the number of writes in the replies.
         if probe.tests_storage:
             self.store.test()
         reply = Probed(sender, probe.tick, self._gate.state.fixed, self.leader(), self.store.writes)
@@ -380,6 +405,7 @@ class Node:
             self._leading = None
         elif self._leading is None:  # a leader never changes its ballot
             self._leading = Leading(self._gate, state.role, self._outbox)
+        # For `status`: a leader that is lost and heard again under its ballot is no new election.
         if state.leader > self._newest_leader:
             self._newest_leader = state.leader
             self._elections += 1
@@ -418,6 +444,8 @@ class Node:
         # The state before the first slot is the one snapshot that is needed without being ahead.
         is_first_state = (snapshot.slot, snapshot.chain) == (state.fixed, state.chain)
         is_own_history = state.genesis is None or snapshot.formed == state.genesis
+        # Late snapshots were dropped before this. So this one is of another history, and would
+        # replace this voter's data with that of another cluster.
         if not (is_own_history and (is_first_state or snapshot.slot > state.fixed)):  # P8
             self._storage_checks.ignore_foreign(state, sender[:2])
             return
@@ -427,6 +455,8 @@ class Node:
         self.store.install(encoded, snapshot)
         self._commands.use_sessions(snapshot.sessions)
         self._step(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
+        # A voter that fell so far behind probably has a slow link, and would be a poor leader.
+        # Needing the first state is no such sign.
         if not is_first_state:
             self._patience.hold_back()
 
@@ -435,6 +465,7 @@ class Node:
     def take_work(self) -> EngineWork:
         """Do all that can be done now. Requests wait for this call, so that they form batches."""
         leader = self.leader()
+        # A leader drops all requests until the first slot is committed, which sets `eras`.
         if leader != NO_BALLOT and self._gate.state.eras is not None:
             self._commands.send(leader, self._replica.applied)
             self._queries.send(leader, self._gate.state.tick)

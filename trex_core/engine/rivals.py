@@ -21,7 +21,12 @@ _Disk = tuple[int, int]
 
 
 class Rivals:
-    """The storages that an engine has heard, and which of them speaks for an id."""
+    """The storages that an engine has heard, and which of them speaks for an id.
+
+    ``_suspect_ticks`` has the storages that had no vote at their last message. Which of them are
+    rivals is worked out from the current seats at each call, because a change of the voters can
+    move the vote. Nothing here is durable, and nothing here decides whose vote counts.
+    """
 
     def __init__(self) -> None:
         self._heard_ticks: dict[_Disk, int] = {}
@@ -36,6 +41,7 @@ class Rivals:
         """Note a message."""
         disk = header.sender, header.incarnation
         self._heard_ticks[disk] = state.tick
+        # A storage says that it is joining only until it has the first slot, so this is remembered.
         if header.salt == JOINING:
             self._have_joined.add(disk)
         if state.eras is not None and state.eras.now.has(*disk):
@@ -75,6 +81,7 @@ class Rivals:
         found = set()
         for disk, voting in self._rivals(state).items():
             voter, since = disk[0], max(self._suspect_ticks[disk], state.tick - SILENT_TICKS)
+            # Only the answer to a recent probe proves that the rival still runs.
             if self._probe_ticks.get(disk, 0) < since:
                 continue
             if self._is_replaced(state, disk):
@@ -83,6 +90,7 @@ class Rivals:
                     "keep it from starting again"
                 )
             elif self._probe_ticks.get(voting, 0) >= since:
+                # Both answer. A successor that runs alone is an ordinary replacement in progress.
                 found.add(
                     f"Two machines run as voter {voter}, and only one has a vote. Stop the one "
                     f"that was replaced. To add a successor, call change_voters(add=[{voter}])"
@@ -102,5 +110,7 @@ class Rivals:
         return state.tick - self._heard_ticks.get(disk, -SILENT_TICKS) < SILENT_TICKS
 
     def _is_replaced(self, state: State, rival: _Disk) -> bool:
+        # A rival that once had the vote was replaced. `_have_voted` is lost at a restart, but the
+        # first slot still names the founders.
         founders = state.genesis.incarnations if state.genesis else ()
         return rival in self._have_voted or rival[1] in founders

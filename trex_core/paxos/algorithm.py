@@ -63,6 +63,10 @@ E9  Until the first slot is committed, the voters are those of the local cluster
     committed, so no vote of another disk can count there. After that the file only lists further
     voters to catch up from.
 
+An *era* is a range of slots with one set of voters. An *incarnation* is the id of a voter's disk,
+and a *seat* is that disk's right to vote in an era. A *tip* is a leader's last committed slot, with
+the hash chain up to it. ``genesis`` and ``eras`` are None until the first slot is committed here.
+
 A leader's ballot never changes. A higher ballot needs a new election with phase 1. Each Accept is
 given out once: ``sending`` paces and repeats it.
 """
@@ -173,7 +177,9 @@ FETCHED_BYTES_MAX: Final = 32 << 10
 RESIGNED_TIMEOUTS: Final = 4
 """For this many maximum election timeouts, a leader that has left at once holds back (R13)."""
 BACKOFF_DOUBLINGS_MAX: Final = 3
+"""Limits the waits that double with each failure, so that recovery after a long outage is quick."""
 CHAIN_MARKS_MAX: Final = 4
+"""How many of its own chain hashes a voter keeps, to compare with the reports of slower voters."""
 
 _ANSWERS: Final = (Promise, Accepted, PollAnswer, HeartbeatAck)
 """The replies that count towards a quorum."""
@@ -234,6 +240,8 @@ def window_left(state: State) -> tuple[int, int]:
     end = state.fixed + WINDOW_SLOTS_MAX + 1
     if state.eras is not None and state.eras.coming is not None:
         end = min(end, state.eras.coming.first)  # E3
+    # E9: no new value may follow the first slot until that slot has named the disks that vote. E3:
+    # slots up to `barrier` may have been committed by an earlier leader, so they are not free.
     if state.eras is None or role.barrier >= role.next_slot:
         end = role.next_slot  # E9: first slot only; E3: recovered values come first
     slots = end - role.next_slot
@@ -415,6 +423,8 @@ class _Turn:
         for _, disk, boot in self.state.boots:
             if disk == incarnation:
                 known = boot
+        # R10: the message is late, or the sender's disk was rolled back and may have forgotten
+        # votes. Only the sender can tell which, so it is told the boot number that is known here.
         if event.boot < known:
             self.send(sender, StaleJournal(2, known, incarnation))
             return False
@@ -426,6 +436,7 @@ class _Turn:
     def on_message(  # noqa: C901 - a flat dispatch, with one case for each message
         self, sender: int, incarnation: int, message: PeerMessage
     ) -> None:
+        # A coming voter was admitted, but it must count in no quorum before its era begins.
         if type(message) in _ANSWERS and not self.has_seat(sender, incarnation):
             return  # E5
         match message:
@@ -477,6 +488,8 @@ class _Turn:
 
     def on_tick(self, event: Tick) -> None:
         self.set(tick=self.state.tick + 1)
+        # A voter without the first slot may be new in a running cluster. It asks in every role,
+        # since other new voters may keep it busy with elections that cannot finish.
         if self.state.genesis is None and self.state.tick % self.config.election_ticks_max == 0:
             self.ask_for_new_slots()  # E7
         state = self.state
@@ -505,7 +518,8 @@ class _Turn:
 
         An election takes two syncs and a round trip. The timeout grows with the attempts, like the
         back-off, and does not end while slow disks may still store promises (R12).
-        The repeats need no back-off: they are small, and so are their answers, but for S6.
+        The repeats need no back-off: they are small, and so are promises. Fetched values may be
+        large, but their holder sends none while earlier ones are being transmitted (S6).
         """
         tick = self.state.tick
         doublings = min(self.state.attempt, BACKOFF_DOUBLINGS_MAX)
@@ -518,6 +532,7 @@ class _Turn:
             if role.plan is not None and tick - role.fetch_tick >= 2 * self.config.retry_ticks:
                 self.drop_silent_holders(role)
             role_now = self.state.role
+            # With a plan, a quorum has promised, and the candidate waits only for values.
             if isinstance(role_now, Candidate) and role_now.plan is None:
                 for voter in self.voters:
                     missing = first_missing(role_now, voter)
@@ -526,6 +541,8 @@ class _Turn:
 
     def tick_leader(self, role: Leader, is_busy: bool) -> None:
         config, tick = self.config, self.state.tick
+        # A leader that no quorum answers can commit nothing. If it went on sending, it could keep
+        # the voters that still hear it from electing another.
         if role.quorum_age(tick) > config.election_ticks_min:
             self.set(leader=NO_BALLOT)
             self.follow(self.state.attempt)  # R9: check-quorum; step down
@@ -578,6 +595,7 @@ class _Turn:
         this follower's pre-vote forward.
         """
         state, voters, me = self.state, self.voters, self.config.voter
+        # The turns below are places in the list of current voters, so both must be in that list.
         if voter != state.leader.voter or voter not in voters or not self.is_seated():
             return
         if isinstance(state.role, Follower):
@@ -592,12 +610,15 @@ class _Turn:
     # --- pre-vote (R9) ----------------------------------------------------------------------
 
     def poll(self) -> None:
+        # A voter without a seat cannot be elected, and may get no heartbeats. Only the log can tell
+        # it that it has been added.
         if not self.is_seated():  # E7
             self.ask_for_new_slots()
             self.set(leader=NO_BALLOT)
             self.follow(0)
             return
         state, config = self.state, self.config
+        # The wait varies by voter and by tick, so that voters which collide do not stay in step.
         wait = config.election_ticks_min // 2 + draw(config, state.tick) % config.election_ticks_min
         self.set(
             role=Polling(state.tick, ((config.voter, False),), state.promised),
@@ -609,7 +630,7 @@ class _Turn:
         self.count_poll()
 
     def on_poll(self, sender: int, message: Poll) -> None:
-        """R9: say whether this voter has a leader. One that asks has stepped down."""
+        """R9: say whether this voter has a leader. A leader that itself asks has stepped down."""
         state = self.state
         hears = self.has_live_leader() and sender != state.leader.voter
         self.send(sender, PollAnswer(message.attempt, hears, state.promised, state.fixed))
@@ -619,6 +640,7 @@ class _Turn:
         # Even an answer to an earlier pre-vote is right about what is committed.
         if message.fixed > self.state.fixed:
             self.chase(message.fixed, sender)
+        # But such an answer does not say whether its sender has a leader now.
         if not isinstance(role, Polling) or message.attempt != role.attempt:
             return
         if message.fixed > self.state.fixed:
@@ -686,15 +708,19 @@ class _Turn:
         for, or is in another era (set of voters). A voter that does not vote gives no answer.
         """
         ballot, first = message.ballot, message.first
+        # A ballot is unique only because no voter but the one that it names may use it (I7).
         if ballot.voter != sender or not self.is_seated():
             return
         state = self.state
-        # A promise lists no committed slots, so the candidate would take them for free.
+        # A promise lists no committed slots. A candidate that is behind would take them for empty,
+        # and propose other values there.
         if ballot < state.promised or state.fixed >= first or ballot.era != self.era:
             self.refuse(sender, ballot)
             if ballot.era > self.era:
                 self.chase(first - 1, sender)  # the candidate has committed all earlier slots
             return
+        # Only a candidate that lacks the first slot sends its chain. The founders must all begin
+        # with the same data, or the same log would give them different states.
         if state.genesis is None and message.chain:  # E9
             self.chase(first - 1, sender)
             # This voter is behind, or was formatted with other data. Only a catch-up can tell.
@@ -717,6 +743,7 @@ class _Turn:
     def on_promise(self, sender: int, incarnation: int, message: Promise) -> None:
         """R3: count promises for this exact ballot only; merge parts by slot range."""
         role = self.state.role
+        # A promise for an earlier ballot omits what its sender has accepted since.
         if not isinstance(role, Candidate) or message.ballot != role.ballot:
             return
         last = message.last or None
@@ -784,6 +811,7 @@ class _Turn:
                 if held:
                     slot += len(held)
                 elif lack and lack[-1][1] == slot - 1 and lack[-1][2] == ballot:
+                    # Neighbouring slots of one ballot form one range, which keeps a Fetch small.
                     lack[-1] = (lack[-1][0], slot, ballot)
                     slot += 1
                 else:
@@ -802,6 +830,7 @@ class _Turn:
                 end, holder = last, 0
                 for part in done:
                     for a, b, held in part.runs:
+                        # What this voter holds is not lacking, so only another voter can help.
                         if held == ballot and a <= slot <= b and part.voter != self.config.voter:
                             holder, end = part.voter, min(last, b)
                             break
@@ -838,8 +867,11 @@ class _Turn:
         if another ballot is promised or the slots are committed.
         """
         state = self.state
+        # Only the voter that a ballot names may use it (I7).
         if message.ballot.voter != sender:
             return
+        # Usually a higher ballot has been promised since, whose leader may have replaced the
+        # values. The refusal ends the sender's election without a timeout.
         if message.ballot != state.promised:
             self.refuse(sender, message.ballot)
             return
@@ -852,6 +884,7 @@ class _Turn:
             while slot <= pair.last:
                 held = contiguous(state.accepted, slot, pair.last, pair.ballot)
                 values = clip(held, FETCHED_BYTES_MAX)
+                # This voter does not hold the slot at that ballot, and no other value will do.
                 if not values:
                     break
                 self.send(sender, Fetched(message.ballot, slot, pair.ballot, values))
@@ -986,10 +1019,16 @@ class _Turn:
         The voter refuses a ballot that is below its promise or of another era (set of voters), and
         slots that are committed already. A voter that has a full disk, or does not vote, accepts
         nothing, but still learns which slots are committed.
+
+        A voter that has missed the election promises the ballot here. Otherwise a late Accept of a
+        lower ballot could overwrite the values that it votes for now.
         """
         ballot = message.ballot
+        # Both are malformed: a ballot belongs to the voter that it names (I7), and no run is empty.
         if ballot.voter != sender or not message.values:
             return
+        # The higher ballot's candidate relies on the promise having listed all that this voter will
+        # ever accept below it. The refusal tells the old leader that it was outbid.
         if ballot < self.state.promised:
             self.refuse(sender, ballot)
             return
@@ -1022,12 +1061,15 @@ class _Turn:
             self.state = _replace(
                 self.state, accepted=overlay(state.accepted, Run(first, ballot, values))
             )
+            # A shell may merge several Accepts under the tip of the newest. That tip can cover the
+            # values that were accepted just now.
             self.learn_tip(sender, ballot, message.tip)
         self.send(sender, Accepted(ballot, first, last))
 
     def on_accepted(self, sender: int, message: Accepted) -> None:
         """R6: count the sender's vote, and commit the slots that have a quorum, in slot order."""
         role = self.state.role
+        # R6: a vote under another ballot may be for another value in the same slot.
         if not isinstance(role, Leader) or message.ballot != role.ballot:
             return
         flights = count_votes(role.flights, message.first, message.last, sender)
@@ -1042,6 +1084,7 @@ class _Turn:
         role, seated = self.leading(), voters_now(self.config, self.state)
         won = 0
         for flight in role.flights:
+            # Slots are committed in order, so later flights wait even if they have a quorum.
             if self.config.quorums(seated).accept(flight.votes) is not Tally.WIN:
                 break
             won += 1
@@ -1152,9 +1195,10 @@ class _Turn:
             if chains[-1] == tip.chain:
                 self.fix(values, chains)
                 return
-        # The chain says nothing about a part of the slots, but the ballot does, where the leader
-        # has counted the votes itself. A slot that it has learned may have another value than it
-        # proposed. If all slots are held, the chain above has differed, and none is taken.
+        # A voter that holds only the first of the slots cannot check the chain. It can still commit
+        # those accepted at this ballot, if the leader has counted their votes itself. Below
+        # `tip.counted`, the leader may have learned another value than it proposed. If `exact` has
+        # all the slots, their chain has just failed the check above, so none is committed.
         if tip.counted <= first:
             exact = contiguous(state.accepted, first, tip.fixed, ballot)
             if exact and len(exact) < tip.fixed - state.fixed:
@@ -1183,6 +1227,7 @@ class _Turn:
         if eras is not None and eras.coming is not None:  # E6: let new voters catch up in time
             seated = eras.coming.voters
         for voter in seated:
+            # The current voters have got the heartbeat above.
             if voter not in self.voters and voter != self.config.voter:
                 self.send(voter, message)
         self.count_acks()
@@ -1192,6 +1237,7 @@ class _Turn:
         role = self.leading()
         beats = sorted({role.beat, *(ack.beat for ack in role.acks)}, reverse=True)
         for beat in beats:
+            # The rounds are tried newest first, so all the remaining ones are confirmed already.
             if beat <= role.beat_acked:
                 return
             # An answer to a later round also confirms this one. An answer to an earlier round does
@@ -1205,8 +1251,10 @@ class _Turn:
 
     def on_heartbeat(self, sender: int, message: Heartbeat) -> None:
         ballot = message.ballot
+        # Only the voter that a ballot names may use it (I7).
         if ballot.voter != sender:
             return
+        # An answer would confirm the old leader's reads, although a newer one may have committed.
         if ballot < self.state.promised:
             self.refuse(sender, ballot)
             return
@@ -1216,6 +1264,8 @@ class _Turn:
         if message.quorum_age_ticks < self.config.election_ticks_min:
             self.note_leader(ballot, message.quorum_age_ticks)
         self.learn_tip(sender, ballot, message.tip)
+        # An answer counts towards the leader's quorum, so it needs what a vote needs: a seat, in
+        # the ballot's era. Both are checked after the tip, whose commits may change them.
         if not self.is_seated():
             return
         if ballot.era != self.era:  # E4
@@ -1231,6 +1281,7 @@ class _Turn:
 
     def on_heartbeat_ack(self, sender: int, message: HeartbeatAck) -> None:
         role = self.state.role
+        # Each leadership numbers its rounds from 1, so an answer to another ballot confirms none.
         if not isinstance(role, Leader) or message.ballot != role.ballot:
             return
         # No such round was sent. The answer would confirm future rounds, and their reads.
@@ -1254,6 +1305,8 @@ class _Turn:
         acks = tuple(sorted((*others, ack), key=lambda a: a.voter))
         self.set(role=_replace(role, acks=acks))
         self.count_acks()
+        # A follower may know of an earlier leader's commits. It refuses to vote in those slots, so
+        # this leader may have to learn them.
         self.chase(message.fixed, sender)
         self.fill_up(message.last_accepted)
         self.try_hand_over()
@@ -1274,12 +1327,14 @@ class _Turn:
 
     def on_refused(self, sender: int, incarnation: int, message: Refused) -> None:
         role = self.state.role
+        # A late refusal of an earlier ballot must not end the present election or leadership.
         if not isinstance(role, Leader | Candidate) or message.ballot != role.ballot:
             return
         self.chase(message.fixed, sender)
         # The refusal is about committed slots or the era, so no higher ballot stands in the way.
         if message.promised <= role.ballot:
             return
+        # A coming voter is in no quorum of this era, so its promise cannot block this ballot.
         if not self.has_seat(sender, incarnation):  # E5
             return
         # The sender promised a higher ballot. A ballot is never raised in place, so this needs a
@@ -1302,6 +1357,7 @@ class _Turn:
 
     def on_start_hand_over(self, to: int, *, at_once: bool = False) -> None:
         role = self.state.role
+        # A repeated request must not prolong a running hand-over, which pauses proposals.
         if not isinstance(role, Leader) or role.handover is not None:
             return
         # The caller has left the choice open. Proposals pause until the successor is up to date, so
@@ -1332,6 +1388,8 @@ class _Turn:
         role = self.state.role
         if not isinstance(role, Leader) or role.handover is None:
             return
+        # Open proposals are committed first, so that the successor has none to recover. A leader
+        # that has resigned cannot get them committed, and would wait in vain.
         if role.flights and not self.has_resigned():
             return
         to = role.handover[0]
@@ -1424,10 +1482,13 @@ class _Turn:
             self.ask_more(event.voter)
             return
         chains = chain_run(event.chain_before, event.first, event.values)
+        # The sender has another history, or the data is damaged. Where the reply overlaps the local
+        # log, the chains are compared at the last slot that is committed here.
         if (chains[skip - 1] if skip else event.chain_before) != state.chain:
             self.on_catch_up_failed(event.voter)
             return
         values, chains = event.values[skip:], chains[skip:]
+        # The sender has more than was known, so the catch-up must not end at the old goal.
         if state.chase is not None and event.tip_slot > state.chase.goal:
             self.set(chase=_replace(state.chase, goal=event.tip_slot))
         self.records.append(LearnedRecord(state.fixed + 1, values, chains[-1]))
@@ -1568,6 +1629,7 @@ def promise_parts(ballot: Ballot, first: int, accepted: tuple[Run, ...]) -> tupl
         if run.last < first:
             continue
         start = max(run.first, first)
+        # A promise has no values, so neighbouring runs of one ballot need only one range.
         if pairs and pairs[-1].last == start - 1 and pairs[-1].ballot == run.ballot:
             pairs[-1] = Pairs(pairs[-1].first, run.last, run.ballot)
         else:
@@ -1594,6 +1656,7 @@ def merge_part(
     ranges = sorted((*part.covered, (first, last)))
     covered: list[tuple[int, int]] = []
     for a, b in ranges:
+        # Ranges that touch or overlap become one, because `covers` looks for a single range.
         if covered and (covered[-1][1] == 0 or a <= covered[-1][1] + 1):
             top = covered[-1][1]
             covered[-1] = (covered[-1][0], 0 if top == 0 or b == 0 else max(top, b))
@@ -1639,6 +1702,7 @@ def highest_named(parts: Iterable[Part], first: int) -> tuple[tuple[int, int, Ba
     plan: list[tuple[int, int, Ballot]] = []
     for start, end in itertools.pairwise(edges):
         named = [ballot for a, b, ballot in runs if a <= start <= b]
+        # No promise reports these slots. `try_to_lead` fills the gap.
         if not named:
             continue
         ballot = max(named)
@@ -1671,6 +1735,8 @@ def count_votes(
         if first <= flight.first and flight.last <= last:
             out.append(_replace(flight, votes=votes))
             continue
+        # A vote can cover part of a flight: `sending` splits Accepts for a slow follower, and a
+        # follower does not vote for slots that it has committed.
         low, high = max(flight.first, first), min(flight.last, last)
         size = flight.size_bytes  # the first piece of a split flight keeps the whole size
         if flight.first < low:

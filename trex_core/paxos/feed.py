@@ -1,4 +1,8 @@
-"""A leader's Accepts on their way to one follower. ``sending`` lists the rules."""
+"""A leader's Accepts on their way to one follower. ``sending`` lists the rules.
+
+A *tip* announces the leader's last committed slot. A follower that gets a tip before the values
+would fetch them by catch-up, so they would cross a slow link twice (S3).
+"""
 
 from __future__ import annotations
 
@@ -75,6 +79,8 @@ class Feed:
         self._disk_ticks = config.election_ticks_min // 2
         """The extra wait for the vote on large values that have arrived (S2, S5)."""
         self._patience_ticks = 2 * config.election_ticks_max
+        """The longest back-off, the time for which a committed Accept may stay queued (S4), and the
+        time for which a slow vote is remembered."""
         self._backoff = Backoff(config.retry_ticks, self._patience_ticks)
         self._window = Window()
         self._sent: list[_Open] = []
@@ -129,6 +135,8 @@ class Feed:
         # trip longer than their interval would be measured.
         self._timed = self._timed or (heartbeat.beat, tick)
         tip = self._reachable(heartbeat.tip, tick)
+        # The true tip follows as soon as it is reachable (`_send_more`). Otherwise the follower
+        # would learn of those commits only with the next heartbeat.
         if tip is not heartbeat.tip:
             self._owed = heartbeat
             heartbeat = msgspec.structs.replace(heartbeat, tip=tip)
@@ -205,6 +213,8 @@ class Feed:
         has_progress, arrived, ticks = False, 0, None
         for entry in self._sent:
             if not first <= entry.last <= last:
+                # The follower works through the Accepts in order, and this one's turn is still to
+                # come. A copy would only lengthen the queue.
                 if has_progress:
                     entry.since_tick = tick
                 kept.append(entry)
@@ -238,6 +248,7 @@ class Feed:
             # The answer says nothing about an Accept that may have arrived after the heartbeat.
             if entry.beat >= ack.beat or entry.fate is not _Fate.UNKNOWN:
                 continue
+            # The later heartbeat has arrived, and the follower still lacks these slots.
             if entry.last > ack.last_accepted:
                 entry.fate = _Fate.MISSED
                 continue
@@ -246,6 +257,8 @@ class Feed:
             entry.fate = _Fate.HELD
             self._window.arrive(tick, entry.flying)
             entry.flying = 0
+            # A copy of large values is costly, so the disk gets extra time. If only the vote was
+            # lost, the follower repeats it meanwhile (S5).
             if entry.size > SMALL_BYTES:
                 entry.since_tick = tick + self._disk_ticks
         self.on_fixed(ack.fixed, fixed, tick, out)
@@ -270,6 +283,8 @@ class Feed:
         self._repeat(fixed, tick, out)
         if self._queued:
             is_late = tick - self._queued[0].first_tick > self._patience_ticks
+            # S4: a slow or dead follower must not fill the leader's memory. It can fetch committed
+            # slots by catch-up. The others stay queued, since a commit may need its vote.
             if is_late or self._queued_bytes > 2 * WINDOW_BYTES_MAX:  # S4
                 self._drop_queued(fixed)
         self._send_more(tick, out)
@@ -303,6 +318,7 @@ class Feed:
                 self._send(entry, tick, out)
                 kept.append(entry)
             else:  # S4
+                # The slots are committed without this follower, which can fetch them by catch-up.
                 self._window.flying -= entry.flying
                 # The follower has a gap, and its catch-up will bring the queued commits too.
                 if entry.fate is _Fate.MISSED:

@@ -123,6 +123,8 @@ class Resigning:
             return None
         if are_quick:
             able = quick  # RS2: an election waits for the successor's disk, whoever else is quick
+        # The ids above this voter's come first. If each leader began at the lowest id, two sick
+        # voters would pass the leadership back and forth.
         able.sort(key=lambda ack: ack.voter < self._config.voter)  # RS5
         successor = self._attempts[reason].successor(able, state.tick)
         if not successor:
@@ -156,6 +158,7 @@ class Resigning:
         may_vote = {ack.voter for ack in able if ack.voter not in symptoms.still_links}
         # A vote that has arrived counts, whatever has become of its link since.
         may_vote.update(role.flights[0].votes)
+        # The leader's own vote needs no link, only its disk.
         if not has_stalled(self._config, symptoms.sync_ticks):
             may_vote.add(self._config.voter)
         return not self._is_quorum(state, may_vote)

@@ -99,6 +99,7 @@ class Sender:
         # This voter has just stopped leading, and must repeat nothing.
         if self._ballot is not NO_BALLOT:
             self._ballot, self._feeds = NO_BALLOT, {}
+        # Most steps of a follower send only votes, and those do not pass here.
         if not sends:
             return sends
         if type(event) is Receive and type(event.message) is Heartbeat:
@@ -159,6 +160,7 @@ class Sender:
     def _repeat_vote(self, state: State, heartbeat: Heartbeat) -> list[Send]:
         """S5: the vote to repeat, if there is one. At most one is sent in a tick."""
         vote = self._vote
+        # A leader counts only votes of its own ballot. Reads can cause many heartbeats in one tick.
         if vote is None or vote.ballot != heartbeat.ballot or self._vote_tick == state.tick:
             return []
         if vote.ballot < state.promised:

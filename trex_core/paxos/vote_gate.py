@@ -158,6 +158,7 @@ class VoteGate:
         sends = self.sender.pace(after, event, at_once)
         self.has_backlog = self._made_bytes - self._synced_bytes > self._unsynced_bytes_max
         catchups, self._catchups = effects.catchups or self._catchups, ()
+        # Learned values would add to the backlog, so the request is kept for a step after its end.
         if self.has_backlog:  # BL2
             catchups, self._catchups = (), catchups
         return Effects((), tuple(sends), effects.fixed, catchups)
@@ -228,6 +229,7 @@ class VoteGate:
         so far durable. For an empty list, that is an earlier write, which may be finished already.
         So call :meth:`release` afterwards.
         """
+        # No vote needs these records yet, so they wait to share the sync of the next one.
         if not self.votes and self.state.tick < self._due_tick:
             return False
         records, self.records = self.records, []
