@@ -1,5 +1,8 @@
 """Makes files take turns if their commands have the same text, as do the files of one proxy.
 
+A rendered file may have two commands: ``check`` validates the new text before it replaces the file,
+and ``then`` runs afterwards, as to reload a proxy. A *run* is one execution of ``then``.
+
 A proxy reads all its files at each reload, and may ignore a reload that comes during another. So
 before each run of a ``then``, all its files write their changes. During the run and its pause, no
 file is replaced. A change so waits for one run and one pause, however many runs are owed.
@@ -160,7 +163,9 @@ class Turns:
         # This file stays at the head of the queue until its run begins. That keeps out other runs,
         # and the writes that it has not called.
         await then.until(lambda: then.queue[:1] == [self] and then.runner is None)
-        if len(then.files) > 1:  # a single file has just been written
+        # Have the files write their pending changes first, so that the proxy reads a matching set.
+        # A file that shares its command with no other has just been written.
+        if len(then.files) > 1:
             for file, hurry in then.files.items():
                 if hurry():
                     file.call()
@@ -169,8 +174,8 @@ class Turns:
             with anyio.CancelScope(deadline=end_s):
                 await then.changed.wait()
         async with then.lock:
-            # Only with the lock. A check with the same text holds it in `wait_to_replace`, and
-            # waits there until there is no runner.
+            # Setting `runner` before taking the lock could deadlock: a check with the same text
+            # holds the lock in `wait_to_replace`, and waits there until there is no runner.
             then.runner = then.queue.pop(0)
             try:
                 yield

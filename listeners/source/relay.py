@@ -5,7 +5,8 @@ Cached entries are served over TLS to holders who may receive the stream. Each a
 tip signed by a voter, so clients need not trust this listener. For older entries and snapshots the
 answer is "ask another": voters have that data. Every request is answered.
 
-Followers get the stream as received by this listener (``runtime.net.fanout``).
+A *tip* is a slot with the hash chain of the log up to that slot. *Followers* here are other
+listeners, which get the stream as received by this listener (``runtime.net.fanout``).
 
 Limits keep the cost low: CONNECTIONS_MAX connections with one request each at a time,
 HANDSHAKES_PER_S handshakes a second, BYTES_PER_S for all answers together, and FOLLOWERS_MAX
@@ -228,7 +229,7 @@ class Relay:
         """Register a session, and return True. If the relay is full, send a refusal and return
         False. A client that is not permitted is refused at the first request."""
         if _helped(session.holder, self._revoked):
-            # Also a session that is refused next: `release` follows in either case.
+            # A session that is refused below is added too. `release` removes it when it ends.
             self._served.add(session)
             if len(self._served) > CONNECTIONS_MAX:
                 self.count("too_many")
@@ -319,6 +320,7 @@ class RepairSender:
 
     def request(self, wanted: RepairRequest) -> None:
         """Queue a request that is addressed to this listener."""
+        # Later slots must not be sent under a key that may have been replaced (see `streamed`).
         if wanted.first > self.streamed:
             return
         self._trust.cache.request(wanted.first, min(wanted.last, self.streamed), held_parts(wanted))

@@ -1,4 +1,8 @@
-"""Waits of a process that starts together with a whole fleet, as after a power cut."""
+"""Waits of a process that starts together with a whole fleet, as after a power cut.
+
+A *crowd* is many clients that wait for their TLS handshake at a voter. Calls then time out although
+the cluster is healthy. The leader also keeps expired leases, since their holders may be waiting.
+"""
 
 from __future__ import annotations
 
@@ -48,26 +52,37 @@ class OverdueLease:
     async def further_wait_s(self, lease: int) -> float:
         """Ask the leader. Returns how much longer to wait; 0 if the holder of ``lease`` lives."""
         now_s = anyio.current_time()
+        # The limit counts from the first question. Later ones do not move it.
         self._ends_s = min(self._ends_s, now_s + CROWD_S_MAX)
         is_kept = now_s < self._ends_s and await self._may_be_kept(lease)
         was_kept, self._was_kept = self._was_kept, is_kept
         if is_kept:
             return ASK_AGAIN_S
+        # After a crowd, the leader needs a moment to end the leases that it has kept. Without one
+        # more wait, a dead holder would be taken for a living one.
         return EXPIRY_S if was_kept else 0.0
 
     async def _may_be_kept(self, lease: int) -> bool:
         status = await leader_status(self._driver)
-        if status.is_crowded or not status.clients:  # an older leader reports no clients
+        # A leader of an older version reports no clients, and is not asked further.
+        if status.is_crowded or not status.clients:
             return status.is_crowded
-        # A new leader also keeps leases for a crowd that is too small for its status.
+        # A new leader also keeps leases for a crowd that is too small for its status. Such a
+        # lease still exists, but has no time left.
         try:
             return await lease_left_ms(self._driver, lease, self._driver.deadline_s) == 0
-        except (Rejected, Unauthorized):  # by the feature level, or this client's rights
+        except (Rejected, Unauthorized):
+            # The cluster's feature level or this client's rights do not allow the question, so
+            # nothing shows that the lease is kept.
             return False
 
 
 class CrowdedStart:
-    """Decides whether a command that has no deadline of the user's repeats its first calls."""
+    """Decides whether a command-line tool repeats its first calls, if the user has set no deadline.
+
+    It does so only while a voter shows a crowd, so a cluster that is down is still reported soon.
+    Once a timeout has had no such sign, or CROWD_S_MAX has passed, nothing is repeated again.
+    """
 
     def __init__(self, driver: Driver, announce: Callable[[], None]) -> None:
         """``announce`` is called before the first repetition."""
@@ -93,12 +108,14 @@ class CrowdedStart:
         # A driver whose state is read goes on connecting between calls. Any other would close the
         # connection for which it has queued, if that opened while no call waits.
         _ = self._driver.state
-        if not self._has_sign():  # each question adds a handshake to the crowd
+        # Ask the voters only without a recent sign of a crowd: each question adds a handshake.
+        if not self._has_sign():
             async with anyio.create_task_group() as asking:
                 for place in self._driver.cluster.voters:
                     asking.start_soon(self._ask, place, asking.cancel_scope)
         if not self._has_sign():
-            self._ends_s = -math.inf  # the error may pass further loops on its way out
+            # Give up for good, or each outer retry loop that sees this error would ask again.
+            self._ends_s = -math.inf
             return False
         self._announce()
         self._announce = lambda: None
@@ -108,8 +125,11 @@ class CrowdedStart:
         return anyio.current_time() < self._contact.fleet.crowded_at + FRESH_S
 
     async def _ask(self, place: VoterEntry, asking: anyio.CancelScope) -> None:
+        # The port of a crowded voter still accepts TCP connections. One that does not is not worth
+        # the long wait below.
         if await is_cut_off(place.host, place.client_port):
             return
+        # If no voter has ever answered, all may have a queue, in which this question must wait too.
         wait_s = QUEUED_S if self._contact.answered_at < 0 else ASK_S
         try:
             status = await self._driver.status_at(place.host, place.client_port, wait_s)

@@ -260,10 +260,13 @@ class LeaseKeeper:
         # A copy: the answer says nothing about a lease that is added during the wait.
         asked = list(self._held)
         late_s = max(0.0, now_s - min(each.renew_at_s for each in asked))
-        # FL3: a fleet that asked again would double the work of a leader that is already late.
+        # In a fleet (hundreds of clients), wait longer for the answer. If all asked again, they
+        # would double the work of a leader that is already late (FL3).
         share = 2 * RENEW_AT if self._fleet.is_large else RENEW_AT
         # This task also reports the expiries, so it must be back before the first of these.
         patience_s = min(min(each.lost_at_s - now_s, each.ttl_ms / 1000 * share) for each in asked)
+        # Busy threads make the event loop wait for the interpreter lock at each step of the
+        # renewal. `short_turns` shortens those waits, but slows the threads.
         is_hurried = late_s > DELAYED_S and _may_hurry(asked, now_s)
         try:
             ids = tuple(sorted(each.id for each in asked))
@@ -297,7 +300,7 @@ class LeaseKeeper:
     def lose(self, lease: HeldLease) -> None:
         """Record that ``lease`` is gone, or may be."""
         lease.lost.set()
-        if lease in self._held:  # else the lease's block has ended
+        if lease in self._held:  # else the loss was reported already, or the block has ended
             self._held.remove(lease)
             if lease.logs_loss:
                 why = "it has ended, or was not renewed in time. Its members and keys go with it"

@@ -116,8 +116,10 @@ class Dialer:
             for _ in range(LATE_WAITS_MAX):
                 late_at = loop_time() + LATE_FACTOR * self._silence_s
                 await self.pause(self._silence_s)
+                # A pause that ended late shows that this process is slow, and the voter may not be.
+                # Then wait again, since a handshake with the next voter would only add work.
                 if self._ended or loop_time() < late_at:
-                    break  # else this process is slow, and more handshakes would not help
+                    break
         if self._ended:
             return self._ended.popleft()
         return Attempt(place, _LinkLost("it does not answer"))
@@ -148,11 +150,12 @@ class Dialer:
         untried = _LinkLost("it was not tried")
         attempt = Attempt(place, untried, began=loop_time(), way=way, release=self._release)
         running = [each for each in self._running if each.place == place and each.way == way]
-        # A silent connection costs no handshake, and only its attempt can release it.
+        # The pause between attempts does not apply to a silent connection. That one costs no
+        # handshake, and without its attempt nobody would close it.
         if running and attempt.began < running[-1].again_at and way != "silent":
             return
-        # The oldest attempt may only be slow. A new attempt succeeds at once if the network was
-        # repaired.
+        # Keep the oldest attempt, which may only be slow. The new one replaces the others, since it
+        # succeeds at once if the network was repaired.
         for surplus in running[1:]:
             surplus.scope.cancel()
         # The pause grows with the oldest attempt's wait, so a slow voter gets fewer handshakes.

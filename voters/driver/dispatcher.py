@@ -14,6 +14,15 @@ client costs the voters nothing.
 
 The driver also asks for a status periodically, and after a connection has ended. So the driver
 keeps track of the voters even if all of them are replaced one after the other.
+
+Terms:
+
+- A *place* is one address of a voter. A voter may have several.
+- A *knock* is a bare TCP connection. A busy voter's kernel still accepts it, so a voter whose port
+  does not is *cut off* from this client.
+- A *spare* is an idle connection to a voter, which saves a TLS handshake later.
+- A *fleet* is 256 or more clients at one voter. Their *patience* is how long they wait for a silent
+  leader, which may only be busy with the others.
 """
 
 from __future__ import annotations
@@ -217,6 +226,7 @@ class Dispatcher:
 
     async def _ask_follower(self) -> int:
         """The leader according to one follower; 0 if that follower does not say in time (FL4)."""
+        # In a cluster of one voter, no other can have taken over.
         if not (followers := self._followers()):
             return self.leader
         # A follower with a spare can answer without a handshake.
@@ -239,6 +249,7 @@ class Dispatcher:
             # On a relayed link, the acknowledgements are the follower's and prove nothing.
             if asked == voter and since > oldest and not link.is_relayed:
                 link.outflow.look()
+                # The voter's kernel has acknowledged the whole request, so the network works.
                 if link.outflow.is_reported and not link.outflow.waiting_bytes:
                     return True
         # A handshake is taken to wait in the voter's queue if the port has answered a knock since
@@ -278,12 +289,14 @@ class Dispatcher:
         is_due = status.leader in self._why_lost and loop_time() >= self._knock_at
         if status.offers_relay and is_due and places:
             dialer.relay(places[0], partial(self._greet_through, follower))
-            await dialer.pause(self._pacing.silence_s)  # each other voter would cost a handshake
+            # Give the relay time to open. A visit to a further voter would cost it a handshake.
+            await dialer.pause(self._pacing.silence_s)
 
     def _after(self, place: VoterEntry) -> VoterEntry:
         """The place to try after ``place``. When the leader has just been lost, it is a random
         one, so that the clients of a leader that is cut off spread over its followers. From there
         the search goes round, so that it misses no voter."""
+        # A relayed connection may have ended because its follower has died, so avoid that one too.
         others = [
             each for each in self._topology.places if each.id not in (place.id, self._carrier)
         ]
@@ -305,7 +318,8 @@ class Dispatcher:
             return await self._first_status(link, own)
         except BaseException as error:
             # A search is cancelled when another voter was quicker, which is no fault of this link.
-            # Local reads do not report, and may be cancelled after the spares were closed.
+            # Without `reports`, the link is for a local read. That may be cancelled after the
+            # spares were closed, and then nobody would close a new spare.
             if reports and isinstance(error, asyncio.CancelledError):
                 self._spares.release(place, link)
             else:
@@ -332,6 +346,8 @@ class Dispatcher:
         rest_s, hints = REST_S_MIN, 0
         while True:
             wanted = await self._wait_for_work()
+            # A forked child must not send commands: it would use the sequence numbers of its
+            # parent's session.
             if why_not_here("client", contact.process):
                 return
             # All names now, so that a failover works even if the name server has died by then.
@@ -363,6 +379,8 @@ class Dispatcher:
                         hint, attempt.is_kept = status.leader, True
                         self._spares.put(place, link)
                         self._note_follower(voter, status)
+                        # The follower names the voter at which this client already waits. So that
+                        # leader is only busy, and the best course is to go on waiting (FL4).
                         if self._is_in_line(dialer, hint):
                             contact.fleet.crowded_at = loop_time()
                             await dialer.pause(max(pacing.silence_s, contact.fleet.patience_s()))
@@ -380,6 +398,8 @@ class Dispatcher:
             named = topology.usable_place(hint, loop_time()) if hint not in (0, voter) else None
             hints = hints + 1 if named else 0
             place = named or self._after(place)
+            # Go to a named leader at once. Pause if none was named, or if the hints may form a
+            # circle.
             if not 0 < hints <= HINTS_MAX:
                 rest_s = await self._pause(dialer, rest_s)
 
@@ -394,7 +414,8 @@ class Dispatcher:
         """Wait before trying the next voter, and for up to ``rest_s`` more if the connection's
         state is watched but no caller needs the leader. Returns the next ``rest_s``."""
         pacing = self._pacing
-        least_s = self._contact.fleet.patience_s() / PAUSES_PER_PATIENCE  # FL5
+        # A fleet searches slowly, since its requests would delay the voters' election (FL5).
+        least_s = self._contact.fleet.patience_s() / PAUSES_PER_PATIENCE
         await dialer.pause(pacing.jittered(max(self._pause_s, least_s)))
         self._pause_s = pacing.grown(self._pause_s, 1.5)
         if not self._contact.states.watched or self._has_work():
@@ -416,6 +437,8 @@ class Dispatcher:
             while True:
                 renewal = Renewal(link, place, self._credentials, self._greet_again)
                 connection, successor = await self._serve_on(link, place, mismatch, renewal)
+                # A successor is a new link to the same leader, with a renewed certificate or
+                # without the relay. The work goes on there without a search.
                 if successor is None:
                     break
                 link.close()
@@ -430,17 +453,21 @@ class Dispatcher:
         if link.outflow.waiting_bytes >= PROGRESS_BYTES or not self._spares.is_usable(link):
             link.close()
         elif is_silent:
+            # The leader may only be slow. If it answers on this link during the search, the driver
+            # returns to it without a handshake (FL1).
             dialer.listen(place, partial(self._greet_silent, link, connection.silent_since))
         else:
             self._spares.release(place, link)
-        # Not after a silence: the dialer drops an answer that nobody takes within a second.
+        # No holding back after a silence: the leader may answer on the silent link meanwhile, and
+        # the dialer drops an answer that nobody takes within `silence_s`.
         if not is_silent and self._contact.fleet.is_large:
             await self._hold_back()
         return connection.hint
 
     async def _hold_back(self) -> None:
-        """Leave the next leader to the clients whose callers wait (FL5). All clients lose a leader
-        at the same moment, and so come back in the order of their renewals."""
+        """Put off the search while this client has nothing but watches to send (FL5). All clients
+        lose a leader at the same moment. Any command or other request ends this wait, so those
+        whose leases need a renewal reach the next leader first."""
         with anyio.move_on_after(self._pacing.jittered(self._contact.fleet.hold_back_s())) as scope:
             while not self._pipeline.busy and all(each.is_watch for each in self.waiting()):
                 await self._woken()
@@ -485,7 +512,9 @@ class Dispatcher:
             except _LinkLost as lost:
                 self._lost(place, str(lost))
                 if link.has_ended and not link.is_relayed:
-                    self._named = 0  # its process has probably ended, so the next voter leads (R11)
+                    # The leader's process has probably ended. The voters then stand for election in
+                    # id order (R11), so `_after` should try the next one, not a random one.
+                    self._named = 0
         self._stretch = min(2 * self._stretch, STRETCH_MAX) if connection.was_mute else 1
         self._pause_s = connection.backoff_s  # do not flood a busy leader again
         self._connection, self.schedule_send = None, self._wake_up
@@ -536,8 +565,9 @@ class Dispatcher:
             if isinstance(reply, Refusal) and reply.reason == RefusalReason.UNAUTHORIZED:
                 raise _TurnedAway(reply.detail)  # every role may ask for a status
             if isinstance(reply, Refusal):
-                # Only the leader's refusal by the rules is final, but no follower would carry this
-                # client there.
+                # A follower that refuses the certificate may lack the newest access rules, so
+                # normally the leader decides. But if the leader is cut off, this refusal is final:
+                # the client would need a relay, and no follower would give it one.
                 places = self._topology.places_of(reply.leader)
                 if places and await self._is_cut_off(places[0]):
                     raise _TurnedAway(reply.detail)

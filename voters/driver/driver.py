@@ -464,7 +464,8 @@ class Driver:
         return await self._finish(ticket, loop_time() + self._given_s(deadline_s))
 
     async def _finish(self, ticket: Ticket, ends: float) -> Outcome:
-        # PL7 needs the deadline of this wait. That of `begin` was only for the permit.
+        # In an overload, the pipeline does not send a command whose answer would come after this
+        # deadline (PL7). The deadline of `begin` was only for the permit.
         ticket.call.ends_s = ends
         try:
             await ticket.done.wait(self._deadlines, ends)
@@ -485,6 +486,7 @@ class Driver:
         """
         self._contact.check_process(begun=True)
         ticket: Ticket | None = error.token
+        # An error loses its ticket when it is pickled, as on its way to another process.
         if ticket is None:
             advice = "only the process that sent it can resolve it. Read the state to find out"
             raise OutcomeUnknown(error.summary, None, advice)
@@ -498,6 +500,8 @@ class Driver:
         if call.end is not None or ticket.closed:
             return False
         sure = self._pipeline.give_up(call)
+        # The pipeline never ends a command that it has dropped, so `_ended` would not release this
+        # permit.
         if sure and self._tickets.pop(call, None) is not None:
             self._command_permits.release()
             self._dispatcher.schedule_send()  # there may be a SKIP to send
@@ -533,6 +537,7 @@ class Driver:
                     "acknowledged earlier. Its result is no longer kept"
                 )
             # Only SESSION_EXPIRED is left, since the pipeline sends a command again after a GAP.
+            # `copies` counts earlier sendings whose answers were lost, as in a failover.
             case Outcome() if call.copies:
                 raise OutcomeUnknown(
                     f"session {call.session} expired before this command was answered. It may have "
@@ -540,6 +545,7 @@ class Driver:
                     ticket,
                     "read the state to find out",
                 )
+            # The caller chose this session, and the driver opens no other. So a retry cannot help.
             case Outcome() if self._pipeline.pinned:
                 raise Rejected("session_expired", f"session {call.session} is no longer open")
             case Outcome():
@@ -621,7 +627,9 @@ class Driver:
         """
         deadline_s = self._left_s(deadline_s)
         since = loop_time()
-        if table != "claim":  # claims do not exist below this level
+        # A claim (a request for a lock) cannot exist below AWAIT_LEVEL. So a caller that knows a
+        # claim needs no check of the level.
+        if table != "claim":
             what = "wait for a change"
             await self._reach_level(AWAIT_LEVEL, what, min(deadline_s, self.deadline_s))
         # A watch takes no permit: it may wait for hours, and would keep reads out.
@@ -831,6 +839,8 @@ class Driver:
             await request.done.wait(self._deadlines, since + deadline_s)
         except asyncio.CancelledError:
             self._dispatcher.withdraw(request)  # first, since withdrawing sets maybe_done
+            # The reply may have come just before the cancellation. Either way the request may have
+            # taken effect without the caller's knowledge, which `uncertain` reports.
             if request.maybe_done or request.reply is not None:
                 self._contact.cancelled(request.make(0))
             raise
@@ -871,6 +881,7 @@ class Driver:
         if self._contact.closed:
             raise Unavailable("the client is closed. Use it inside its `async with` block")
         loop, thread = self._loop, threading.get_ident()
+        # A shortcut: in the same thread, a running task of the driver's loop must be the caller.
         if loop is not None and thread == self._thread and asyncio.current_task(loop):
             return loop  # get_running_loop is a system call, before Python 3.12
         if loop is not asyncio.get_running_loop():

@@ -61,11 +61,13 @@ class Fleet:
         """The lease keeper's renewals since it last had no lease for LINGER_S."""
 
     def hear(self, status: Status) -> None:
-        """Take the status of any voter. An older voter reports no clients."""
+        """Take the status of any voter. A voter of an older version reports no clients."""
         now, leads = loop_time(), status.role == "leader"
         # A new leader may not have met all its clients, and a follower sees only their spares.
         least = self._clients // 2 if leads else self._clients
         self._clients = max(status.clients, least)
+        # The threshold is lower for staying a fleet, so that a number near FLEET does not switch
+        # the rules on and off. Only a leader's low number ends them, since a follower's is partial.
         if status.clients >= (FLEET // 2 if self.is_large else FLEET):
             self._large_until = math.inf
         elif leads:
@@ -76,6 +78,7 @@ class Fleet:
     def note_leases(self, shortest_s: float) -> None:
         """Take the shortest time to live of the lease keeper's leases; infinity if it has none."""
         now = loop_time()
+        # After LINGER_S without a lease, the next one may be a short job's (see RENEWALS_MIN).
         if now >= self._leases_until:
             self._renewals = 0
         self._shortest_lease_s = shortest_s

@@ -6,6 +6,10 @@ status, to distinguish a slow leader from a dead leader. On a slow link that req
 large commands, so the driver stays as long as those make progress. In a fleet it is more patient
 (FL3 and FL4 in ``fleet``). Each use of a connection gets a new :class:`LeaderConnection`, so no
 state carries over to the next leader except the unanswered commands and requests.
+
+A *fleet* is 256 or more clients at one voter. The link's ``outflow`` shows what TCP has delivered:
+``waiting_bytes`` were unacknowledged at the last ``look()``, and the next ``look()`` returns how
+many of those have arrived. So each look ends one measurement and begins the next.
 """
 
 from __future__ import annotations
@@ -169,7 +173,8 @@ class LeaderConnection:
         the voter is silent while an answer is due.
 
         ``ask_follower`` returns the leader that one follower names, or 0. ``is_cut_off`` tries the
-        voter's port. ``tend`` is called now and then while the voter answers.
+        voter's port. ``tend`` is called now and then while the voter answers, to open and close
+        the spare connections to followers.
         """
         self._link.deliver_to(self._on_replies, self.schedule_send)
         self.schedule_send()
@@ -187,10 +192,13 @@ class LeaderConnection:
                 if not self._answer_due or wait_s <= 0:
                     return
             elif not self._answer_due:
+                # `_next_batch` adds the periodic status request, but an idle client has no other
+                # reason to send a batch.
                 if self._is_look_due(busy=False):
                     self.schedule_send()
             elif silence_s > self._silence_s and self._is_check_due(silent_s):
-                # Only a fleet's longer patience is worth ending early.
+                # In a fleet the client waits longer for a busy leader. That wait is useless if the
+                # network is cut, so check for a cut early. The usual wait is too short to need it.
                 await self._leave_if_cut(ask_follower, is_cut_off)
                 continue
             elif silent_s < half_s:
@@ -207,7 +215,7 @@ class LeaderConnection:
             elif not self._is_link_slow(now):
                 await self._stay_if_busy(ask_follower)
                 continue
-            # Never a whole patience: a new call with a short deadline shortens it.
+            # Wake early to compute `silence_s` again: a new call with a short deadline lowers it.
             await self._link.receive(min(wait_s, self._silence_s / 2))
 
     def _is_check_due(self, silent_s: float) -> bool:
@@ -216,7 +224,9 @@ class LeaderConnection:
         if self._checked_since == self.silent_since or silent_s < self._silence_s / 2:
             return False
         outflow = self._link.outflow
-        if outflow.waiting_bytes < PROGRESS_BYTES:  # or leave the progress to `_is_link_slow`
+        # While much data waits, a look here would use up the progress that `_is_link_slow` must
+        # see.
+        if outflow.waiting_bytes < PROGRESS_BYTES:
             outflow.look()
         return 0 < outflow.waiting_bytes < PROGRESS_BYTES and not self._link.is_relayed
 
@@ -270,6 +280,7 @@ class LeaderConnection:
         connection would have to send all that data again."""
         outflow = self._link.outflow
         arrived_bytes = outflow.look()
+        # The link moves and still has a backlog, so it has proved slow (see SLOW_LINK_S).
         if arrived_bytes and outflow.waiting_bytes >= PROGRESS_BYTES:
             self._slow_until = now + SLOW_LINK_S
         return arrived_bytes >= PROGRESS_BYTES or now < self._slow_until
@@ -373,6 +384,7 @@ class LeaderConnection:
                 continue
             request.id = self._pipeline.new_id()
             message = request.make(request.id)
+            # The cluster runs another state machine than this request was made for.
             if self._mismatch is not None and self._mismatch.bars(message):
                 request.reply = self._mismatch.refusal
                 request.done.set()
@@ -388,7 +400,8 @@ class LeaderConnection:
             ended.clear()
         if self._mismatch is not None:
             self._pipeline.refuse_queued(self._mismatch.refusal, self._mismatch.bars_command)
-        # The machine of a frozen voter still acknowledges data, which would look like progress.
+        # Send no commands while the voter is suspected. The kernel of a frozen voter still
+        # acknowledges data, which `_is_link_slow` would take for progress.
         free_bytes = 0 if self._pinged else self._window.free_bytes
         submits = self._pipeline.outgoing(min(BATCH_BYTES, free_bytes), now)
         self._window.sent(submits, now)
@@ -424,6 +437,8 @@ class LeaderConnection:
         self._pinged = self._unanswered = False
         self._has_answered = True
         self._window.answered(replies, now)
+        # A late large command suggests a full link. Without one, the extra wait ends, so that an
+        # ordinary failover takes no longer.
         self._slow_until = now + SLOW_LINK_S if self._window.is_late(now) else 0.0
         for reply in replies:
             away = self._take(reply, now)
@@ -454,7 +469,9 @@ class LeaderConnection:
             if isinstance(reply, Refusal) and reply.reason not in FINAL:
                 # This reason leaves open whether the request was proposed.
                 request.maybe_done |= reply.reason == RefusalReason.LEADERSHIP_LOST
-                request.is_urgent &= reply.reason in LEADS_NO_MORE  # else this request pauses, too
+                # An urgent request that a busy leader has refused must wait out the pause too.
+                # Otherwise it would be sent and refused in a tight loop.
+                request.is_urgent &= reply.reason in LEADS_NO_MORE
                 self._queue.append(request)
                 return self._bounced(reply)
             self.backoff_s = self._pacing.pause_s_min
@@ -481,7 +498,9 @@ class LeaderConnection:
     def _hear(self, status: Status, now: float) -> None:
         late = f"voter {self._voter} leads, but has not answered in time"
         why = with_holdup(late, status.waits)
-        if why != late or self._contact.trouble.startswith(late):  # else keep a refusal's cause
+        # `trouble` becomes the error of a call that times out. The general text may replace an
+        # outdated holdup, but not the more useful cause of a refusal.
+        if why != late or self._contact.trouble.startswith(late):
             self._contact.trouble = why
         if status.role == "leader" and status.id >= self._confirming and not self._leaving:
             self._contact.states.connected()
@@ -489,8 +508,9 @@ class LeaderConnection:
         self._contact.fleet.hear(status)
         request_id, sent_at = self._timed
         if status.id == request_id and self._contact.fleet.is_large:
-            # A connection that was made in a crowd has measured the crowd, and not the distance.
-            # With that time, it would notice a pulled cable only after its leases have lapsed.
+            # `_silence_s` comes from the round trip at connection time, which may have been mostly
+            # a wait behind other clients. Unless a quicker answer lowers it, this client would
+            # notice a pulled cable only after its leases have lapsed.
             needed_s = max(self._pacing.silence_s, ROUND_TRIPS * (now - sent_at))
             self._silence_s = min(self._silence_s, needed_s)
 

@@ -3,6 +3,10 @@
 The pipeline decides what a client may claim about a command: done, surely not proposed, or unknown.
 The pipeline uses no socket, clock or task.
 
+The voters apply a session's commands only in the order of their sequence numbers. They answer GAP,
+and apply nothing, if an earlier number is missing. A SKIP uses up a number and does nothing else.
+A *copy* is one sending of a command, and it *bounces* if the reply calls for another.
+
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 
 - PL1. A command gets the next sequence number when it is first sent. An unsent command uses none.
@@ -152,6 +156,8 @@ class Pipeline:
         call.given_up = True
         if call.sequence == 0:
             return True  # outgoing() skips this command
+        # A SKIP could lose the race against a copy on its way, so nothing can be promised (PL4). In
+        # a pinned session, the number must stay with this command (PL6).
         if call.copies or self.pinned:
             return False
         self._fill(call)
@@ -215,6 +221,7 @@ class Pipeline:
         # First, so that no session is opened for commands that nobody wants any more.
         while self._queue and self._queue[0].given_up:
             self._queue.popleft()
+        # Commands get their numbers only in a session, so they wait for one request that opens it.
         if self._queue and self.session == 0:
             if self._open_id == 0 and self.in_flight < self._limit:
                 self._open_id = self.new_id()
@@ -248,6 +255,7 @@ class Pipeline:
                 # PL2: the slow start also applies to the commands that wait for this session.
                 self._limit = 1
                 return False
+            # A session's id is the slot in which it was opened.
             self.session, self._next = reply.slot, 1
             return True
         call = self._copies.pop(reply.id, None)
@@ -266,8 +274,8 @@ class Pipeline:
             case _:
                 if self._limit < COPIES_MAX:
                     self._limit *= 2
-                # A SKIP has no caller and no times. And an answer for which the caller still waits
-                # has missed no deadline (OL1).
+                # The times of answers show whether there is an overload. A SKIP has no caller and
+                # no times. An answer for which the caller still waits has missed no deadline (OL1).
                 if call.kind != Kind.SKIP:
                     ends_s = call.ends_s if call.given_up else inf
                     self._overload.answered(now_s, call.submitted_s, call.sent_s, ends_s)
@@ -321,6 +329,8 @@ class Pipeline:
         """Queue ``call`` and all later commands again, if ``copy_id`` is the newest copy of
         ``call``. Returns True in that case.
         """
+        # The command was already queued or sent again since this copy. Going back once more for
+        # each stale bounce would multiply the copies.
         if call.id != copy_id:
             return False
         self._limit = 1
@@ -385,6 +395,7 @@ class Pipeline:
         # Backwards, so that they end up in order at the front of the queue.
         for other in reversed(moved):
             other.copies = 0
+            # Nobody wants these in the new session, which has no gap for a SKIP to fill.
             if other.given_up or other.kind == Kind.SKIP:
                 self._end(other, reply)
             else:

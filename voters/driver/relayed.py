@@ -162,6 +162,7 @@ class _AnyWay:
                 if isinstance(status, Refusal) and status.leader == self._place.id:
                     self._denied = Unauthorized(status.detail)  # by the rules of that leader
                     self._group.cancel_scope.cancel()
+                # This voter cannot help, but the next one may hear the leader.
                 if not isinstance(status, Status) or not status.leader:
                     return
                 if status.leader != self._place.id:

@@ -80,6 +80,7 @@ class Spares:
         if opening := self._openings.get(place):
             await opening.ended.wait()
         if (link := self._links.pop(place, None)) is not None:
+            # Load a renewed certificate first, so that `is_usable` compares with the newest.
             look_at(self._credentials)
             if self.is_usable(link):
                 return link
@@ -143,6 +144,7 @@ class Spares:
                 async with anyio.create_task_group() as group:
                     group.start_soon(_cancel_if_cut_off, place, scope)
                     await self._connect(place)
+                    # The attempt is over. Without this, the group would wait for the check above.
                     scope.cancel()
         finally:
             self._openings.pop(place).ended.set()
@@ -151,6 +153,8 @@ class Spares:
         try:
             link, _ = await self._greet(place)
         except _LinkLost as lost:
+            # These failures cost the voter a handshake, and will probably recur. A voter that is
+            # only down gets no longer pause (see TEND_S).
             is_distrusted = isinstance(lost.__cause__, ssl.SSLCertVerificationError)
             is_refused = isinstance(lost, NotTrusted | _TurnedAway | VoterFull)
             self._note_end(place, is_refused=is_refused or is_distrusted)

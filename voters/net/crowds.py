@@ -34,7 +34,11 @@ asked in between would take a dead holder's lease for a living one."""
 
 
 class Crowds:
-    """When many connections have waited. ``fleet`` of them are a fleet."""
+    """When many connections have waited. CROWD of them are a crowd, and ``fleet`` are a fleet.
+
+    Further connections move only the end of a period. The time limits count from its start, or from
+    the election, so a steady flood cannot keep a dead holder's lease for ever.
+    """
 
     def __init__(self, fleet: int) -> None:
         self._fleet = fleet
@@ -47,7 +51,8 @@ class Crowds:
         if waiting >= CROWD:
             self._crowd_until_s = now_s + CROWDED_S
         if waiting >= self._fleet:
-            # Only after the report has ended, or a flood in bursts could keep it up for ever.
+            # A new period restarts the time limits. So it begins only after the last one's report
+            # has ended, or a flood in bursts could keep `is_crowded` true for ever.
             if now_s >= self._fleet_until_s + REPORT_LAG_S:
                 self._fleet_since_s = now_s
             self._fleet_until_s = now_s + CROWDED_S

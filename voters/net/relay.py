@@ -83,6 +83,7 @@ class _ToLeader(FrameConnection):
             self.server.count("relay.opened")
             self.settled.set()
         else:
+            # The leader has sent something else than READY, or one side has closed meanwhile.
             self.close("relay_failed")
 
     def pause_writing(self) -> None:
@@ -175,6 +176,7 @@ class Relays:
     ) -> None:
         onward = _ToLeader(client, request.id)
         try:
+            # This includes the timeout. `_open` answers each such failure with a refusal.
             with suppress(OSError, ConfigError):
                 async with asyncio.timeout(HANDSHAKE_S):
                     await self._clients.loop.create_connection(
