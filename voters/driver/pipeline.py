@@ -218,6 +218,10 @@ class Pipeline:
         # A new command must not overtake these: it would be committed behind a gap (PL2).
         if self._ready:
             return out
+        # Nor may it overtake what is left in an expired session, which may yet move to the front of
+        # the queue (PL5). Those commands are all in flight now, so the wait is one round trip.
+        if self._leftover:
+            return out
         # First, so that no session is opened for commands that nobody wants any more.
         while self._queue and self._queue[0].given_up:
             self._queue.popleft()

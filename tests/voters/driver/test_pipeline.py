@@ -165,6 +165,32 @@ def test_a_retried_command_ends_as_unknown_when_its_session_expired():
     assert not pipeline.busy
 
 
+def test_a_new_command_does_not_overtake_one_that_is_left_in_an_expired_session():
+    pipeline, _, _ = opened(1)
+    pipeline.cut()
+    pipeline.add(PendingCommand(Kind.COMMAND, b"2"))
+    unknown, second = pipeline.outgoing(MUCH)
+    pipeline.receive(refused(second, RefusalReason.BUSY))
+    pipeline.receive(applied(unknown, status=OutcomeStatus.SESSION_EXPIRED))
+    pipeline.add(PendingCommand(Kind.COMMAND, b"3"))
+    done = []
+
+    def answer(submit, is_busy):
+        if submit.session != 7:
+            done.append(submit.command)
+            return applied(submit, slot=40)
+        if is_busy:
+            return refused(submit, RefusalReason.BUSY)
+        return applied(submit, status=OutcomeStatus.SESSION_EXPIRED)
+
+    for is_busy in (True, False, False, False):
+        pipeline.cut()  # which ends the slow start, so that several requests go out together
+        for submit in pipeline.outgoing(MUCH):
+            pipeline.receive(answer(submit, is_busy))
+    assert done == [b"", b"2", b"3"]
+    assert not pipeline.busy
+
+
 def test_a_pinned_session_never_skips_nor_moves():
     pipeline = Pipeline(session=7, next_sequence=5)
     call = PendingCommand(Kind.COMMAND, b"row 5")
@@ -259,8 +285,7 @@ def test_any_weather_each_command_is_applied_once_and_in_order(seed):
     for call in calls:
         ended = call.end is not None or call.command in sure
         assert ended, f"{call.command!r} was never settled"
-    if not expiries:
-        assert done == sorted(done, key=int), "out of order"
+    assert done == sorted(done, key=int), "out of order"
 
 
 def test_a_session_refused_for_good_ends_all_that_waits_for_it():

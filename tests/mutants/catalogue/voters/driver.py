@@ -173,6 +173,14 @@ MUTANTS = (
         "voters/driver/test_pipeline.py::test_a_bounced_copy_stops_all_behind_it_which_go_again_in_order",
     ),
     one(
+        "new-session-overtakes-the-expired-one",
+        "commands keep their order when they move to a new session",
+        PIPELINE,
+        "        if self._leftover:\n            return out\n",
+        "",
+        "voters/driver/test_pipeline.py::test_a_new_command_does_not_overtake_one_that_is_left_in_an_expired_session",
+    ),
+    one(
         "maybe-applied-moves-to-a-new-session",
         "a retried command ends as unknown when its session expired",
         PIPELINE,
