@@ -490,6 +490,10 @@ class Driver:
         if ticket is None:
             advice = "only the process that sent it can resolve it. Read the state to find out"
             raise OutcomeUnknown(error.summary, None, advice)
+        # A refused certificate has ended the last wait, but not the command. Wait anew, for its
+        # result or for the next refusal. Otherwise a loop around this call would never yield.
+        if ticket.done.is_set() and ticket.call.end is None and not ticket.closed:
+            ticket.done = OneShot()
         await ticket.done.wait(self._deadlines, loop_time() + self._given_s(deadline_s))
         return self._settled(ticket)
 

@@ -155,8 +155,26 @@ async def test_a_command_that_was_sent_before_the_revocation_stays_unknown():
             return Do.APPLY_CUT
 
         fake.script = revoke
-        with anyio.fail_after(30), pytest.raises(OutcomeUnknown, match="was revoked"):
+        with anyio.fail_after(30), pytest.raises(OutcomeUnknown, match="was revoked") as unknown:
             await client.put("a", "2", deadline_s=NEVER_S)
+        with anyio.fail_after(30), pytest.raises(OutcomeUnknown, match="was revoked"):
+            await client.resolve(unknown.value, deadline_s=NEVER_S)
+
+
+async def test_resolve_waits_for_the_result_once_the_certificate_is_admitted_again():
+    async with FakeCluster(1) as fake, connect(fake.config, folder(fake.config)) as client:
+        await client.put("a", "1")
+
+        def revoke(_voter, _submit):
+            fake.revoked = True
+            return Do.APPLY_CUT
+
+        fake.script = revoke
+        with anyio.fail_after(30), pytest.raises(OutcomeUnknown) as unknown:
+            await client.put("a", "2", deadline_s=NEVER_S)
+        applied_in = fake.slot
+        fake.revoked, fake.script = False, lambda _voter, _submit: Do.APPLY
+        assert (await client.resolve(unknown.value, deadline_s=30)).slot == applied_in
 
 
 @pytest.mark.parametrize(
