@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 
 import anyio
 import anyio.lowlevel
@@ -44,6 +45,16 @@ async def test_a_block_may_begin_in_one_task_and_end_in_another():
     with anyio.fail_after(5):  # a scope around the beginning alone
         assert await manager.__aenter__() is work
     await asyncio.create_task(manager.__aexit__(None, None, None))
+    assert work.ended == "in order"
+
+
+async def test_a_manager_from_before_a_fork_is_closed_by_the_child_that_enters_it(monkeypatch):
+    work = Work()
+    with monkeypatch.context() as in_parent:
+        in_parent.setattr(os, "getpid", os.getppid)
+        manager = work.open()
+    async with manager:
+        pass
     assert work.ended == "in order"
 
 

@@ -73,7 +73,6 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._next: AbstractAsyncContextManager[T] | None = make()  # wrong arguments raise here
         self._name = name
         self._is_open = False
-        self._process = os.getpid()
 
     if not TYPE_CHECKING:  # a type checker finds these mistakes by itself
 
@@ -112,6 +111,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             raise
 
     async def _open(self, opened: asyncio.Future[T]) -> T:
+        # Not in `__init__`: a server may make the manager, fork, and enter it in each worker.
+        self._process = os.getpid()
         self._leave = asyncio.Event()
         owner = asyncio.current_task()
         assert owner is not None
