@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import time
 from typing import Final
 
@@ -43,6 +44,11 @@ def micros(us: int) -> str:
     if us < 1_000_000:
         return f"{us // 1_000} ms"
     return f"{us / 1_000_000:.1f} s"
+
+
+def version_order(version: str) -> str:
+    """A key that sorts "0.9.0" before "0.10.0". It takes any text that a process may report."""
+    return re.sub("[0-9]+", lambda number: number[0].zfill(10), version)
 
 
 def count(number: int) -> str:

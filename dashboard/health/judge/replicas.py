@@ -92,7 +92,8 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         yield well("versions", "cluster", words)
         return
     listed = "; ".join(
-        f"{version}: {first_of(names)}" for version, names in sorted(subjects.items())
+        f"{version}: {first_of(subjects[version])}"
+        for version in sorted(subjects, key=fmt.version_order)
     )
     code, short = "node_versions", ""
     voters = Counter(version for subject, version in nodes if subject.startswith("voter "))

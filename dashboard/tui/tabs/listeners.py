@@ -32,7 +32,7 @@ from trex_paxos.core.stream.listener_faults import (
     worst_problem,
 )
 from trex_paxos.core.stream.roster import BEHIND_MS
-from trex_paxos.dashboard.fmt import age, count, plural
+from trex_paxos.dashboard.fmt import age, count, plural, version_order
 from trex_paxos.dashboard.health.evidence.heard import (
     ListenerView,
     is_overdue,
@@ -171,7 +171,7 @@ def ordered(
     reverse: bool = False,
 ) -> list[Key]:
     """The keys of ``standings``, sorted by the column ``order``. The worst, highest or oldest come
-    first; names and versions run from A to Z. ``reverse`` reverses the order."""
+    first; names run from A to Z, and versions from old to new. ``reverse`` reverses the order."""
 
     def rank(key: Key) -> tuple[Any, ...]:
         listener = listeners[key]
@@ -185,7 +185,7 @@ def ordered(
             case "repairs":
                 return (-report.repairs, key)
             case "version":
-                return (report.version, key)
+                return (version_order(report.version), key)
             case "heard":
                 return (listener.heard_ms, key)
             case _:
@@ -468,7 +468,9 @@ One character for each listener, in order of name, so that each keeps its place:
         live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
         self._twice = frozenset(name for name, times in live.items() if times > 1)
         versions = Counter(each.report.version for each in view.listeners.values())
-        self._version = max(versions, key=lambda each: (versions[each], each), default="")
+        self._version = max(
+            versions, key=lambda each: (versions[each], version_order(each)), default=""
+        )
         prefix = self._filter.value
         self._standings = (
             {key: each for key, each in everyone.items() if key[0].startswith(prefix)}
@@ -601,7 +603,7 @@ One character for each listener, in order of name, so that each keeps its place:
         if vanished := max((digest.listeners.vanished for digest in heard), default=0):
             words.append(f"! {count(vanished)} silent for minutes: see `trex listeners`.")
         if len(versions) > 1:
-            most = sorted(versions, key=lambda each: (-versions[each], each))[:4]
+            most = sorted(versions, key=lambda each: (-versions[each], version_order(each)))[:4]
             mixed = ", ".join(f"{versions[each]} on {line_of(each) or '?'}" for each in most)
             words.append(f"! Versions differ: {mixed}.")
         elif self._version:

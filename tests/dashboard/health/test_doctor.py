@@ -345,6 +345,16 @@ def test_versions_that_differ_are_a_note_with_who_has_which():
     assert line.level == "note" and "0.9: listener cache-1" in line.words and code == ALL_WELL
 
 
+def test_versions_are_listed_from_the_oldest_on():
+    reports = [
+        ListenerReport(name, 7, 900, 900, 900, 0, True, 0, 0, 0, 0, 50, version)
+        for name, version in (("new", "0.10.0"), ("old", "0.9.0"))
+    ]
+    tips = {voter: tip(voter) for voter in VOTERS}
+    (line,), _ = said(evidence(view=view(tips, reports=reports)), "versions")
+    assert line.words.index("listener old") < line.words.index("listener new")
+
+
 def test_a_disk_that_hangs_here_is_a_warning():
     place = Place("here", "/data", trouble="the disk did not answer in 2 s")
     (line,), code = said(evidence(places=(place,)), "disk speed")

@@ -23,6 +23,7 @@ from trex_paxos.dashboard.tui.tabs.listeners import (
     MAP_LISTENERS,
     HeatMap,
     ListenersPane,
+    ordered,
     standing,
 )
 from trex_paxos.dashboard.tui.widgets.pane import Subject
@@ -242,6 +243,22 @@ async def test_slash_keeps_names_that_begin_so_and_escape_shows_all():
         assert names(stage) == []
         assert "Escape shows all again" in stage.text()
         assert stage.pane.subject() is None
+
+
+def test_versions_are_sorted_by_their_numbers():
+    versions = ["", "0.9.0", "0.10.0", "0.10.2", "0.10.10", "1.0.0", "9" * 5_000, "next", "²"]
+    listeners = heard([report(f"l{9 - n}", version=each) for n, each in enumerate(versions)])
+    keys = ordered(
+        listeners=listeners, standings=dict.fromkeys(listeners), order="version", reverse=False
+    )
+    assert [listeners[key].report.version for key in keys] == versions
+
+
+async def test_halfway_through_an_upgrade_the_older_version_is_marked():
+    told = [report("new", version="0.10.0"), report("old", version="0.9.0")]
+    async with on_stage(ListenersPane(), seen(told)) as (stage, _):
+        assert "! Versions differ: 1 on 0.9.0, 1 on 0.10.0." in stage.text()
+        assert "≠0.9.0" in stage.text()
 
 
 async def test_mixed_versions_and_a_name_used_twice_are_told():
