@@ -18,7 +18,7 @@ from tests.command import Ran, patient
 from tests.e2e.fleet.clusters import status_of
 from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, run
-from tests.releases import EIGHTH, SEVENTH, SIXTH, check_out, environment_of
+from tests.releases import EIGHTH, SEVENTH, SIXTH, TENTH, check_out, environment_of
 from tests.waiting import until
 from trex_paxos import __version__, connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
@@ -32,7 +32,7 @@ class Version(NamedTuple):
 
 
 NEW = Version(__version__, {})
-COMMITS = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH}
+COMMITS = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH, "0.9.0": TENTH}
 TREX = "trex_paxos.dashboard.cli"
 LISTENER = "trex_paxos.listeners"
 WRITERS = ("old-writer", "new-writer")

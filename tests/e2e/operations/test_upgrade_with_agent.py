@@ -1,4 +1,4 @@
-"""A cluster of 0.7.0 is upgraded under load, goes back and is upgraded again.
+"""A cluster of an earlier release is upgraded under load, goes back and is upgraded again.
 
 One machine's agent follows by reloads. It keeps its process, and no request through it fails.
 """
@@ -6,13 +6,16 @@ One machine's agent follows by reloads. It keeps its process, and no request thr
 from __future__ import annotations
 
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.command import Ran
+from tests.dashboard.agent.dns.asking import lookup
 from tests.dashboard.agent.machine import Machine
 from tests.e2e.harness import DEADLINE_S
 from tests.e2e.operations.upgrade_site import NEW, WRITERS, site_of
+from trex_paxos.dashboard.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
 
@@ -29,7 +32,7 @@ def reload_as(machine, version, name):
     machine.do("reload")
     status = machine.status()
     assert (status["version"], status["pid"]) == (version.number, machine.process.pid)
-    assert ("refused_reload" in status) == (version is NEW)
+    assert ("refused_reload" in status) == (version.number != "0.7.0")
 
 
 def restart_a_server(machine, server):
@@ -41,9 +44,22 @@ def restart_a_server(machine, server):
     machine.until(lambda: (machine.files / "list").read_text() == "web-a web-b")
 
 
-def test_a_cluster_of_0_7_0_is_upgraded_goes_back_and_is_upgraded_again(tmp_path, monkeypatch):
+def use_dns_before_going_back(machine, old, port, name):
+    """The old version lacks [dns]. It refuses the reload, and the new agent answers on."""
+    machine.write("dns", f'[dns]\nlisten = ["127.0.0.1:{port}"]')
+    machine.do("reload")
+    machine.until(lambda: lookup(port, "web.service") == ["127.0.0.1"])
+    install(machine, old, name)
+    refused = Ran("agent", "reload")
+    assert refused.code != 0 and "dns" in refused.err
+    assert lookup(port, "web.service") == ["127.0.0.1"]
+    (machine.files / "dns.toml").unlink()
+
+
+@pytest.mark.parametrize("release", ["0.7.0", "0.9.0"])
+def test_a_cluster_is_upgraded_goes_back_and_is_upgraded_again(release, tmp_path, monkeypatch):
     monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
-    with site_of("0.7.0", tmp_path) as site, ExitStack() as stack:
+    with site_of(release, tmp_path) as site, ExitStack() as stack:
         short = stack.enter_context(tempfile.TemporaryDirectory())  # for the path of a socket
         monkeypatch.setenv("TREX_AGENT_RUN_DIR", f"{short}/run")
         monkeypatch.setenv("TREX_CONFIG", str(site.cluster.config_path))
@@ -62,12 +78,15 @@ def tell_the_story(site, machine):
     untouched = site.admin.member("web-b")
 
     steps = (site.upgrade, NEW), (site.go_back, site.old), (site.upgrade, NEW)
-    with machine.steady_requests(ring="web") as more:
+    with machine.steady_requests(ring="web") as more, closing(PortBlock()) as block:
         for number, (move_voters, version) in enumerate(steps):
             move_voters()
             reload_as(machine, version, f"step-{number}")
             more()
             restart_a_server(machine, server)
+            # Twice at one port, which the old version must not have inherited in between.
+            if version is NEW:
+                use_dns_before_going_back(machine, site.old, block.ports[0], f"early-{number}")
 
     assert site.admin.member("web-b") == untouched
     for name in WRITERS:
