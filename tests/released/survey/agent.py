@@ -48,11 +48,21 @@ var = {{ site = "paris" }}
 pause = "10ms"
 deadline = "60s"
 """
-"""Has each key of the agent's file. The agent refuses a key that it does not know."""
+"""With ``DNS``, this has each key of the agent's file. The agent refuses unknown keys."""
 TEMPLATE = """{{ var.site }} {{ keys("col").our }}
 {% for ring in rings() %}{% for each in serving(ring) %}{{ each.number }} {% endfor %}{% endfor %}
 """
 """Uses the names that templates have had since the agent exists, and fails if one is gone."""
+DNS = """
+[dns]
+listen = ["{address}"]
+allow = ["127.0.0.0/8"]
+domains = ["trex.internal"]
+ttl = 0
+zone = "a"
+"""
+FILTERS = '{{ "false" | bool }} {{ "[1]" | from_json }}'
+"""As new as ``[dns]``."""
 LATE_METRICS = (
     "trex_history_oldest_slot",
     "trex_store_size_bytes",
@@ -66,8 +76,12 @@ def tour(session: Session, cluster: Any) -> None:
         return
     port = session.port("trex agent http")
     file = Path("agent.toml").absolute()
-    file.write_text(FILE.format(http=port.address))
-    Path("agent.j2").write_text(TEMPLATE)
+    text, template = FILE.format(http=port.address), TEMPLATE
+    if session.has("trex members drain", "--linger"):  # as new as [dns]
+        text += DNS.format(address=session.port("trex agent dns").address)
+        template += FILTERS
+    file.write_text(text)
+    Path("agent.j2").write_text(template)
     session.trex("ring create", "agent --prefix agent/", keep=False)
     if not session.run(cluster, "agent check", file):
         return
