@@ -3,10 +3,11 @@
     just bench-peers [--clients 1 16 64 256] [--shared 64 256] [--rounds 3] [--tls] [--out FOLDER]
     just bench-peers --only endpoint [--short] [--rows calls bulk kubernetes spread] [--crowd 200]
 
-Each has five servers on this machine, with its default durability. They take turns of a second;
-each round starts a new cluster of each. A *client* is one connection with one write in flight, at
-the leader; ``--shared`` puts all writes in flight on one connection. The load programs of the
-peers are compiled (Go, Java). TRex always has TLS, and the others with ``--tls``.
+Each has five servers on this machine (or ``--servers 3``), with its default durability. They take
+turns of a second, and each round starts a new cluster of each. A *client* is one connection with
+one write in flight, at the leader; ``--shared`` puts all writes in flight on one connection. The
+load programs of the peers are compiled (Go, Java). TRex always has TLS, and the others with
+``--tls``.
 
 It prints JSON lines, then the medians of all rounds with the ratio of TRex to the better peer, and
 writes ``peers.jsonl``, ``peers.md`` and ``peers.svg`` into ``--out``.
@@ -36,7 +37,17 @@ from benchmarks.peers.endpoint_tables import endpoint_tables
 from benchmarks.peers.load import KEYS
 from benchmarks.peers.papers import make_papers
 from benchmarks.peers.plot import bars
-from benchmarks.peers.systems import BUILD, START_S, Etcd, System, Trex, Zookeeper, build, within
+from benchmarks.peers.systems import (
+    BUILD,
+    SERVERS,
+    START_S,
+    Etcd,
+    System,
+    Trex,
+    Zookeeper,
+    build,
+    within,
+)
 from benchmarks.peers.turns import Load, LoadError, Row, run_load, write_in_turns
 
 SYSTEMS = {"trex": Trex, "etcd": Etcd, "zookeeper": Zookeeper}
@@ -57,7 +68,7 @@ def clusters(names: list[str], asked: argparse.Namespace) -> Iterator[dict[str, 
     with tempfile.TemporaryDirectory(dir=asked.dir) as scratch, ExitStack() as opened:
         place = Path(scratch)
         papers = make_papers(place / "papers") if asked.tls else None
-        yield {name: SYSTEMS[name](place / name, opened, papers) for name in names}
+        yield {name: SYSTEMS[name](place / name, opened, papers, asked.servers) for name in names}
 
 
 def writes(systems: dict[str, System], asked: argparse.Namespace) -> Iterator[Row]:
@@ -161,6 +172,9 @@ def main() -> None:
     """Set up, measure, and print."""
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
     parser.add_argument("--systems", nargs="+", default=list(SYSTEMS), choices=SYSTEMS)
+    parser.add_argument(
+        "--servers", type=int, choices=(3, SERVERS), default=SERVERS, help="in the part commits"
+    )
     parser.add_argument("--clients", type=int, nargs="*", default=[1, 16, 64, 256])
     parser.add_argument("--shared", type=int, nargs="*", default=[64, 256])
     parser.add_argument("--rounds", type=int, default=3)

@@ -43,6 +43,8 @@ BUILD = Path(__file__).resolve().parents[2] / "build" / "peers"
 class System(Protocol):
     """A running cluster of one system."""
 
+    size: int
+    """The number of its servers."""
     load: Sequence[str]
     """The command of its load program, up to the kind of load."""
     environment: Mapping[str, str]
@@ -90,7 +92,8 @@ class Trex:
     """TRex, as `trex init` makes it."""
 
     def __init__(self, place: Path, opened: ExitStack, papers: Path | None, size: int = 0) -> None:  # noqa: ARG002 - it always has TLS
-        self._cluster = opened.enter_context(LocalCluster(place, size or SERVERS, name="benchmark"))
+        self.size = size or SERVERS
+        self._cluster = opened.enter_context(LocalCluster(place, self.size, name="benchmark"))
         self._cluster.start_voters()
         self.load: Sequence[str] = (sys.executable, "-m", "benchmarks.peers.load")
         self.environment: dict[str, str] = {}
@@ -131,7 +134,7 @@ class _Processes:
     """Servers that are one process each."""
 
     def __init__(self, place: Path, opened: ExitStack, size: int = 0) -> None:
-        self._place, self._size = place, size or SERVERS
+        self._place, self.size = place, size or SERVERS
         place.mkdir()
         block = PortBlock()
         self._ports = list(block.ports)
@@ -166,7 +169,7 @@ class _Processes:
 
     def endpoints(self, *, all_of_them: bool) -> str:
         """Where clients connect."""
-        servers = range(self._size) if all_of_them else (within(START_S, self.leader),)
+        servers = range(self.size) if all_of_them else (within(START_S, self.leader),)
         return ",".join(f"127.0.0.1:{self._ports[server]}" for server in servers)
 
 
@@ -178,7 +181,7 @@ class Etcd(_Processes):
         self._papers = papers
         self.load = (str(BUILD / "etcdload"),)
         self.environment = {"LOAD_TLS": str(papers)} if papers else {}
-        for server in range(self._size):
+        for server in range(self.size):
             self._begin(server, "new")
         within(START_S, self.leader)
 
@@ -188,7 +191,7 @@ class Etcd(_Processes):
         def at(port: int) -> str:
             return f"{scheme}://127.0.0.1:{port}"
 
-        peers = self._ports[self._size : 2 * self._size]
+        peers = self._ports[self.size : 2 * self.size]
         client, metrics = at(self._ports[server]), f"http://127.0.0.1:{self._ports[10 + server]}"
         options = {
             "name": f"n{server}",
@@ -230,8 +233,8 @@ class Etcd(_Processes):
 class Zookeeper(_Processes):
     """ZooKeeper of Debian."""
 
-    def __init__(self, place: Path, opened: ExitStack, papers: Path | None) -> None:
-        super().__init__(place, opened)
+    def __init__(self, place: Path, opened: ExitStack, papers: Path | None, size: int = 0) -> None:
+        super().__init__(place, opened, size)
         self._papers = papers
         client = ["-Xmx512m"]
         if papers:
@@ -243,7 +246,7 @@ class Zookeeper(_Processes):
             ]
         self.load = ("java", *client, "-cp", f"{JARS}:{BUILD / 'zkload'}", "ZkLoad")
         self.environment: dict[str, str] = {}
-        for server in range(SERVERS):
+        for server in range(self.size):
             folder = self._place / str(server)
             folder.mkdir()
             (folder / "myid").write_text(f"{server + 1}\n")
@@ -263,7 +266,7 @@ class Zookeeper(_Processes):
             "admin.enableServer=false",
             "4lw.commands.whitelist=srvr",
         ]
-        for number in range(SERVERS):
+        for number in range(self.size):
             peer, election = self._ports[SERVERS + number], self._ports[10 + number]
             lines.append(f"server.{number + 1}=127.0.0.1:{peer}:{election}")
         if self._papers:

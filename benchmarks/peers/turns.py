@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-from benchmarks.peers.systems import SERVERS, START_S, System, within
+from benchmarks.peers.systems import START_S, System, within
 from benchmarks.processes import cpu_s, memory_mib
 
 Row = dict[str, Any]
@@ -81,7 +81,7 @@ class Load:
         return found | {
             "server_us": self._server_s * 1e6 / found["writes"],
             "client_us": self._client_s * 1e6 / found["writes"],
-            "memory_mib": memory_mib(servers, SERVERS),
+            "memory_mib": memory_mib(servers, self._system.size),
         }
 
 
