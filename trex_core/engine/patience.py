@@ -69,6 +69,7 @@ class Patience:
             size = sum(len(value) for run in waiting for value in run.values)
             doublings = min(doublings, (size // LARGE_BYTES).bit_length())
         shortest = self._usual.election_ticks_min << doublings
+        # Only at a change, or each tick would put off the deadline, and no election would begin.
         if shortest != gate.config.election_ticks_min:
             longest = shortest + self._usual.election_ticks_max - self._usual.election_ticks_min
             gate.config = replace(

@@ -120,6 +120,7 @@ class Feed:
         if self._awaited is None:
             self._awaited = entry
         # Half of the smallest window is always free to use, so a light load skips the bookkeeping.
+        # But no Accept may overtake queued ones, since a follower commits in the order of slots.
         if self._queued or 2 * (self._window.flying + size) > WINDOW_BYTES_MIN:
             self._queued.append(entry)
             self._queued_bytes += size

@@ -256,6 +256,7 @@ class LeaderConnection:
         silent_s = link.now() - self.silent_since
         # On a relayed connection, the acknowledgements are the follower's.
         can_tell = link.outflow.is_reported and not link.is_relayed
+        # If a whole fleet left a busy leader, its search and return would make that one busier.
         if fleet.is_large and can_tell and silent_s < BUSY_S_MAX:
             named = await ask_follower()
             if named == self._voter and await self._has_all_arrived():

@@ -592,6 +592,7 @@ class Leadership:
         ):
             return
         times_ms = self._replica.lease_times_ms()
+        # A user's own state machine has neither leases nor members.
         if times_ms is None:
             return
         now_ms = self._now_ms()

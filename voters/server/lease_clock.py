@@ -98,6 +98,7 @@ class LeaseClock:
             if lease not in leases:
                 self._terms.pop(lease, None)
                 self._expiring.discard(lease)
+            # Only a new lease gets its full time. For a known one, that would be a renewal.
             elif lease not in self._terms:
                 self._set(lease, leases[lease], now_ms)
         if len(self._queue) > 2 * len(self._terms) + QUEUE_SLACK:

@@ -674,8 +674,8 @@ class Journal:
                 before = job.last_slot_before if opened else self._kept[-1].last_slot_before
                 self._kept = (*kept, _Kept(write.number, max(end, self._segment_bytes), before))
             if opened:
-                # Only after the sync: to recovery, a prepared segment proves that the one before it
-                # has a durable header.
+                # The prepared segment is used up, so order the next. Only after the sync: to
+                # recovery, a prepared segment proves that the one before it has a durable header.
                 self._chores.put(self._prepare_next)
         now_s = time.monotonic()
         took_us = int((now_s - started_s) * 1e6)

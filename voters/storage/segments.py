@@ -339,6 +339,7 @@ def read_entry(
     expected = frame(identity, Channel.JOURNAL, b"", salt=number, counter=base + at)
     if data[at : at + _LENGTH_AT] != expected[:_LENGTH_AT]:
         raise UnreadableError("not the header of a frame")
+    # The length says where the frame ends, so it needs a check of its own before it is used.
     if not _is_length_certain(data, at):
         raise UnreadableError("the length is not certain")
     end = at + HEADER_BYTES + int.from_bytes(data[at + _LENGTH_AT : at + _LENGTH_AT + 4], "big")
