@@ -62,6 +62,7 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
+from trex_paxos.voters.net.detail_filter import PASSES_ONE_IN
 
 TURN_S: Final = 0.01
 FORGED_KEY: Final = "forged"
@@ -287,7 +288,8 @@ class Adversary:
     def part_of_nothing(self) -> None:
         """The first part of a message of several, the rest of which never comes."""
         sealer = self.as_voter(self.somebody())
-        sealer.counter = self.draw.randrange(1 << 40)
+        # With any other counter, a voter's socket filter would drop it before it is checked.
+        sealer.counter = self.draw.randrange(0, 1 << 40, PASSES_ONE_IN)
         port = self.draw.choice([self.config.stream.port, self.config.stream.repair_port])
         parts = self.draw.randrange(2, PEER_DATAGRAMS_MAX + 1)
         for data in sealer.datagrams(bytes(1152 * parts - 8))[:1]:
