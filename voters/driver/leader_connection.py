@@ -129,6 +129,8 @@ class LeaderConnection:
         self._send_scheduled = False
         self._pause_timer: asyncio.TimerHandle | None = None
         """Ends the pause after a refusal."""
+        self._are_disks_full = False
+        """True from a refusal for full disks until another refusal, or a command's outcome."""
         self.backoff_s = pacing.pause_s_min
         """The next pause after a refusal."""
         self._leaving = False
@@ -487,6 +489,8 @@ class LeaderConnection:
             # The program sees LOST, until a status from after this moment confirms the leader.
             self._contact.states.lost()
             self.confirm_leader()
+        if type(reply) is Outcome:
+            self._are_disks_full = False
         if not bounced:
             self.backoff_s = self._pacing.pause_s_min
             return None
@@ -500,8 +504,10 @@ class LeaderConnection:
         late = f"voter {self._voter} leads, but has not answered in time"
         why = with_holdup(late, status.waits)
         # `trouble` becomes the error of a call that times out. The general text may replace an
-        # outdated holdup, but not the more useful cause of a refusal.
-        if why != late or self._contact.trouble.startswith(late):
+        # outdated holdup, but not the more useful cause of a refusal. Full disks also hold up the
+        # commits, but only the refusal names them.
+        is_better = why != late or self._contact.trouble.startswith(late)
+        if is_better and not self._are_disks_full:
             self._contact.trouble = why
         if status.role == "leader" and status.id >= self._confirming and not self._leaving:
             self._contact.states.connected()
@@ -517,6 +523,7 @@ class LeaderConnection:
 
     def _bounced(self, refusal: Refusal) -> int | None:
         why = refusal.detail or f"refused (reason {refusal.reason})"
+        self._are_disks_full = refusal.reason == RefusalReason.DISK_FULL
         is_busy = refusal.reason == RefusalReason.BUSY
         self._contact.trouble = f"voter {self._voter} leads, but is busy: {why}" if is_busy else why
         if is_busy:
