@@ -168,6 +168,7 @@ class Transport:
         self._opener = PeerOpener(identity.cluster_id, keys.voter)
         self._last_message: PeerMessage | None = None
         self._last_receiver = 0
+        self._last_sent_to: set[int] = set()
         self._last_datagrams: list[bytes] | None = None
         self._last_frame = b""
         self._harmless = frame(identity, Channel.PEER, encode_body(Poll(0, 0)))
@@ -313,8 +314,11 @@ class Transport:
         once. Never waits, and may lose the message: a message that cannot be sent is counted and
         dropped. With ``by_tcp``, even a small message takes the path of large ones.
         """
-        if message is not self._last_message or self._last_receiver not in (0, to):
+        is_encoded = message is self._last_message and self._last_receiver in (0, to)
+        # A retry needs new datagrams. A voter that has got the old ones drops them as a replay.
+        if not is_encoded or to in self._last_sent_to:
             self._encode(message, 0 if type(message) in TO_ALL else to)
+        self._last_sent_to.add(to)
         link = self._links.get(to)
         if link is None:
             self._count("peer.no_seat")
@@ -355,6 +359,7 @@ class Transport:
         body = encode_body(message)
         self._last_message = message
         self._last_receiver = receiver
+        self._last_sent_to.clear()
         if len(body) > PEER_UDP_BODY_BYTES_MAX or type(message) in (Fetch, Fetched):
             self._last_datagrams = None
             self._last_frame = frame(self._identity, Channel.PEER, body)

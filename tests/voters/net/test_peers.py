@@ -255,6 +255,16 @@ async def test_one_message_to_several_is_encoded_once(peers, monkeypatch):
     assert len(encoded) == 1
 
 
+@pytest.mark.parametrize("message", [BEAT, accept(100)])
+async def test_a_repeated_message_is_not_taken_for_a_replay(peers, message):
+    one, two, three = await peers(1), await peers(2), await peers(3)
+    await met(one, two, three)
+    for voter in (2, 3, 2, 2):
+        one.transport.send(voter, message)
+    await two.until(lambda: len(two.heard) + two.counted["peer_udp.dropped.replay"] == 3)
+    assert len(two.heard) == 3
+
+
 async def test_interleaved_senders_are_put_together_each_for_itself(peers):
     one, two, three = await peers(1), await peers(2), await peers(3)
     await met(one, two, three)
