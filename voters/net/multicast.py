@@ -56,7 +56,7 @@ from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, ArchiveChannel, waiting
-from trex_paxos.voters.net.detail_filter import drop_most_details
+from trex_paxos.voters.net.detail_filter import PASSES_ONE_IN, drop_most_details
 from trex_paxos.voters.net.frame_server import Count, NotYetStartError
 
 SOCKET_BUFFER_BYTES: Final = 4 << 20
@@ -186,7 +186,7 @@ class StreamSockets:
         self._watch = InterfaceWatch()
         self._pair: ArchiveChannel | None = None
         self._repairs_taken = 0
-        """Number of datagrams received on the repair port."""
+        """Number of datagrams received on the repair port since the last check."""
         self._send_failed = False
         """True if sending to the group has failed since the last check."""
         self._why_not_joined = ""
@@ -238,8 +238,12 @@ class StreamSockets:
         dropped.
         """
         assert len(body) <= DATAGRAM_BODY_BYTES_MAX, "the stream's unit is the datagram"
-        (data,) = self._sealer.datagrams(body)
         is_detail = isinstance(body, Detail)
+        if is_detail and self._repairs is not None and not self._repairs_taken:
+            # Skip to a number that passes the voters' filter. By chance it might otherwise drop all
+            # details until the next check, which would then reopen sockets that work.
+            self._sealer.counter += -self._sealer.counter % PASSES_ONE_IN
+        (data,) = self._sealer.datagrams(body)
         if self._pair is not None and self._pair.followed(self._loop.time()):
             try:
                 self._pair.socket.send(DETAIL + data if is_detail else data)
@@ -318,9 +322,9 @@ class StreamSockets:
             if why and why != logged:
                 log(logging.WARNING, "voter.stream.unavailable", voter=self._voter, why=why)
             logged = why
-            taken = self._repairs_taken
+            self._repairs_taken = 0
             await asyncio.sleep(JOIN_AGAIN_S)
-            is_working = taken != self._repairs_taken and not self._send_failed
+            is_working = self._repairs_taken > 0 and not self._send_failed
             self._send_failed = False
             why = self._check_group(is_working=is_working)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
 import socket
 import subprocess
 from collections import Counter
@@ -56,12 +57,14 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.runtime.logs import event_of
 from trex_paxos.runtime.net import keepalive
+from trex_paxos.runtime.net.fanout import Detail
 from trex_paxos.runtime.net.sockets import AddressError
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import archive_channel, frame_server, multicast
 from trex_paxos.voters.net import links as tls_links
 from trex_paxos.voters.net import peers as transport
 from trex_paxos.voters.net.address_book import AddressBook, seat_of
+from trex_paxos.voters.net.detail_filter import PASSES_ONE_IN
 from trex_paxos.voters.net.frame_server import FRAME_S_MAX, STRANGER_S_MAX, NotYetStartError
 from trex_paxos.voters.net.multicast import multicast_receiver, multicast_sender
 from trex_paxos.voters.net.peers import Transport, check_sockets
@@ -263,6 +266,15 @@ async def test_a_repeated_message_is_not_taken_for_a_replay(peers, message):
         one.transport.send(voter, message)
     await two.until(lambda: len(two.heard) + two.counted["peer_udp.dropped.replay"] == 3)
     assert len(two.heard) == 3
+
+
+async def test_a_voter_that_has_heard_nothing_sends_a_detail_that_passes_its_filter(peers):
+    stream = (await peers(1)).transport._stream
+    for counter in range(1, PASSES_ONE_IN + 1):
+        stream._sealer.counter, stream._repairs_taken = 1_024 * counter + counter, 0
+        stream.publish(Detail(b"detail"))
+        assert select.select([stream._repairs], [], [], 10)[0], "it would join the group again"
+        stream._repairs.recv(1)
 
 
 async def test_interleaved_senders_are_put_together_each_for_itself(peers):
