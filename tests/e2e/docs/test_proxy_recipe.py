@@ -55,7 +55,9 @@ def test_the_proxy_follows_the_ring_and_a_failed_reload_is_no_success(
         text = re.sub(NEEDS_ROOT, "", text, flags=re.MULTILINE)
         text = re.sub(r"/etc/(trex|nginx|haproxy)|/var/log/nginx", str(site.folder), text)
         text = re.sub(r"(listen |bind :)80\b", r"\1PORT", text).replace(" :PORT", " PORT")
-        text = text.replace("PORT", address).replace("http {", "http {" + TEMPORARY)
+        # The recipe's check gives no prefix, so a relative path would be in nginx's own folder.
+        temporary = TEMPORARY.replace(" tmp", f" {site.folder}/tmp")
+        text = text.replace("PORT", address).replace("http {", "http {" + temporary)
         text = text.replace("worker_processes auto", "worker_processes 2")
         return text.replace("/run/", f"{run_folder}/")
 
