@@ -20,7 +20,7 @@ from tests.voters.archive.scenes import CONFIG
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.listeners.children.etcd_launcher import EtcdSetup, etcd_tls
 from trex_paxos.listeners.children.ports import PortTls, check_cert_auth, check_ports
-from trex_paxos.runtime.http import refusals
+from trex_paxos.runtime.http import connection, refusals
 from trex_paxos.runtime.http.binding import Callers, Site, proofs
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard, Presented
@@ -28,6 +28,12 @@ from trex_paxos.runtime.http.server import serving
 from trex_paxos.runtime.net.sockets import server_socket
 
 HERE = "127.0.0.1"
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_refusals(monkeypatch):
+    """A process's plain ports share one rate limit, so an earlier test could suppress a line."""
+    monkeypatch.setattr(connection, "_REFUSALS", refusals.RefusalLog())
 
 
 @pytest.fixture(scope="module")
@@ -114,6 +120,17 @@ async def test_tls_12_needs_a_certificate_that_the_operator_has_named(company):
     for shown in ("", company / "server.pem", papers(CONFIG, "listener").folder):
         async with port(tls_of(shown)) as is_answered:
             assert await is_answered(client(version=OLD)) == bool(shown)
+
+
+async def test_a_tls_hello_whose_random_bytes_have_a_blank_line_is_logged(caplog):
+    sock = server_socket(HERE, 0, 8)
+    async with (
+        serving(Response(), sock, None),
+        await anyio.connect_tcp(*sock.getsockname()) as stream,
+    ):
+        await stream.send(b"\x16\x03\x01ab\n\ncd")
+        assert b"400" in await stream.receive()
+    assert [line["cause"] for line in logged(caplog)] == ["tls"]
 
 
 async def test_a_failed_handshake_is_logged_with_the_option_that_helps(company, caplog):

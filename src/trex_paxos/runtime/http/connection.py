@@ -51,6 +51,7 @@ class Connection(H11Protocol):
         self._requests: set[anyio.CancelScope] = set()  # the next may come before one has ended
         self._late: asyncio.TimerHandle | None = None
         self._stuck: asyncio.TimerHandle | None = None
+        self._speaks_tls = False
 
     @property
     def connections_max(self) -> int:
@@ -79,6 +80,12 @@ class Connection(H11Protocol):
         for request in self._requests:  # a request could otherwise wait for minutes
             request.cancel()
 
+    def data_received(self, data: bytes) -> None:
+        """Note whether ``data`` begins a TLS handshake, and parse it as HTTP."""
+        # Before the parser, which discards the start if a hello's random bytes have a blank line.
+        self._speaks_tls = data.startswith(_TLS_HELLO)
+        super().data_received(data)
+
     def pause_writing(self) -> None:
         """Start the write timeout, because data is waiting to be sent."""
         super().pause_writing()
@@ -96,7 +103,7 @@ class Connection(H11Protocol):
         if self._requests:  # the connection is in the middle of another answer
             self.abort()
             return
-        if self.conn.trailing_data[0].startswith(_TLS_HELLO):
+        if self._speaks_tls:
             why = (
                 "it speaks TLS, and this port plain text. Use http://, or turn TLS on with "
                 "--etcd-certificate or --http-certificate"
