@@ -167,7 +167,6 @@ class Transport:
         self._sealer = Sealer(Channel.PEER, identity, keys.voter.first, self._secret)
         self._opener = PeerOpener(identity.cluster_id, keys.voter)
         self._last_message: PeerMessage | None = None
-        self._last_receiver = 0
         self._last_sent_to: set[int] = set()
         self._last_datagrams: list[bytes] | None = None
         self._last_frame = b""
@@ -314,10 +313,10 @@ class Transport:
         once. Never waits, and may lose the message: a message that cannot be sent is counted and
         dropped. With ``by_tcp``, even a small message takes the path of large ones.
         """
-        is_encoded = message is self._last_message and self._last_receiver in (0, to)
+        is_for_all = type(message) in TO_ALL
         # A retry needs new datagrams. A voter that has got the old ones drops them as a replay.
-        if not is_encoded or to in self._last_sent_to:
-            self._encode(message, 0 if type(message) in TO_ALL else to)
+        if not is_for_all or message is not self._last_message or to in self._last_sent_to:
+            self._encode(message, 0 if is_for_all else to)
         self._last_sent_to.add(to)
         link = self._links.get(to)
         if link is None:
@@ -358,7 +357,6 @@ class Transport:
     def _encode(self, message: PeerMessage, receiver: int) -> None:
         body = encode_body(message)
         self._last_message = message
-        self._last_receiver = receiver
         self._last_sent_to.clear()
         if len(body) > PEER_UDP_BODY_BYTES_MAX or type(message) in (Fetch, Fetched):
             self._last_datagrams = None
