@@ -424,7 +424,7 @@ class _Turn:
             if disk == incarnation:
                 known = boot
         # R10: the message is late, or the sender's disk was rolled back and may have forgotten
-        # votes. Only the sender can tell which, so it is told the boot number that is known here.
+        # votes. Only the sender can tell which, so the reply has the boot number known here.
         if event.boot < known:
             self.send(sender, StaleJournal(2, known, incarnation))
             return False
@@ -1389,7 +1389,7 @@ class _Turn:
         if not isinstance(role, Leader) or role.handover is None:
             return
         # Open proposals are committed first, so that the successor has none to recover. A leader
-        # that has resigned cannot get them committed, and would wait in vain.
+        # that has resigned cannot get them committed, so it does not wait for them.
         if role.flights and not self.has_resigned():
             return
         to = role.handover[0]

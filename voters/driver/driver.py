@@ -490,7 +490,7 @@ class Driver:
         if ticket is None:
             advice = "only the process that sent it can resolve it. Read the state to find out"
             raise OutcomeUnknown(error.summary, None, advice)
-        # A refused certificate has ended the last wait, but not the command. Wait anew, for its
+        # A refused certificate has ended the last wait, but not the command. Wait again, for its
         # result or for the next refusal. Otherwise a loop around this call would never yield.
         if ticket.done.is_set() and ticket.call.end is None and not ticket.closed:
             ticket.done = OneShot()
