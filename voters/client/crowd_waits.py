@@ -48,6 +48,7 @@ class OverdueLease:
         self._driver = driver
         self._ends_s = math.inf
         self._was_kept = False
+        self._ended_lease = 0
 
     async def further_wait_s(self, lease: int) -> float:
         """Ask the leader. Returns how much longer to wait; 0 if the holder of ``lease`` lives."""
@@ -70,11 +71,17 @@ class OverdueLease:
         # A new leader also keeps leases for a crowd that is too small for its status. Such a
         # lease still exists, but has no time left.
         try:
-            return await lease_left_ms(self._driver, lease, self._driver.deadline_s) == 0
+            left_ms = await lease_left_ms(self._driver, lease, self._driver.deadline_s)
         except (Rejected, Unauthorized):
             # The cluster's feature level or this client's rights do not allow the question, so
             # nothing shows that the lease is kept.
             return False
+        if left_ms is None and lease != self._ended_lease:
+            # It has ended while the question waited, so the caller must look again. Only once:
+            # what outlasts its lease is not freed by waiting.
+            self._ended_lease = lease
+            return True
+        return left_ms == 0
 
 
 class CrowdedStart:

@@ -92,6 +92,27 @@ async def test_a_join_waits_for_a_dead_holders_lease_that_a_crowd_keeps(
     assert await joining > dead
 
 
+@pytest.mark.usefixtures("asked")
+@pytest.mark.parametrize("options", [{}, {"grace_s": 60, "linger_s": 0}])
+async def test_a_join_goes_on_if_the_lease_ends_during_its_question(crowd, options, monkeypatch):
+    client = await crowd.cluster.client(deadline_s=50)
+    dead = (await client.grant(500)).slot
+    await client.join("web", lease=dead)
+    leader_status = crowd_waits.leader_status
+
+    async def ask_late(driver):
+        crowd.waits = False
+        await driver.changed("lease", str(dead), dead, 50)
+        return await leader_status(driver)
+
+    monkeypatch.setattr(crowd_waits, "leader_status", ask_late)
+    assert await join(client, **options) > dead
+
+    overdue = crowd_waits.OverdueLease(client.driver)
+    waits = [await overdue.further_wait_s(dead) > 0 for _ in range(3)]
+    assert waits == [True, True, False], "an ended lease is no reason to wait for two minutes"
+
+
 @pytest.mark.parametrize("limit", ["deadline", "two minutes"])
 async def test_that_wait_has_an_end(crowd, asked, limit, monkeypatch):
     monkeypatch.setattr(crowd_waits, "CROWD_S_MAX", 0.2)
