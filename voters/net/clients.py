@@ -1,6 +1,6 @@
 """Clients' TCP connections, and the requests that wait for the voter's next turn.
 
-Requests are decoded into four inboxes: commands to be proposed; renewals, statuses and an admin's
+Requests are decoded into five inboxes: commands to be proposed; renewals; statuses and an admin's
 requests; local reads, which may each take long; and all others. So no kind waits behind a flood of
 another. While an inbox is full, reading pauses on the connections that fill the inbox; no request
 is refused for that. Each inbox serves certificates round-robin, so a client with many requests
@@ -123,7 +123,6 @@ TIMER_S_MIN: Final = 0.001
 _URGENT: Final = frozenset(
     {
         RelayRequest,
-        Renew,
         StatusRequest,
         HandOverRequest,
         LevelQuery,
@@ -475,12 +474,15 @@ class ClientServer(FrameServer):
         """The name of the certificate with the most connections, if found since the last sweep."""
         self.submits: Inbox[Submit] = Inbox("writes")
         """Commands to be proposed."""
+        self.renewals: Inbox[ClientRequest] = Inbox()
+        """Apart from the statuses (FL9): a client whose renewal is late asks for a status, which
+        would make the next renewals later still."""
         self.urgent: Inbox[ClientRequest] = Inbox()
-        """Renewals, statuses and administration."""
+        """Statuses and administration."""
         self.local_reads: Inbox[ClientRequest] = Inbox("reads")
         self.others: Inbox[ClientRequest] = Inbox("reads")
         """Linearizable reads, and all requests that wait for a change."""
-        self.inboxes: Final = (self.urgent, self.others, self.local_reads)
+        self.inboxes: Final = (self.renewals, self.urgent, self.others, self.local_reads)
         """All inboxes but ``submits``, in the order in which the voter serves them."""
         self.batcher: Final = WriteBatcher()
         self._batch_timer: asyncio.TimerHandle | None = None
@@ -728,6 +730,8 @@ class ClientServer(FrameServer):
             return self.others if request.linearizable else self.local_reads
         if type(request) is Submit:
             return self.submits
+        if type(request) is Renew:
+            return self.renewals
         return self.urgent if type(request) in _URGENT else self.others
 
     def _refuse_as_busy(self, client: ClientConnection, request: ClientRequest) -> None:

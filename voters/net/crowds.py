@@ -7,6 +7,7 @@ callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's
 - FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
 - FL7. No lease ends while a fleet waits to connect.
 - FL8. Meanwhile the status says ``is_crowded``, and `trex status` lets no voter stop.
+- FL9. Renewals wait behind no status request, and a turn's time for both grows with the fleet.
 
 Anybody can open connections, without a certificate. So FL7 and FL8 each have a time limit.
 """

@@ -14,6 +14,7 @@ from trex_paxos.core.access.reading import levels_within, status_within
 from trex_paxos.core.paxos.state import Candidate, Leader, State
 from trex_paxos.core.wire.frames import encode_body
 from trex_paxos.core.wire.messages import (
+    FLEET,
     Answer,
     AppliedWait,
     Await,
@@ -56,13 +57,20 @@ ANSWERS_BYTES_PER_TURN: Final = 4 << 20
 """Bytes of replies that one turn may produce for each queue of requests. All replies of one turn
 are in memory at the same time.
 """
+STRETCH_MAX: Final = 10
+"""In a large fleet, urgent answers get up to this many times ANSWERS_S_PER_TURN. Three such times
+must stay far below an election timeout, since no heartbeat leaves meanwhile."""
 
 
-def answer_budget(clients: ClientServer) -> Callable[[], bool]:
+def answer_budget(clients: ClientServer, *, is_urgent: bool = False) -> Callable[[], bool]:
     """Start a budget of time and bytes for replies. Call the returned function after each reply:
     the function returns True once the budget is used up.
     """
-    until_s = time.monotonic() + ANSWERS_S_PER_TURN
+    # FL9. Between two turns, the event loop serves all sockets and handshakes that are ready. A
+    # crowd thus leaves a few turns a second, and the usual time would answer fewer renewals than
+    # arrive. Their clients would ask and connect again, and so keep the turns rare for good.
+    stretch = min(max(1, clients.clients // FLEET), STRETCH_MAX) if is_urgent else 1
+    until_s = time.monotonic() + stretch * ANSWERS_S_PER_TURN
     bytes_max = clients.reply_bytes + ANSWERS_BYTES_PER_TURN
     return lambda: time.monotonic() >= until_s or clients.reply_bytes >= bytes_max
 
@@ -114,7 +122,8 @@ class RequestDispatcher:
         """Handle the requests in ``inbox``. Returns True if the inbox's budget for this turn was
         used up, so that another turn is needed.
         """
-        used_up = answer_budget(self._clients)
+        clients = self._clients
+        used_up = answer_budget(clients, is_urgent=inbox in (clients.renewals, clients.urgent))
         while inbox:
             client, request = inbox.take()
             if not client.open:

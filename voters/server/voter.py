@@ -203,6 +203,8 @@ class Voter(OwnClients):
             checks_s=PERIOD_S,
         )
         self._rest = Rest()
+        self._turn_status: Status | None = None
+        """The status that this turn has built. Thousands of clients may ask in one second."""
         self._slept_from_ms = 0
         self._events: deque[Event] = deque()
         """The input of the algorithm that is not folded yet."""
@@ -713,6 +715,7 @@ class Voter(OwnClients):
     def _take_requests(self) -> None:
         """Handle the requests other than commands. If they are too many, schedule another turn."""
         requests = self._requests
+        self._turn_status = None
         # Reads that have waited for an election are taken or refused once its result is known.
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
@@ -969,7 +972,7 @@ class Voter(OwnClients):
             return
         if opening := leadership.open_lease_session(self.state, role):
             role = self._fold_proposal(role, opening)
-        expired = leadership.expired_leases(role, clients.urgent, clients.unread, clients.crowds)
+        expired = leadership.expired_leases(role, clients.renewals, clients.unread, clients.crowds)
         if not (clients.submits or expired or leadership.has_member_work):
             return
         slots, size = window_left(self.state)
@@ -1050,8 +1053,10 @@ class Voter(OwnClients):
         if leadership is None or not isinstance(role, Leader):
             return
         # Renewals first, and with a budget of their own, so that a flood of reads ends no lease.
-        if leadership.renewals and leadership.answer_renewals(role, answer_budget(self._clients)):
-            self._turns.schedule()
+        if leadership.renewals:
+            used_up = answer_budget(self._clients, is_urgent=True)
+            if leadership.answer_renewals(role, used_up):
+                self._turns.schedule()
         waiting = leadership.reads or leadership.awaits.woken
         if waiting and leadership.answer_reads(role, answer_budget(self._clients)):
             self._turns.schedule()
@@ -1108,7 +1113,9 @@ class Voter(OwnClients):
             # `trex cert shut-out` assumes that all revocations and rules up to this status's
             # applied slot are in force. So they cannot wait for the periodic check.
             self._enforce_rights()
-        status = self.status(request.id)
+            self._turn_status = None  # an admin sees what its earlier requests have done
+        self._turn_status = self._turn_status or self.status()
+        status = msgspec.structs.replace(self._turn_status, id=request.id)
         if by := client.relayed_by:
             # The asking client is left out: `relayed_by` already reports its own relay.
             others = status.relayed_clients - 1

@@ -369,13 +369,13 @@ async def test_a_request_nobody_understands_is_answered_before_the_end(desk):
 async def test_a_renewal_of_too_many_leases_is_refused_before_it_is_read(desk):
     client = await desk.connect()
     client.send(Renew(1, tuple(range(RENEW_LEASES_MAX))))
-    await desk.until(lambda: desk.gateway.urgent)
+    await desk.until(lambda: desk.gateway.renewals)
     client.send(Renew(2, (7,) * 2_000_000))
     (reply,) = await client.receive()
     assert (reply.id, reply.reason) == (0, RefusalReason.MALFORMED)
     assert await client.closed()
     assert desk.counted == {"client.dropped.body": 1}
-    assert len(desk.gateway.urgent) == 1
+    assert len(desk.gateway.renewals) == 1
 
 
 async def test_with_a_full_inbox_clients_are_slowed_down_and_none_is_refused(desk, monkeypatch):
@@ -714,8 +714,8 @@ async def test_renewals_statuses_and_administration_wait_behind_no_reads(desk):
     client, held = await desk.connect(), desk.gateway
     client.send(Query(1, b"", False), Query(2, b"", True), submit(3))
     client.send(Renew(4, (1,)), StatusRequest(5), HandOverRequest(6, 0))
-    await desk.until(lambda: len(held.urgent) == 3)
-    assert [[each.id for _, each in inbox] for inbox in held.inboxes] == [[4, 5, 6], [2], [1]]
+    await desk.until(lambda: len(held.urgent) == 2)
+    assert [[each.id for _, each in inbox] for inbox in held.inboxes] == [[4], [5, 6], [2], [1]]
 
 
 async def test_large_writes_of_others_do_not_pause_a_client_with_a_small_one(desk, monkeypatch):

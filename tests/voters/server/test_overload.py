@@ -1,19 +1,25 @@
 """A real voter under a flood: what gets through, and what it reports."""
 
 import asyncio
+import itertools
+from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
 from tests.credentials import folder
 from tests.voters.here import SOON_S, Here, no_archive, some_cluster
 from trex_paxos.core.monitoring.alarms import OVERLOAD_S
-from trex_paxos.core.wire.messages import Overload
+from trex_paxos.core.wire.messages import FLEET, Overload, Query, Renew, StatusRequest
 from trex_paxos.voters import NoQuorum, connect
+from trex_paxos.voters.net.clients import ClientServer
 from trex_paxos.voters.net.overload import OverloadRecord
 from trex_paxos.voters.server import leadership, read_queue, requests
 from trex_paxos.voters.server import voter as server
 
 pytestmark = pytest.mark.anyio
+
+IDS = range(1000, 1100)
 
 
 @pytest.fixture
@@ -43,6 +49,90 @@ async def test_a_renewal_passes_the_reads_of_its_own_client(alone, monkeypatch):
         await asyncio.gather(*reads, client.driver.renew((lease.id,)))
     assert order.index("Renew") < 20
     assert leader.status().overload is None
+
+
+async def serve(leader, monkeypatch, batch, role="admin"):
+    """Queue ``batch`` at once, for a client with that role. Returns (turn, reply) for each."""
+    caller = next(each for each in leader._clients.connections if each.holder.grant.role == role)
+    turns, replies, work, reply = [], [], leader._work, caller.reply
+    ids = {request.id for request in batch}
+
+    def count_turn(now_s):
+        turns.append(now_s)
+        work(now_s)
+
+    def note(message):
+        if message.id in ids:
+            replies.append((len(turns), message))
+        else:
+            reply(message)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(leader, "_work", count_turn)
+        patch.setattr(caller, "reply", note)
+        leader._clients.take_in(caller, batch)
+        await leader.until(lambda: len(replies) == len(batch), SOON_S)
+    return replies
+
+
+async def test_a_renewal_passes_status_requests(alone, monkeypatch):
+    leader, client = alone
+    await client.get("a")
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 0.0)
+    batch = [*map(StatusRequest, IDS), Renew(IDS.stop, (1,))]
+    replies = await serve(leader, monkeypatch, batch)
+    assert [reply.id for _, reply in replies].index(IDS.stop) < 20
+
+
+@pytest.mark.parametrize(("clients", "stretch"), [(1, 1), (4 * FLEET, 4), (60 * FLEET, 10)])
+async def test_a_turn_answers_more_renewals_in_a_fleet_but_no_more_reads(
+    alone, monkeypatch, clients, stretch
+):
+    leader, client = alone
+    await client.get("a")
+    monkeypatch.setattr(ClientServer, "clients", clients)
+    # On this clock, each request takes a whole usual budget.
+    monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 1)
+
+    async def most_in_a_turn(make):
+        replies = await serve(leader, monkeypatch, [make(number) for number in IDS])
+        return max(Counter(turn for turn, _ in replies).values())
+
+    assert await most_in_a_turn(lambda number: Renew(number, (1,))) == stretch
+    assert await most_in_a_turn(StatusRequest) == stretch
+    assert await most_in_a_turn(lambda number: Query(number, b"", True)) == 1
+
+
+async def test_clients_share_the_status_of_one_turn_but_admins_get_their_own(alone, monkeypatch):
+    leader, admin = alone
+    cluster = admin.driver.cluster
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", SOON_S)
+    async with connect(cluster, folder(cluster, "listener"), deadline_s=SOON_S) as client:
+        await client.get("a")
+        for role, built in (("listener", 1), ("admin", len(IDS)), ("listener", 1)):
+            slot = (await admin.put("a", role)).slot
+            replies = await serve(leader, monkeypatch, [*map(StatusRequest, IDS)], role)
+            assert [status.id for _, status in replies] == list(IDS)
+            assert all(status.applied >= slot for _, status in replies)
+            assert len({id(status.counters) for _, status in replies}) == built
+
+
+async def test_a_lease_lasts_while_its_renewal_waits_in_the_inbox(alone, monkeypatch):
+    leader, client = alone
+    port = leader._clients
+    monkeypatch.setattr("trex_paxos.voters.server.lease_clock.LATE_MS", 0)
+    monkeypatch.setattr(port, "inboxes", (port.urgent, port.others))
+    slot = (await client.put("a", "b")).slot
+    # Before the grant, so that a slow machine cannot make the renewal late.
+    port.enqueue(next(iter(port.connections)), Renew(IDS.start, tuple(range(slot, slot + 10))))
+    lease = (await client.grant(500)).slot
+
+    def has_ended():
+        return lease not in leader.replica.lease_times_ms()
+
+    await leader.until(lambda: has_ended() or "lease.late" in leader.counters, SOON_S)
+    assert not has_ended()
 
 
 async def test_a_leader_that_sheds_reads_renews_and_names_their_source(alone, monkeypatch, caplog):
