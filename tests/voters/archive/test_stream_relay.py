@@ -157,7 +157,9 @@ async def test_a_killed_archive_and_a_killed_voter_are_heard_again(tmp_path):
             await one.until_heard(1, 2, 3)
 
 
-async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path):
+async def test_a_voter_says_each_datagram_once_more_however_many_follow(tmp_path, monkeypatch):
+    # A voter that hears nothing on the group, as during a slow start, replaces the counted socket.
+    monkeypatch.setattr("trex_paxos.voters.net.multicast.JOIN_AGAIN_S", 3600)
     sent = Counter()
 
     class Counted:
