@@ -116,7 +116,9 @@ def test_a_gateway_that_is_cut_off_during_a_join_loses_no_write(store):
     assert store.get(gateway, moved) == "new"
 
 
-def test_a_read_is_confirmed_by_all_owners_only_if_that_is_asked_for(store):
+def test_a_read_is_confirmed_by_all_owners_only_if_that_is_asked_for(store, monkeypatch):
+    # A slow answer would make any read ask the next owner too.
+    monkeypatch.setattr("trex_paxos.node.core.read_pace.ReadPace.patience_ms", lambda *_: 60_000)
     a, b = store.serve("ab")
     (c,) = store.join("c", confirm_reads=True)
     store.put(a, KEY, "value")
