@@ -190,8 +190,12 @@ async def test_a_write_is_newer_than_one_that_has_failed(store):
         calls = await store.calls_after_versions("k")
         call = next(each for each in calls if each["id"] == node.name)
         await store.call(call, "write", ("k", "failed"))
+    failed, _ = store.disks[b.name]["k"]
     await store.put("k", "acknowledged")
     assert [store.disks[each.name]["k"][1] for each in (a, b, c)] == ["acknowledged"] * 3
+    acknowledged, _ = store.disks[b.name]["k"]
+    # A version ends in a random id, by which the write could have won by luck.
+    assert acknowledged.rpartition("-")[0] > failed.rpartition("-")[0]
 
 
 # --- nodes that do not work --------------------------------------------------------------------

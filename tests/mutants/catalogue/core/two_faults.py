@@ -11,7 +11,7 @@ MUTANTS = (
         "trex_core/paxos/vote_gate.py",
         "self._test_disk(tick)",
         "pass",
-        "simulation/test_two_faults.py::test_pair[quick-all_stall]",
+        _SLOW + "a_majority_elects_soon_after_a_stall_of_all",
     ),
     one(
         "two-faults-tests-prolong-the-wait",
