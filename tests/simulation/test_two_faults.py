@@ -21,3 +21,10 @@ pytestmark = pytest.mark.computes
 )
 def test_pair(disks, trouble):
     assert not TwoFaultsWorld(PAIRS.index((disks, trouble))).run().missed
+
+
+@pytest.mark.parametrize("seed", [428, 460, 716])
+def test_a_bare_majority_with_one_slow_disk_elects(seed):
+    world = TwoFaultsWorld(seed)
+    assert world.name == "one-slow disks, all_stall"
+    assert not world.run().missed

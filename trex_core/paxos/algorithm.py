@@ -35,7 +35,8 @@ R11 When the leader's process has ended, followers do not wait for an election t
 R12 A voter without a leader neither starts nor gives up an election while its vote waits for its
     disk, nor for a few times as long afterwards. The disks of the others may be as slow, and a new
     election would make all of them begin again. A follower that waits so tests its disk now and
-    then, and a quicker sync shortens the wait.
+    then, and a quicker sync shortens the wait. A voter with a quick disk has only its back-off,
+    which grows with each election that it loses, also to a higher ballot.
 R13 A leader that hands over proposes nothing. Once its proposals are committed, it asks a successor
     that is up to date, and has no stalled disk, to start an election. A leader whose values do not
     arrive (``resigning``) does not wait for its proposals: the election recovers them, as after a
@@ -382,8 +383,12 @@ class _Turn:
         ``ballot``.
         """
         role = self.state.role
-        if (type(role) is Leader or type(role) is Candidate) and role.ballot < ballot:
+        if type(role) is Leader and role.ballot < ballot:
             self.follow(self.state.attempt)
+        elif type(role) is Candidate and role.ballot < ballot:
+            # R12: this election has failed too. With unchanged timeouts, two quick voters could
+            # outbid each other for ever, each before a slow third has stored its promise.
+            self.follow(self.state.attempt + 1)
 
     def promise(self, ballot: Ballot) -> None:
         """Promise ``ballot``, which is higher than any before, in memory and on disk."""

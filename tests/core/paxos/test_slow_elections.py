@@ -92,6 +92,19 @@ def test_a_leader_is_elected_at_the_first_attempt(seed, syncs_s):
     assert cluster.elect() <= (3 * max(syncs_s) + 2) * SECOND
 
 
+@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize(("voters", "sync_s"), [(5, 0.9), (5, 2), (7, 1.5)])
+def test_quick_voters_back_off_until_a_slow_one_has_promised(seed, voters, sync_s):
+    """Only a bare majority is left, so no election ends without the slow voter."""
+    cluster = Cluster(seed, *[1] * voters)
+    cluster.form()
+    del cluster.voters[cluster.having(Leader)[0]]
+    for voter in list(cluster.voters)[voters // 2 + 1 :]:
+        del cluster.voters[voter]
+    cluster.voters[max(cluster.voters)].sync_ticks = sync_s * SECOND
+    assert cluster.elect() <= 16 * sync_s * SECOND
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_a_stall_does_not_delay_the_election_after_the_next(seed):
     """The disks return after 20 s, and the best candidate dies before it has its promises."""

@@ -6,6 +6,14 @@ _SLOW = "core/paxos/test_slow_elections.py::test_"
 
 MUTANTS = (
     one(
+        "two-faults-candidates-duel",
+        "R12: a candidate that is outbid backs off",
+        "trex_core/paxos/algorithm.py",
+        "if type(role) is Leader and role.ballot < ballot:",
+        "if type(role) in (Leader, Candidate) and role.ballot < ballot:",
+        _SLOW + "quick_voters_back_off_until_a_slow_one_has_promised",
+    ),
+    one(
         "two-faults-disk-is-never-tested",
         "R12: a quicker sync shortens the wait",
         "trex_core/paxos/vote_gate.py",
