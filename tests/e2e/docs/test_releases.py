@@ -14,6 +14,7 @@ import trex_paxos
 from tests.readme import blocks, follow_the_ring, run_block
 from tests.releases import (
     EIGHTH,
+    ELEVENTH,
     FIFTH,
     FIRST,
     FOURTH,
@@ -79,7 +80,7 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH, NINTH, TENTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH])
 def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -121,6 +122,7 @@ def test_its_replicated_stack(releases, commit, tmp_path):
         (EIGHTH, "docs/guides/engine.md"),
         (NINTH, "examples/engine/README.md"),
         (TENTH, "examples/engine/README.md"),
+        (ELEVENTH, "examples/engine/README.md"),
     ],
 )
 def test_its_three_engines_in_one_loop(releases, commit, page, tmp_path):
