@@ -181,6 +181,9 @@ async def test_a_voter_that_fails_a_new_command_is_reported_until_its_disk_is_re
                 await driver.submit(b"new", SOON_S)
         await here.until(lambda: outvoted(here) == [3])
         await here.until(lambda: here.leading() in (here.running[1], here.running[2]))
+        # A restart forgets results, so voter 3 can learn of the difference again only from the
+        # others. They may find it later than voter 3, with its next report.
+        await here.until(lambda: all(each and not each.only_bytes for each in found(here).values()))
 
         await here.stop(3)
         await here.start(3)  # upgraded, but its snapshot lacks the command
