@@ -55,6 +55,7 @@ from trex_paxos.dashboard.tui.widgets.header import (
 from trex_paxos.dashboard.tui.widgets.pane import Pane, Subject
 from trex_paxos.partitions.tui.group_watch import GroupWatch
 from trex_paxos.partitions.tui.tab import PartitionsPane
+from trex_paxos.runtime.aio.time_limits import time_limit
 
 OpenFeed: TypeAlias = Callable[[], AbstractAsyncContextManager[Feed]]
 
@@ -435,7 +436,7 @@ class DashApp(App[None]):
         self._leaving.set()
         if self._live is not None and self._live.is_running:
             try:
-                async with asyncio.timeout(QUIT_S):
+                async with time_limit(QUIT_S):
                     await self._live.wait()
             except (TimeoutError, WorkerFailed, WorkerCancelled):
                 self._live.cancel()

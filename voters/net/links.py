@@ -22,6 +22,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Identity, encode_body
 from trex_paxos.core.wire.messages import RelayOpen
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end, tls_trouble
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.resolver import resolved
@@ -309,7 +310,7 @@ class PeerLink(asyncio.Protocol):
                     was_there = False
                     self._ended()
             with suppress(TimeoutError):
-                async with asyncio.timeout(backoff_s):
+                async with time_limit(backoff_s):
                     await self._poked.wait()
             backoff_s = min(BACKOFF_S_MAX, 2 * backoff_s)
 
@@ -337,7 +338,7 @@ class PeerLink(asyncio.Protocol):
     async def _connect_at(self, address: Address) -> bool:
         self._refused = False
         try:
-            async with asyncio.timeout(CONNECT_S_MAX):
+            async with time_limit(CONNECT_S_MAX):
                 await asyncio.get_running_loop().create_connection(
                     lambda: self, *address, ssl=self._credentials.client
                 )

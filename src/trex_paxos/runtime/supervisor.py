@@ -22,6 +22,7 @@ from contextlib import suppress
 from typing import Final
 
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
 
 RESTART_S_MIN: Final = 0.5
@@ -185,7 +186,7 @@ async def _end(child: asyncio.subprocess.Process, relay: asyncio.Task[None]) -> 
     assert child.stdin is not None
     child.stdin.close()
     try:
-        async with asyncio.timeout(END_S_MAX):
+        async with time_limit(END_S_MAX):
             await child.wait()
     except TimeoutError:
         with suppress(ProcessLookupError):

@@ -1573,6 +1573,18 @@ def test_the_difference_of_two_states_has_a_reason():
     assert "no message from a leader" in told.why
 
 
+async def test_a_cancelled_voter_frees_its_journal_although_a_client_is_frozen(here):
+    await here.start()
+    voter = (await here.leader()).config.voter
+    async with Asker(here.cluster, voter) as asker:
+        await asker.open_session()
+        asker.writer.transport.pause_reading()  # so it never answers the end of TLS
+        await here.crash(voter)
+        await here.start(voter)
+    await here.leader()
+    assert here.running[voter].config.boot == 2
+
+
 async def test_a_disk_error_during_a_stop_still_unlocks_the_journal(here):
     await here.start(1)
     voter = here.running[1]

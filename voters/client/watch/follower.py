@@ -17,6 +17,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.commands import prefix_end
 from trex_paxos.core.request_errors import Unauthorized, Unavailable
 from trex_paxos.runtime.aio.stop_iteration import call_in_pool
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import TlsFault, tls_fault, tls_trouble
 from trex_paxos.runtime.deliveries import Delivery, Progress, check_kind, why_ahead
 from trex_paxos.runtime.logs import log_event
@@ -151,7 +152,7 @@ class PortFollower:
         self._began_s, self._has_news = None, False
         position, marked = self.position, -1
         self._check_reach(address)
-        async with asyncio.timeout(answer_s):
+        async with time_limit(answer_s):
             port = PortExchange(address, await self._dialer.connect(address), answer_s)
         try:
             is_etcd = await _is_etcd(port)

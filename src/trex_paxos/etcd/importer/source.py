@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client.watch.addresses import PortAddress
 from trex_paxos.voters.client.watch.exchange import LongAnswerError, PortExchange, failure_in
@@ -140,7 +141,7 @@ class EtcdSource:
 
     async def _connect(self) -> PortExchange:
         host, number = self._address.host, self._address.port
-        async with asyncio.timeout(self._deadline_s):
+        async with time_limit(self._deadline_s):
             if self._context is None:
                 streams = await asyncio.open_connection(host, number)
             else:

@@ -26,6 +26,7 @@ from trex_paxos.core.wire.frames import (
     frame,
 )
 from trex_paxos.core.wire.messages import CatchupMessage, KeysRequest, RelayRequest, StatusRequest
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.gate import Gate
@@ -57,7 +58,7 @@ async def connect_checked(
     await until_known([host])
     connect = partial(_connect_at, port=port, trust=trust, check=check)
     try:
-        async with asyncio.timeout(timeout_s):
+        async with time_limit(timeout_s):
             return await connect_to_any(host, connect, lambda opened: opened[1].transport.abort())
     except TimeoutError as error:
         raise unknown_name(host) or error from None
@@ -139,7 +140,7 @@ class CatchupLink:
         protocol = asyncio.StreamReaderProtocol(reader)
         outer = cast("asyncio.Transport", self._writer.transport)
         inner = InnerTls(outer, protocol, credentials.client, host)
-        async with asyncio.timeout(CONNECT_S):
+        async with time_limit(CONNECT_S):
             if error := await inner.greeted:
                 raise error
         holder = other_end(inner.get_extra_info("ssl_object"), credentials)
@@ -165,7 +166,7 @@ class CatchupLink:
         if not self._writer.is_closing():
             self._writer.write(frame(self._identity, self._channel, encode_body(request)))
         new_bytes = 0
-        async with asyncio.timeout(timeout_s) as deadline:
+        async with time_limit(timeout_s) as deadline:
             while True:
                 data = await self._reader.read(_READ_BYTES)
                 if not data or self._aborted:

@@ -46,6 +46,7 @@ from trex_paxos.core.wire.messages import (
     Follow,
     FollowAccepted,
 )
+from trex_paxos.runtime.aio.time_limits import time_limit
 from trex_paxos.runtime.credentials import Credentials, tls_trouble
 from trex_paxos.runtime.net.catchup_client import Check, connect_checked
 from trex_paxos.runtime.net.gate import Gate
@@ -256,7 +257,7 @@ class Fanout:
             self._count("follower.refused")
             relays = self.relays(has_rules=follow.has_rules)
             writer.write(self._framed(AskOther(0, why, relays)))
-            async with asyncio.timeout(CONNECT_S):
+            async with time_limit(CONNECT_S):
                 await writer.drain()
             return
         assert path is not None
@@ -278,7 +279,7 @@ class Fanout:
         self, reader: asyncio.StreamReader, follower: _Follower, may: Callable[[], bool]
     ) -> None:
         buffer = FrameBuffer(self._identity.cluster_id, Channel.CATCHUP, _BODY_BYTES_MAX)
-        async with asyncio.timeout(FOLLOW_LEASE_S) as lease:
+        async with time_limit(FOLLOW_LEASE_S) as lease:
             while data := await reader.read(_READ_BYTES):
                 for whole in buffer.feed(data):
                     message = decode_catchup(whole.body)
@@ -384,7 +385,7 @@ class FollowerFeed:
         ``ConnectionError`` if the feed has ended or has been silent for SILENCE_S."""
         for _ in range(2):  # after a stall of this loop, data may be waiting
             with suppress(TimeoutError):
-                async with asyncio.timeout(SILENCE_S / 2):
+                async with time_limit(SILENCE_S / 2):
                     return await self._received()
         raise ConnectionError("it sends nothing any more")
 
@@ -470,7 +471,7 @@ async def open_feed(
         raise ConnectionError(_why(error)) from error
     feed = FollowerFeed(identity, reader, writer, holder)
     try:
-        async with asyncio.timeout(CONNECT_S):
+        async with time_limit(CONNECT_S):
             await feed.begin(follow)
     except TimeoutError as error:
         await feed.aclose()
