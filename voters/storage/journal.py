@@ -472,7 +472,9 @@ class Journal:
         try:
             job = self._next_job()
         except Exception as error:
-            # The batch has left `_waiting`. To go on would report its records as durable.
+            # The batch has left `_waiting`, and will never be written. Later batches must go too,
+            # or `close` would write them behind a gap, and the journal could not be replayed.
+            self._waiting.clear()
             self._fail(error)
             assert self._failure is not None
             raise self._failure from error

@@ -43,6 +43,7 @@ from trex_paxos.runtime.aio.daemon_threads import DaemonExecutor
 from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import (
+    BATCH_BYTES,
     QUICK_SYNCS,
     Journal,
     JournalFailedError,
@@ -143,6 +144,32 @@ def test_submit_while_a_sync_is_under_way_joins_the_next_batch(directory: Path) 
     assert p99 == 0, "two syncs have no 99th percentile"
     assert writer.journal.last_sync_us > 0
     writer.journal.close()
+
+
+def test_nothing_is_written_behind_a_batch_that_could_not_be_encoded(directory, monkeypatch):
+    def out_of_memory(*_):
+        raise MemoryError
+
+    disk = GatedDisk()
+    writer = Writer(opened(directory, disk))
+    disk.gate_closed = True
+    writer.submit(*writer.records(1))
+    durable = writer.state
+    writer.submit(*writer.records(1))
+    lost = writer.submit(*writer.records(2, BATCH_BYTES // 2))  # joins that batch, and fills it
+    assert writer.submit(*writer.records(1)) == lost + 1
+    with monkeypatch.context() as patch:
+        patch.setattr(trex_paxos.voters.storage.journal, "place", out_of_memory)
+        disk.release()
+        with pytest.raises(JournalFailedError):
+            await_batch(writer.journal, lost)
+    with pytest.raises(JournalFailedError):
+        writer.journal.close()
+    assert writer.journal.synced < lost
+    assert not verify(directory, CLUSTER, VOTER).last.stopped
+    again = Writer(opened(directory))
+    assert again.recovered == durable
+    again.journal.close()
 
 
 def test_a_file_system_may_refuse_advice_about_its_cache(directory, monkeypatch):

@@ -75,6 +75,14 @@ MUTANTS = (
         "voters/storage/test_journal.py::test_a_failed_write_or_sync_ends_the_journal_for_good",
     ),
     one(
+        "batch-written-behind-a-gap",
+        "nothing is written behind a batch that could not be encoded",
+        JOURNAL,
+        "            self._waiting.clear()\n            self._fail(error)\n",
+        "            self._fail(error)\n",
+        "voters/storage/test_journal.py::test_nothing_is_written_behind_a_batch_that_could_not_be_encoded",
+    ),
+    one(
         "segment-name-not-synced",
         "a segment's name is on the disk before anything in it counts",
         JOURNAL,
