@@ -198,6 +198,8 @@ class Commands:
             window.flying += size
             end += 1
         self._cursor = end
+        # If the window admitted nothing, record no batch: the result of an earlier command would
+        # end it, and so give the window a round trip that is too short.
         if end > first:
             self._forwarding.sent(self._tick, end - 1, window.flying - before)
             self._forward(first, end)

@@ -787,8 +787,9 @@ class _Turn:
         else:
             complete = self.quorums.promise(voters) is Tally.WIN
         if not complete:
-            # The quorum is gone again, as when another disk answers under a voter's id. A plan
-            # holds only with a quorum, and Prepares are repeated only without a plan.
+            # Usually promises are still missing. But a quorum can also be gone again, as when
+            # another disk answers under a voter's id. A plan holds only with a quorum, and Prepares
+            # are repeated only without a plan.
             if role.plan is not None:
                 self.set(role=_replace(role, plan=None))
             return

@@ -76,9 +76,9 @@ class HeldLease:
         """True if a renewal that other threads have delayed may lower the interpreter's switch
         interval while it runs. False forbids that for all leases of the client."""
         self.on_revival: Callable[[], None] | None = None
-        """If this callback is set, the lease is lost only when the voters say so. While the voters
-        are silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that
-        the lease still exists. This suits only a holder that checks :attr:`held` before each action
+        """If this callback is set, the clock alone never loses the lease. While the voters are
+        silent, the lease is not :attr:`held`, and the callback runs when a renewal shows that the
+        lease still exists. This suits only a holder that checks :attr:`held` before each action
         that relies on the lease."""
         self._lost: Final = anyio.Event()
         self._process = os.getpid()
@@ -180,8 +180,8 @@ class LeaseKeeper:
         """Keep ``lease`` alive for the block. ``sent_s`` is the :func:`clock_s` from just before
         the grant or last renewal was requested. If that request took long, because there was no
         leader, the lease is renewed first. With ``logs_loss``, a loss is logged. With
-        ``on_revival``, the lease is lost only when the voters say so, and that callback runs when a
-        lease that had lapsed by this client's clock is renewed."""
+        ``on_revival``, the clock alone never loses the lease, and that callback runs when a lease
+        that had lapsed by this client's clock is renewed."""
         self.check_ttl(ttl_ms)
         held = HeldLease(lease, ttl_ms, 0.0)
         self._extend(held, sent_s)
@@ -280,6 +280,9 @@ class LeaseKeeper:
             return
         self._fleet.note_renewal()
         self.drop_overdue()  # a lease that is lost never counts as held again
+        # A lease in `alive` may have been lost while the answer was on its way, by the clock or by
+        # a revocation. It is not extended, or its `sure_until_s` would move into the future, and
+        # `on_revival` would announce a lease that is gone.
         for lease in asked:
             if lease.id not in alive:
                 self.lose(lease)

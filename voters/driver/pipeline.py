@@ -166,6 +166,9 @@ class Pipeline:
     def refuse_queued(self, refusal: Refusal, which: Callable[[bytes], bool]) -> None:
         """End with ``refusal`` each queued command for which ``which`` returns True. Queued
         commands have no sequence number yet, and so were not proposed.
+
+        The others keep their order. For example, voters with the wrong state machine bar only the
+        commands that are meant for the missing one.
         """
         queue, self._queue = self._queue, deque()
         for waiting in queue:

@@ -24,7 +24,7 @@ CROWDED_S: Final = 10.0
 first renewal. A client whose attempt has failed pauses for up to 8 s.
 """
 RECONNECT_S_MAX: Final = 60.0
-"""For at most this many seconds in a row, a leader ends no lease because of a crowd. Reconnecting
+"""A leader puts off the end of a lease by at most this many seconds because of crowds. Reconnecting
 4,096 lease holders takes about 22 s of one core.
 """
 REPORT_S_MAX: Final = 120.0
@@ -45,7 +45,8 @@ class Crowds:
         self._fleet = fleet
         self._crowd_until_s = -math.inf
         self._fleet_since_s = self._fleet_until_s = -math.inf
-        """The latest period in which a fleet has waited, with gaps of less than CROWDED_S."""
+        """The latest period in which a fleet has waited, with gaps of less than CROWDED_S plus
+        REPORT_LAG_S."""
 
     def note(self, waiting: int, now_s: float) -> None:
         """Record that ``waiting`` connections wait for their handshake."""

@@ -320,6 +320,8 @@ class Leadership:
         if waiting is None:
             return
         caller, request_id, mine = waiting
+        # A later leader may have filled the slot, and the caller must not get that value's outcome.
+        # Only values that no client submits, such as a no-op, have no outcome.
         if delivered is not None and mine == value:
             # A service's check for determinism may have replaced the result with an error.
             body = self._replica.replies.get(delivered.slot, delivered.body)

@@ -30,7 +30,7 @@ from trex_paxos.voters.server.callers import Caller
 
 READS_MAX: Final = 8192
 """Maximum number of requests in one queue. As many again are a reserve for small requests of
-callers that have few requests queued, so that a flood does not keep other callers out.
+callers that have few requests ready, so that a flood does not keep other callers out.
 """
 READS_BYTES_MAX: Final = 16 << 20
 """Maximum bytes of the requests in one queue, not counting the reserve."""
@@ -96,7 +96,7 @@ class ReadQueue:
         return True
 
     def _fits_reserve(self, caller: Caller, size: int) -> bool:
-        # Small means that a full reserve of such requests stays within READS_BYTES_MAX.
+        # Small means that READS_MAX such requests stay within READS_BYTES_MAX.
         if self._count >= 2 * READS_MAX or size * READS_MAX > READS_BYTES_MAX:
             return False
         serial = caller.holder.serial
