@@ -65,7 +65,8 @@ class Overload:
         self._recovered = -inf
         """Until when that pause's backlog explains a missed deadline."""
         self._answer_time = 0.0
-        """The time from sending to the answer, of the latest command that no pause has delayed."""
+        """The time from sending to the answer, of the latest command that no pause has delayed.
+        Long after a missed deadline, a delayed command may lower it too."""
 
     def answered(self, now: float, submitted: float, sent: float, deadline: float) -> None:
         """Record the answer to a command. ``deadline`` is infinite if its caller still waits."""

@@ -663,6 +663,7 @@ class _Turn:
     def count_poll(self) -> None:
         role = self.state.role
         assert isinstance(role, Polling)
+        # These voters have answered the poll, and hear no leader.
         silent = [voter for voter, hears in role.answers if not hears]
         if self.quorums.promise(silent) is Tally.WIN:
             self.start_election(role.highest)
@@ -753,7 +754,9 @@ class _Turn:
             return
         last = message.last or None
         runs = tuple((pair.first, pair.last, pair.ballot) for pair in message.accepted)
-        # A malformed part is ignored whole. Without the bad run, its slots would look free.
+        # `promise_parts` never builds a run that is inverted or outside its part's range. So the
+        # sender has a bug, and nothing in this part may decide which values the leader proposes.
+        # It is ignored whole: without only the bad run, that run's slots would look free.
         if any(a > b or a < message.first or (last and b > last) for a, b, _ in runs):
             return
         held = next((p for p in role.parts if p.voter == sender), None)

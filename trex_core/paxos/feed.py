@@ -206,7 +206,8 @@ class Feed:
     # --- answers ----------------------------------------------------------------------------
 
     def on_vote(self, first: int, last: int, tick: int, out: list[Send]) -> None:
-        """S2: take a vote. Earlier Accepts without one were missed, and later ones wait again."""
+        """S2: take a vote. If its Accept was sent only once, earlier Accepts without a vote were
+        missed, and later ones wait again."""
         # A vote for later slots counts too: an Accept that was given up (S4) never gets its own.
         if self._awaited is not None and last >= self._awaited.last:
             self._awaited = None
@@ -220,6 +221,7 @@ class Feed:
                     entry.since_tick = tick
                 kept.append(entry)
                 continue
+            # From the first copy, so that a round trip is never taken for shorter than it was.
             arrived, ticks = arrived + entry.flying, tick - entry.first_tick
             if entry.repeats:
                 continue  # nothing says which copy this vote answers
