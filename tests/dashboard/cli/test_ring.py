@@ -6,6 +6,7 @@ import re
 
 from tests.command import Ran, patient
 from tests.dashboard.clusters import client  # noqa: F401 - a fixture
+from trex_paxos.dashboard.cli.commands.ring import rings as ring_commands
 
 
 def step(*arguments):
@@ -173,6 +174,17 @@ def test_the_advice_helps_when_the_tokens_run_out(client):  # noqa: F811 - the f
     assert refused.code == 1 and advice in " ".join(Ran("status").out.split())
     assert Ran(*advice.replace("NAME", "web").split()).code == 0
     assert Ran("members", "join", "other").code == 0
+
+
+def test_the_advice_on_even_shares_leaves_tokens_for_new_members(client, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(ring_commands, "ADVISED_TOKENS_MAX", 100)
+    client.rings.create("web", prefix="web/", tokens_per_weight=1)
+    for number in range(25):
+        client.join(f"web/{number}")
+    (advice,) = re.findall(r"trex (config put .*)", Ran("ring", "--ring", "web").out)
+    assert advice.endswith(" 4") and Ran(*advice.split()).code == 0
+    said = Ran("ring", "--ring", "web").out
+    assert "fewer tokens for new members" in said and "config put" not in said
 
 
 def test_several_members_are_changed_by_one_command(client):  # noqa: F811 - the fixture

@@ -34,6 +34,8 @@ ring_app = typer.Typer(help="Show a ring's members and its health; create and ch
 NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5
 """Up to this ratio of the largest share to the smallest, a ring counts as even."""
+ADVISED_TOKENS_MAX: Final = 125_000
+"""The advice on even shares gives a ring no more tokens, because all rings share a million."""
 ASK_AGAIN_S: Final = 0.5
 """Seconds that `may-stop --wait` pauses after the first "no". Each further pause is twice as long,
 up to ASK_AGAIN_S_MAX.
@@ -79,7 +81,7 @@ async def ring(client: Client, call: Call, name: RingName = None) -> None:
 def _evenness(view: NodeRing, ratio: float) -> str:
     """A message that says how uneven the shares of a ring are, and how to even them out. ``ratio``
     is the largest share divided by the smallest, per unit of weight."""
-    from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX, TOKENS_MAX
+    from trex_paxos.core.metadata.commands import NAMED_TOKENS_PER_WEIGHT_MAX
     from trex_paxos.core.metadata.rings.ring import TOKENS_PER_WEIGHT_MAX
     from trex_paxos.core.metadata.rings.specs import key_of
 
@@ -89,11 +91,13 @@ def _evenness(view: NodeRing, ratio: float) -> str:
         return text
     key, now = key_of(name, "tokens_per_weight"), placed.settings.tokens_per_weight
     most = NAMED_TOKENS_PER_WEIGHT_MAX if name else TOKENS_PER_WEIGHT_MAX
-    most = min(most, now * TOKENS_MAX // placed.tokens)
     text += f" {key} is {now}"
     if now >= most:
         other = "" if name else "\nA named ring has more tokens: see `trex ring create --help`."
         return f"{text}, the most it can be.{other}"
+    most = min(most, now * ADVISED_TOKENS_MAX // placed.tokens)
+    if now >= most:
+        return f"{text}. More would even the shares out, but leave fewer tokens for new members."
     if view.nodes:
         ring = f" --ring {name}" if name else ""
         return (
