@@ -275,9 +275,13 @@ class ListenerThread:
 
     async def _follow(self, port: Port | None, stopping: anyio.Event) -> None:
         from trex_paxos.listeners.listener import open_listener, report_problems
+        from trex_paxos.listeners.options import ListenerOptions
 
         settings, (cluster, credentials) = self._settings, await found_on_disk(self._find)
-        opening = open_listener(cluster, credentials, name=settings.name, directory=settings.store)
+        options = ListenerOptions(history=settings.history)
+        opening = open_listener(
+            cluster, credentials, name=settings.name, directory=settings.store, options=options
+        )
         async with opening as listener, anyio.create_task_group() as tasks:
             if settings.store:
                 await tasks.start(listener.serve_sql)

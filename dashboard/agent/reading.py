@@ -11,6 +11,7 @@ import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin
 
 import msgspec
@@ -39,6 +40,7 @@ _FORMS: Final[dict[object, str]] = {
     int: "a whole number",
     bool: "true or false",
     float: 'a time, such as "5s"',
+    UnionType: "a whole number, or text in quotes",
     dict: 'a table of texts, such as { name = "value" }',
     tuple: "a list of whole numbers",
     tuple[str, ...]: 'a list of texts, such as ["a", "b"]',
@@ -138,6 +140,8 @@ def _add(settings: Settings, file: Path) -> None:
         settings.http = _local_address(top.http, folder)
     if top.store:
         settings.store = folder / top.store
+    if "history" in keys:
+        settings.history = top.history
     if "name" in keys:
         if len(top.name.encode()) > NAME_BYTES_MAX:
             raise ValueError(f"name: it has over {NAME_BYTES_MAX} bytes. Choose a shorter one")

@@ -44,8 +44,17 @@ class TopTable(Struct, frozen=True):
     """Serve reads, `/readyz` and `/metrics` at this loopback HOST:PORT, or at unix:PATH."""
     store: str = ""
     """The folder of a DuckDB file, for `trex sql --dir`. The port answers no SQL."""
+    history: int | str = "auto"
+    """What the store keeps of the log: `"all"`, `"none"`, slots or a size. `"auto"` is 2GiB."""
     name: str = "agent-${HOSTNAME}"
     """The name that `trex listeners` shows."""
+
+    def __post_init__(self) -> None:
+        # The import takes a while, and at a reload nobody renews the leases meanwhile.
+        if self.history not in ("auto", "all", "none"):
+            from trex_paxos.listeners.options import ListenerOptions, store_limits
+
+            store_limits(ListenerOptions(history=self.history))
 
 
 class DnsTable(Struct, frozen=True):
@@ -227,6 +236,7 @@ class Settings(Struct):
     name: str
     http: str = ""
     store: Path | None = None
+    history: int | str = "auto"
     dns: DnsTable | None = None
     members: dict[str, MemberSettings] = {}
     files: dict[str, FileOptions] = {}
