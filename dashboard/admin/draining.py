@@ -1,13 +1,14 @@
-"""What ``trex members drain`` takes from each ring, and a drain that leaves a member up in each."""
+"""What ``trex members drain`` takes from each ring, and a drain that harms no ring."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from typing import Final, NamedTuple
 
 from trex_paxos.core.metadata.commands import Member
-from trex_paxos.core.metadata.members.serving import is_suspect, serving_among
+from trex_paxos.core.metadata.members.serving import Serving, is_suspect, serving_among
 from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.request_errors import TrexError, Unauthorized
 from trex_paxos.voters import do, when
@@ -15,54 +16,69 @@ from trex_paxos.voters.client import Client
 from trex_paxos.voters.client.marked import keeping_marks
 from trex_paxos.voters.client.plans.view import specs_of
 
+SPARE_WITNESSES: Final = 3
+"""A guarded drain compares this many more members than it needs, in case others fail between its
+read and its write. If it compared all, many drains at once would keep making each other retry."""
 
-class LastMemberError(Exception):
-    """A drain was not made, because it would leave a ring without a member that is up."""
+
+class Harm(NamedTuple):
+    """The rings that a drain harms, in words; "" if there are none."""
+
+    emptied: str = ""
+    """The rings that lose their last member that was up."""
+    opened: str = ""
+    """The rings that begin to fail open."""
+
+
+class HarmError(Exception):
+    """A drain was not made, because it would do ``harm``."""
+
+    def __init__(self, harm: Harm) -> None:
+        super().__init__(harm)
+        self.harm: Final = harm
 
 
 class Drain:
     """The drain of the members ``ids``. Call :meth:`look` before they are drained one by one, and
-    :meth:`emptied` afterwards. Or let :meth:`unless_last` do all."""
+    :meth:`harm_done` afterwards. Or let :meth:`unless_harmful` do all."""
 
     def __init__(self, client: Client, ids: Iterable[str]) -> None:
         self._client = client
         self._ids = dict.fromkeys(ids)
         self._found: dict[str, Member] = {}
         """The members as they were before the drain."""
+        self._were_open: set[str] = set()
+        """The rings that failed open before the drain."""
         self.was_serving = False
-        """True if one of them got requests then, or may have."""
+        """True if one of the members got requests then, or may have."""
 
     async def look(self) -> None:
         """Read the members. This needs no right that the drain itself does not need."""
         try:
-            rows = [await self._client.member(each) for each in self._ids]
-            self._found = {each.id: each for each in rows if each}
-            # Whether a suspect member serves depends on the rest of its ring.
-            rings = await self._rings_of([each for each in rows if each and is_suspect(each)])
+            await self._read()
         except Unauthorized:
             self.was_serving = True
-            return
-        serving = (each for ring in rings.values() for each in serving_among(ring).members)
-        self.was_serving = bool(self._were_up) or any(each.id in self._ids for each in serving)
 
-    async def emptied(self) -> str:
-        """Names the rings that have lost their last member that was up; "" if there is none. This
-        reads after the drain, so that of two drains at once, at least one notices."""
+    async def harm_done(self) -> Harm:
+        """This reads after the drain, so that of two drains at once, at least one notices."""
         with suppress(TrexError):  # the drain has succeeded, even if this read fails
-            return _name_empty(await self._staying_up())
-        return ""
+            return self._harm(self._staying(await self._rings_of(self._were_up)))
+        return Harm()
 
-    async def unless_last(self) -> int:
-        """Drain all in one transaction, and return its slot. Raises :class:`LastMemberError`."""
+    async def unless_harmful(self) -> int:
+        """Drain all in one transaction, and return its slot. Raises :class:`HarmError`."""
         ends_s = time.monotonic() + self._client.driver.deadline_s
         while True:  # until the deadline, at which the transaction raises
-            await self.look()
-            staying = await self._staying_up()
-            if empty := _name_empty(staying):
-                raise LastMemberError(empty)
-            # One other member of each ring must still be up when the drain is applied. So two
+            staying = self._staying(await self._read())
+            if any(harm := self._harm(staying)):
+                raise HarmError(harm)
+            # Enough other members of each ring must still be up when the drain is applied. So two
             # drains at once cannot each rely on the other's member.
-            compare = [when.member(others[0], state="up") for others in staying.values()]
+            compare = [
+                when.member(each.id, state="up")
+                for ring in staying.values()
+                for each in _witnesses(ring)
+            ]
             updates = []
             for member in self._ids:
                 found, update = self._found.get(member), do.update(member, state="draining")
@@ -77,12 +93,42 @@ class Drain:
     def _were_up(self) -> list[Member]:
         return [each for each in self._found.values() if each.state == "up"]
 
-    async def _staying_up(self) -> dict[str, list[str]]:
-        """For each ring that loses a member that was up, the ids of the others that are up."""
+    async def _read(self) -> dict[str, list[Member]]:
+        """Read the members, and return the rings that lose one that is up."""
+        rows = [await self._client.member(each) for each in self._ids]
+        self._found = {each.id: each for each in rows if each}
+        # Whether a suspect member serves depends on the rest of its ring.
+        suspects = [each for each in self._found.values() if is_suspect(each)]
+        try:
+            rings = await self._rings_of([*self._were_up, *suspects])
+        except Unauthorized:
+            if self._were_up:
+                raise
+            self.was_serving = True
+            return {}  # to drain suspect members harms no ring
+        before = {name: serving_among(ring) for name, ring in rings.items()}
+        self._were_open = {name for name, ring in before.items() if ring.ignores_health}
+        serving = (each for ring in before.values() for each in ring.members)
+        self.was_serving = bool(self._were_up) or any(each.id in self._ids for each in serving)
         return {
-            name: [each.id for each in ring if each.state == "up" and each.id not in self._ids]
-            for name, ring in (await self._rings_of(self._were_up)).items()
+            name: ring
+            for name, ring in rings.items()
+            if any(each.id in self._ids for each in before[name].up)
         }
+
+    def _staying(self, rings: dict[str, list[Member]]) -> dict[str, Serving]:
+        """``rings`` without the drained members."""
+        return {
+            name: serving_among(each for each in ring if each.id not in self._ids)
+            for name, ring in rings.items()
+        }
+
+    def _harm(self, staying: dict[str, Serving]) -> Harm:
+        now_open = (name for name, ring in staying.items() if ring.ignores_health)
+        return Harm(
+            emptied=_named(name for name, ring in staying.items() if not ring.up),
+            opened=_named(name for name in now_open if name not in self._were_open),
+        )
 
     async def _rings_of(self, members: Collection[Member]) -> dict[str, list[Member]]:
         if not members:
@@ -92,6 +138,12 @@ class Drain:
         return {name: list(await self._client.members(ring=name)) for name in names}
 
 
-def _name_empty(staying: dict[str, list[str]]) -> str:
-    names = [name for name, others in staying.items() if not others]
-    return " and ".join(f"the ring {name}" if name else "the default ring" for name in names)
+def _witnesses(ring: Serving) -> tuple[Member, ...]:
+    """Members that are up, and keep ``ring`` from failing open for as long as they all are. They
+    are the last ones, because a script usually drains the first ones first."""
+    needed = len(ring.suspect) // 2 + 1
+    return ring.up[-(needed + SPARE_WITNESSES) :]
+
+
+def _named(rings: Iterable[str]) -> str:
+    return " and ".join(f"the ring {name}" if name else "the default ring" for name in rings)

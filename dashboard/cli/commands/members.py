@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from trex_paxos.core.metadata.commands import Done
-    from trex_paxos.dashboard.admin.draining import Drain
+    from trex_paxos.dashboard.admin.draining import Drain, Harm
     from trex_paxos.voters.client import Client
 
 members_app = typer.Typer(help="List and change the members.")
@@ -395,8 +395,8 @@ def members_drain(
         bool,
         typer.Option(
             "--fail-on-warning",
-            help="If the drain would take a ring's last member that is up, change nothing and "
-            "exit with 1. Other warnings do not count.",
+            help="If the drain would take a ring's last member that is up, or make a ring fail "
+            "open, change nothing and exit with 1. Other warnings do not count.",
         ),
     ] = False,
     ring: RingName = None,
@@ -421,15 +421,11 @@ def members_drain(
             return
         drain = Drain(client, ids)
         if fail_on_warning:
-            rows = await _drain_unless_last(drain, ids)
+            rows = await _drain_unless_harmful(drain, ids)
         else:
             await drain.look()
             rows = await _change_each(ids, client.drain)
-            if emptied := await drain.emptied():
-                say(
-                    f"Warning: the drain has taken the last member that was up in {emptied}. "
-                    "A proxy may keep its old list. To end the drain, repeat it with --undo"
-                )
+            _warn_of(await drain.harm_done())
         for member in ids:
             await _warn_if_state_ends(client, member)
         must_wait = drain.was_serving
@@ -443,15 +439,34 @@ def members_drain(
     call.show(rows)  # only now, because a script may take the output for "done"
 
 
-async def _drain_unless_last(drain: Drain, members: list[str]) -> Rows:
-    from trex_paxos.dashboard.admin.draining import LastMemberError
+def _warn_of(harm: Harm) -> None:
+    undo = "To end the drain, repeat it with --undo"
+    if harm.emptied:
+        say(
+            f"Warning: the drain has taken the last member that was up in {harm.emptied}. "
+            f"A proxy may keep its old list. {undo}"
+        )
+    if harm.opened:
+        say(
+            f"Warning: the drain has made {harm.opened} fail open. Two thirds or more of the "
+            f"remaining members are silent or failing, so those get requests again. {undo}"
+        )
+
+
+async def _drain_unless_harmful(drain: Drain, members: list[str]) -> Rows:
+    from trex_paxos.dashboard.admin.draining import HarmError
 
     try:
-        slot = await drain.unless_last()
-    except LastMemberError as rings:
+        slot = await drain.unless_harmful()
+    except HarmError as error:
+        emptied, opened = error.harm
+        if emptied:
+            harm = f"take the last member that is up in {emptied}"
+        else:
+            harm = f"make {opened} fail open, so that silent or failing members get requests again"
         end(
             REFUSED,
-            f"The drain would take the last member that is up in {rings}. Nothing was changed. "
+            f"The drain would {harm}. Nothing was changed. "
             "Wait until another member is up, or omit --fail-on-warning",
         )
     return [{"member": member, "slot": slot} for member in members]

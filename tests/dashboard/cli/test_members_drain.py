@@ -1,4 +1,4 @@
-"""`trex members drain`: when it waits, and a ring's last member that is up."""
+"""`trex members drain`: when it waits, a ring's last member that is up, and failing open."""
 
 from types import SimpleNamespace
 
@@ -8,6 +8,7 @@ from tests.command import Ran
 from tests.waiting import SOON_S
 from trex_paxos.core.metadata.members.marks import Marks, marks_of, with_marks
 from trex_paxos.dashboard.cli.commands import members
+from trex_paxos.voters import do
 from trex_paxos.voters.client import Client
 
 CAREFUL = "--fail-on-warning"
@@ -70,6 +71,62 @@ def test_the_last_member_of_any_ring_gives_a_warning_or_a_refusal(client, waits)
     assert drained(client) == waits == []
     ran = drain("web/1", "a")
     assert ran.code == 0 and "last member that was up in the default ring." in ran.err
+
+
+def failing(client, *ids):
+    marks = with_marks({}, Marks(grace_ms=600_000, down="failing"))
+    for member in ids:
+        client.join(member, state="down", attributes=marks)
+
+
+def test_a_ring_that_begins_to_fail_open_gives_a_warning_or_a_refusal(client):
+    failing(client, "web/8", "web/9")
+    assert (drain("web/1", CAREFUL).err, drained(client)) == ("", ["web/1"])
+    ran = drain("web/2", CAREFUL)
+    assert ran.code == 1 and "would make the ring web fail open" in ran.err
+    assert drained(client) == ["web/1"]
+    ran = drain("web/2")
+    assert ran.code == 0 and "has made the ring web fail open" in ran.err
+    assert drain("web/2", "--undo").code == 0
+    ran = drain("web/2", "web/9", CAREFUL)  # one of two is less than two thirds
+    assert (ran.code, ran.err) == (0, "")
+
+
+@both_ways
+def test_a_ring_that_already_fails_open_gives_no_warning(client, flags):
+    failing(client, *(f"web/{number}" for number in range(4, 10)))
+    ran = drain("web/1", *flags)
+    assert (ran.code, ran.err) == (0, "")
+
+
+@pytest.mark.parametrize("other", ["web/2", "web/3"])
+@pytest.mark.parametrize("fate", ["drained", "failing"])
+def test_a_change_in_between_cannot_make_the_ring_fail_open(client, monkeypatch, other, fate):
+    failing(client, *(["web/8", "web/9"] if fate == "drained" else ["web/9"]))
+    txn = Client.txn
+    marks = with_marks({}, Marks(grace_ms=600_000, down="failing"))
+    change = {"state": "draining"} if fate == "drained" else {"state": "down", "attributes": marks}
+
+    async def overtaken(self, **parts):
+        await txn(self, then=[do.update(other, **change)])
+        return await txn(self, **parts)
+
+    monkeypatch.setattr(Client, "txn", overtaken)
+    ran = drain("web/1", CAREFUL)
+    assert ran.code == 1 and "fail open" in ran.err
+    assert "web/1" not in drained(client)
+
+
+def test_of_two_plain_drains_at_once_one_warns(client, monkeypatch):
+    failing(client, "web/6", "web/7", "web/8", "web/9")
+    alone = Client.drain
+
+    async def with_another(self, member):
+        await alone(self, "web/2")
+        return await alone(self, member)
+
+    monkeypatch.setattr(Client, "drain", with_another)
+    assert "fail open" in drain("web/1").err
 
 
 def test_no_other_warning_fails_it(client):
