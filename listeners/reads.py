@@ -276,7 +276,6 @@ class MemoryReads(ABC):
         """The listener's current position and condition, also after a failure."""
         follower = self._own_replica()
         storage = follower.storage
-        refusal = storage.writer.refusal if storage is not None else None
         age_ms = follower.age_ms()
         applied = follower.view.applied  # after the age, which must not be of a newer slot
         tip = max(follower.kept.tip, applied)
@@ -290,7 +289,7 @@ class MemoryReads(ABC):
             _is_ready(follower),
             dict(sorted(dict(follower.counters).items())),
             follower.listeners_counted,
-            None if refusal is None else str(refusal),
+            follower.store_error,
             follower.network.way,
             storage.writer.filled if storage is not None else None,
             follower.catching_up.trouble or None,

@@ -93,6 +93,7 @@ from trex_paxos.runtime.portable import clock_ms
 
 if TYPE_CHECKING:
     from trex_paxos.listeners.store.database import Store
+    from trex_paxos.listeners.store.optional import OptionalStore
     from trex_paxos.listeners.store.storage import Storage
 
 TURN_SLOTS_MAX: Final = 256
@@ -227,6 +228,8 @@ class ListenerReplica:
         self.barrier: Final = ReadBarrier(self.network.conversation, self._reach, self.counters)
         self.storage: Storage | None = None
         """The storage; None for a listener without a directory."""
+        self.store_trouble: str | None = None
+        """Why an optional store, or its SQL, has been given up."""
         if store is not None:
             from trex_paxos.listeners.store.storage import Storage
 
@@ -247,6 +250,12 @@ class ListenerReplica:
         """The newest slot that is shown to the replica's users. It lags behind the applied slot
         while a ring is being built. Reports and waits use this slot."""
         return self.kept.applied if self._unpublished_after is None else self._unpublished_after
+
+    @property
+    def store_error(self) -> str | None:
+        """Why the store has stopped; None if it works, or none is wanted."""
+        refusal = self.storage.writer.refusal if self.storage is not None else None
+        return self.store_trouble if refusal is None else str(refusal)
 
     def check(self) -> None:
         """Raise the error that stopped the replica, if any. Any thread may call this."""
@@ -649,6 +658,7 @@ async def open_listener_replica(
     observer: Observer | None,
     service: BaseServiceMachine | None = None,
     handover: Handover = NO_HANDOVER,
+    optional: OptionalStore | None = None,
 ) -> AsyncIterator[ListenerReplica]:
     """Open a replica, with a store if ``directory`` is given. The caller must run the replica.
     ``public`` are the voters' public keys. Raises :class:`ConfigError`, ``SourceError`` and
@@ -663,16 +673,13 @@ async def open_listener_replica(
                     from trex_paxos.listeners.store.file import StoreError
 
                     raise StoreError(f"{each} is a file. The directory of a listener is a folder")
-            if (directory / EVIDENCE_FILE).exists():
-                raise ConfigError(
-                    f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
-                    "contradicting tips. Find out which disk or voter is wrong. Then delete this "
-                    "file and the store beside it."
-                )
+            if optional is None:
+                _check_no_evidence(directory)
         if directory is not None and not options.stores:
             held.enter_context(_alone_in(directory))
         elif directory is not None:
             from trex_paxos.listeners.store.database import Store
+            from trex_paxos.listeners.store.file import ForeignStoreError
 
             store = await workers.run(
                 partial(
@@ -685,11 +692,15 @@ async def open_listener_replica(
                     replaces_damaged=True,
                     is_default=limits.is_default,
                     journal=cluster.journal,
+                    optional=optional,
                 ),
                 directory / STORE_FILE,
                 cluster.cluster_id_bytes,
                 name,
             )
+            # The evidence beside another cluster's store says nothing about this cluster.
+            if optional is not None and not isinstance(store.refusal, ForeignStoreError):
+                _check_no_evidence(directory)
         yield ListenerReplica(
             cluster,
             name,
@@ -708,6 +719,15 @@ async def open_listener_replica(
             await store.stalls.finish(workers, store.close)
         workers.close()
         held.close()
+
+
+def _check_no_evidence(directory: Path) -> None:
+    if (directory / EVIDENCE_FILE).exists():
+        raise ConfigError(
+            f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
+            "contradicting tips. Find out which disk or voter is wrong. Then delete this "
+            "file and the store beside it."
+        )
 
 
 @contextmanager

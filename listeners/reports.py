@@ -223,7 +223,7 @@ class Reports:
                 caller_until_s=self.first_caller[0],
                 caller=self.first_caller[1],
                 age_ms=replica.age_ms(),
-                is_store_stopped=storage is not None and storage.writer.refusal is not None,
+                is_store_stopped=replica.store_error is not None,
                 has_old_file=self._has_old_file,
                 overrides_rule=self.overrides_rule(),
                 stream_epochs=keys.epochs if keys else (),

@@ -127,7 +127,8 @@ class Backfill:
         try:
             while True:
                 if self._writer.filled is None:
-                    await self._on_disk(self._forget)
+                    if self._writer.refusal is None:  # else the store may not have been read
+                        await self._on_disk(self._forget)
                     await self._writer.wait_missing()
                 held: dict[str, object] = {"filled": self._writer.filled}
                 held["stored"] = self._writer.stored

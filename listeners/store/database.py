@@ -71,6 +71,7 @@ from trex_paxos.listeners.store.history import (
     stale_gaps,
 )
 from trex_paxos.listeners.store.load import Stored, load_cursor, load_state, load_voter_ids
+from trex_paxos.listeners.store.optional import OptionalStore
 from trex_paxos.listeners.store.plans import PlanRows, concerns_plans
 from trex_paxos.listeners.store.rings import NO_RINGS_STORED, StoredRings
 from trex_paxos.listeners.store.schema import (
@@ -173,6 +174,7 @@ class Store:
         journal: JournalConfig | None = None,
     ) -> None:
         self.path: Final = file.path
+        self.is_optional: Final = file.optional is not None
         self.stalls: Final = StallWatch(file.path.parent)
         self.in_use: Final = threading.Lock()
         """Held by the writer's thread. After a stall, its work may outlast the listener."""
@@ -242,6 +244,7 @@ class Store:
         replaces_damaged: bool = False,
         is_default: bool = False,
         journal: JournalConfig | None = None,
+        optional: OptionalStore | None = None,
     ) -> Store:
         """Open or create the store at ``path``, for listener ``name`` of the cluster
         ``cluster_id``.
@@ -256,7 +259,7 @@ class Store:
 
         ``is_default`` says that the user has set no limit on history. The store then keeps
         HISTORY_BYTES, unless the store may have been meant to keep more. ``journal`` has the
-        settings of a voter that may share the disk.
+        settings of a voter that may share the disk. For ``optional``, see that module.
 
         Raises :class:`StoreError` if the file belongs to another cluster or listener, has a newer
         format, is in use, is damaged, or is not a store. If the disk is full, read-only or
@@ -270,6 +273,7 @@ class Store:
             memory_bytes,
             threads,
             replaces_damaged=replaces_damaged,
+            optional=optional,
         )
         store = cls(
             file,

@@ -27,6 +27,7 @@ from trex_paxos.core.wire.messages import Eras
 from trex_paxos.listeners.sql.memory import allow_more
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT, SqlUnavailableError
 from trex_paxos.listeners.store.budget import address_space_for, memory_for
+from trex_paxos.listeners.store.optional import OptionalStore
 from trex_paxos.listeners.store.schema import (
     ADD_VOTERS,
     CREATE,
@@ -95,6 +96,10 @@ class StoreDiskError(StoreError):
         self.by_hand: Final = by_hand
 
 
+class ForeignStoreError(StoreDiskError):
+    """An optional store belongs to another cluster, and has not been set aside yet."""
+
+
 class StoreDamagedError(StoreError):
     """The disk works, but the file or the write-ahead log holds something that DuckDB or this
     program cannot have written."""
@@ -115,6 +120,7 @@ class StoreFile:
     :meth:`open` the file again before the next transaction; see :meth:`needs_opening`.
 
     With ``replaces_damaged``, a damaged file is set aside and the store continues with a new file.
+    With ``optional``, the rules of that module hold for the file of another listener or cluster.
     """
 
     def __init__(
@@ -126,8 +132,10 @@ class StoreFile:
         threads: int,
         *,
         replaces_damaged: bool = False,
+        optional: OptionalStore | None = None,
     ) -> None:
         self.path: Final = path
+        self.optional: Final = optional
         self.refusal: StoreDiskError | None = None
         """Why the file could not be opened for writing the last time; None if opening succeeded."""
         self.format = FORMAT
@@ -230,11 +238,30 @@ class StoreFile:
                 with translating_errors(self.path):
                     if self._damage:
                         self._set_aside(self._damage)
-                    self._open_or_replace(read)
+                    self._open_own(read)
             except StoreDiskError as error:
                 self.refusal = error
                 raise
             self._failed = False
+
+    def _open_own(self, read: Callable[[], None]) -> None:
+        """Open the file. If it is another cluster's and may be set aside, open a new one."""
+        if self.optional is None:
+            self._open_or_replace(read)
+            return
+        may_replace = self.optional.has_reached_voters()
+        if isinstance(self.refusal, ForeignStoreError) and not may_replace:
+            raise self.refusal.with_traceback(None)  # the writer retries every second
+        self.optional.find_old(self.path)
+        try:
+            self._open_or_replace(read)
+        except ForeignStoreError:
+            self._shut()
+            if not may_replace:
+                raise
+            self._lock.take()
+            self.optional.set_aside(self.path)
+            self._open(read)
 
     def _open_or_replace(self, read: Callable[[], None]) -> None:
         try:
@@ -440,6 +467,11 @@ class StoreFile:
         if len(rows) != 1:
             raise StoreDamagedError(f"{self.path} is damaged: it names no listener. {MOVE_AWAY}")
         row = rows[0]
+        if row[1] != cluster_id and self.optional is not None:  # its format must not be taken
+            raise ForeignStoreError(
+                f"{self.path} belongs to cluster {bytes(row[1]).hex()}, so it is not used. Once "
+                f"the voters of {cluster_id.hex()} answer, it is renamed, and a new store begins"
+            )
         self.format = row[0] % FILLING_FORMAT
         if self.format == FIRST_FORMAT and ("main", "voters") in found:
             self.format = FORMAT
@@ -453,7 +485,7 @@ class StoreFile:
                 f"{self.path} belongs to cluster {bytes(row[1]).hex()}, not to "
                 f"{cluster_id.hex()}. Give this listener another directory."
             )
-        if row[2] != name:
+        if row[2] != name and self.optional is None:
             raise StoreError(
                 f"{self.path} belongs to listener {row[2]!r}, not to {name!r}. "
                 "Use that name, or another directory."

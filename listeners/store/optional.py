@@ -1,0 +1,58 @@
+"""A store that its listener can do without, as an agent's: DNS and files need only the state.
+
+Where other listeners refuse to start or stop, this one goes on:
+
+- A store of the same cluster is used, whichever listener has made it.
+- A store of another cluster is never read. It counts as a disk that refuses writes, until the
+  listener has reached its voters. Only they show that the cluster file is right, and not the store.
+  Then it is renamed. It is never deleted, because its history may be an audit trail.
+- A store that fails for good counts as a disk that refuses writes for ever.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from trex_paxos.runtime.durable import move_whole
+from trex_paxos.runtime.logs import log_event
+
+OLD_SUFFIX: Final = ".old"
+"""Added to the name of another cluster's store. From the second such store on, a number follows."""
+
+_log = logging.getLogger("trex.listener")
+
+
+class OptionalStore:
+    """``side_files`` are the names of other files in the store's folder that belong to its cluster.
+    The store's thread calls ``has_reached_voters`` and the methods."""
+
+    def __init__(self, side_files: tuple[str, ...], has_reached_voters: Callable[[], bool]) -> None:
+        self._side_files: Final = side_files
+        self.has_reached_voters: Final = has_reached_voters
+        self.old: list[Path] = []
+        """The renamed stores in the folder. Any thread may read this."""
+
+    def find_old(self, path: Path) -> None:
+        """Update :attr:`old` for the store at ``path``."""
+        first = path.name + OLD_SUFFIX
+        self.old = [*path.parent.glob(first), *sorted(path.parent.glob(f"{first}-*[0-9]"))]
+
+    def set_aside(self, path: Path) -> None:
+        """Rename the closed store at ``path``, with its write-ahead log and its side files."""
+        files = {".wal": path.with_name(f"{path.name}.wal")}
+        files |= {f".{name}": path.with_name(name) for name in self._side_files}
+        # The store goes last. After a crash in between, it is then found again, and joins the
+        # files that have gone before it. A log that stayed behind alone would be deleted.
+        files = {suffix: file for suffix, file in files.items() if file.exists()} | {"": path}
+        numbers = itertools.chain([""], (f"-{number}" for number in itertools.count(2)))
+        names = (f"{path}{OLD_SUFFIX}{number}" for number in numbers)
+        old = next(name for name in names if not any(Path(name + end).exists() for end in files))
+        for suffix, file in files.items():
+            move_whole(file, Path(old + suffix))
+        self.find_old(path)
+        why = "it belongs to another cluster. A new store begins"
+        log_event(_log, logging.WARNING, "listener.store.set_aside", {"why": why, "moved_to": old})
