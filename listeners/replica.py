@@ -76,6 +76,7 @@ from trex_paxos.listeners.following.logs import LOG, log, log_failure
 from trex_paxos.listeners.following.machine_check import MachineCheck
 from trex_paxos.listeners.following.news import ClusterNews
 from trex_paxos.listeners.following.progress import Lateness, Readiness, SlotWaiters
+from trex_paxos.listeners.following.ring_versions import RingVersions
 from trex_paxos.listeners.following.rings import NodeViews
 from trex_paxos.listeners.following.sharing import ReplicaCallbacks, Sharing
 from trex_paxos.listeners.machines import MetadataOnly, is_more_than_metadata
@@ -192,6 +193,7 @@ class ListenerReplica:
         self.differences: Final = Differences(name, replica, states=service is not None)
         self.built: Final = BuiltRings()
         self._past = Past(self.state.slot)
+        self._versions = RingVersions()
         self.view = ListenerView(replica.applied, self.state, self.built, confirmed=False)
         """The newest applied slot with its state and rings. Any thread may read this attribute."""
         self.listeners_counted = 1
@@ -472,8 +474,10 @@ class ListenerReplica:
             self.differences.use(self._replica)
             self.revisions_from = state.revision, state.deleted
             self._past = Past(state.slot)
+            self._versions = RingVersions()
         else:
             self._past = self._past.after(state, step.changes)
+            self._versions = self._versions.after(state, step.changes)
 
     def _advance(self) -> None:
         """Give the machine's state to the readers, and its voters to the network."""
@@ -490,7 +494,12 @@ class ListenerReplica:
         if is_ready and (self.state.rings is not self.view.state.rings or not self.view.confirmed):
             self.built.forget_deleted(self.state)
         self.view = ListenerView(
-            self.kept.applied, self.state, self.built, confirmed=is_ready, _past=self._past
+            self.kept.applied,
+            self.state,
+            self.built,
+            confirmed=is_ready,
+            _past=self._past,
+            _versions=self._versions,
         )
         if is_ready:
             self.access.use_rules(self.state, self.network.gate)

@@ -20,13 +20,14 @@ from trex_paxos.core.metadata.commands import Change, ConfigEntry, Member
 from trex_paxos.core.metadata.members.change_kinds import ChangeKind, kinds_of
 from trex_paxos.core.metadata.members.routing import Routing, TableRouting
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.rings import ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import SETTING_PREFIX, RingSettings
 from trex_paxos.core.metadata.rings.specs import specs_in
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.listeners.changes import Delivery, SlotChanges, Subscription
 from trex_paxos.listeners.following.built_rings import BuiltRings
-from trex_paxos.listeners.view import ListenerView, known_ring
+from trex_paxos.listeners.view import ListenerView, known_ring, version_of
 
 
 class RingChange(msgspec.Struct, frozen=True):
@@ -105,7 +106,9 @@ class RingChanges:
         self._state = _only_rings(view.state)
         self._routing = TableRouting(EMPTY_TABLE)
         if self._settings() is not None:
-            self._routing = self._built.routing(self._state, self._name)
+            self._routing = self._built.routing(
+                self._state, self._name, version_of(view, self._name)
+            )
 
     def _settings(self) -> RingSettings | None:
         """The ring's settings; None while the ring does not exist."""
@@ -122,7 +125,8 @@ class RingChanges:
             name: state.members.get(name) if ring_name_of(state.rings, name) == self._name else None
             for name in changed
         }
-        return TableRouting(self._routing.table.with_rows(rows, settings.tokens_per_weight))
+        steps = self._routing.table.with_rows(rows, settings.tokens_per_weight)
+        return TableRouting(finished(steps))
 
     def _note(self, delivery: Delivery) -> None:
         before = self._routing

@@ -7,7 +7,7 @@ that agree, and needs no lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, TypeAlias
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.members.routing import Pick, TableRouting
@@ -17,6 +17,10 @@ from trex_paxos.core.metadata.owners import Owner, as_owner
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.following.built_rings import BuiltRings
+from trex_paxos.listeners.following.ring_versions import RingVersions
+
+StepsLeft: TypeAlias = Callable[["ListenerView", str], Iterator[None] | None]
+""":func:`routing_steps` or :func:`ring_steps`."""
 
 
 class NoRingError(KeyError, BaseTrexError):
@@ -35,6 +39,7 @@ class ListenerView:
         "_rings",
         "_routings",
         "_stamps",
+        "_versions",
         "applied",
         "confirmed",
         "state",
@@ -48,6 +53,7 @@ class ListenerView:
         *,
         confirmed: bool,
         _past: Past | None = None,
+        _versions: RingVersions | None = None,
     ) -> None:
         self.applied: Final = applied
         """The slot of this view. With 0 the listener knows nothing yet, and the ring is empty."""
@@ -59,6 +65,7 @@ class ListenerView:
         self._built = built
         self._routings: dict[str, TableRouting] = {}
         self._past = _past or Past(state.slot)
+        self._versions = _versions or RingVersions()
         self._stamps: dict[str, Stamps] = {}
         self._rings: dict[str, Ring] = {}
 
@@ -100,20 +107,53 @@ class ListenerView:
             if self.confirmed:
                 raise
             return TableRouting(EMPTY_TABLE)
-        return self._routings.setdefault(ring, self._built.routing(self.state, name))
+        routing = self._built.routing(self.state, name, self._versions.of(name))
+        return self._routings.setdefault(ring, routing)
 
     def _ring(self, name: str) -> Ring:
         ring = self._rings.get(name)
         if ring is None:
-            built = self._built.ring(self.state, known_ring(self, name))
+            known = known_ring(self, name)
+            built = self._built.ring(self.state, known, self._versions.of(known))
             ring = self._rings.setdefault(name, built)
         return ring
 
 
 def unconfirmed(view: ListenerView) -> ListenerView:
     """``view``, for a reader that cannot tell how old it is."""
-    built, past = view._built, view._past  # noqa: SLF001 - same module
-    return ListenerView(view.applied, view.state, built, confirmed=False, _past=past)
+    built, past, versions = view._built, view._past, view._versions  # noqa: SLF001 - same module
+    return ListenerView(
+        view.applied, view.state, built, confirmed=False, _past=past, _versions=versions
+    )
+
+
+def version_of(view: ListenerView, name: str) -> object:
+    """An object that two views share only if the ring ``name`` is the same in both."""
+    return view._versions.of(name)  # noqa: SLF001 - same module
+
+
+def routing_steps(view: ListenerView, name: str) -> Iterator[None] | None:
+    """The work that a ``pick`` in the ring ``name`` would have to do first; None if there is
+    none. The default ring is ""."""
+    built, version = view._built, version_of(view, name)  # noqa: SLF001 - same module
+    if (name and name not in view.state.rings) or built.known_routing(name, version):
+        return None
+    return built.routing_steps(view.state, name, version)
+
+
+def ring_steps(view: ListenerView, name: str) -> Iterator[None] | None:
+    """As :func:`routing_steps`, for the ranges and owners of the ring."""
+    built, version = view._built, version_of(view, name)  # noqa: SLF001 - same module
+    if (name and name not in view.state.rings) or built.known_ring(view.state, name, version):
+        return None
+    return built.ring_steps(view.state, name, version)
+
+
+async def build_in_turns(steps: StepsLeft, newest: Callable[[], ListenerView], name: str) -> None:
+    """Do the ``steps`` for the ring ``name`` of the ``newest`` view, while the listener's event
+    loop goes on. A read of that ring is then quick."""
+    turns = newest()._built.turns  # noqa: SLF001 - same module
+    await turns.build((steps, name), lambda: steps(newest(), name))
 
 
 def known_ring(view: ListenerView, ring: str) -> str:

@@ -1,41 +1,46 @@
 """The rings and plans that a replica's readers have computed, for any thread.
 
 A reader takes the newest result, derives a result for its own state, and puts that back by one
-assignment. Each result names its state, so a race cannot give a wrong ring. A lock only saves work:
-while one thread builds, the others wait for its result. A result that fits needs no lock.
+assignment. Each result names its ring's version (``ring_versions``), so a race cannot give a wrong
+ring. A lock only saves work: while one thread builds, the others wait for its result. A result that
+fits needs no lock.
 """
 
 from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Generator
 from copy import copy
 from typing import Final
 
 from msgspec.structs import replace
 
 from trex_paxos.core.maps import Map
-from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.metadata.commands import Change
 from trex_paxos.core.metadata.members.routing import TableRouting
 from trex_paxos.core.metadata.members.stamps import RingPast, Stamps
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.nodes.layout import RingLayout
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
-from trex_paxos.core.metadata.rings import members_of, ring_of, settings_in
-from trex_paxos.core.metadata.rings.ring import TOUCHED_SHARE, Ring
+from trex_paxos.core.metadata.rings import members_of, settings_in
+from trex_paxos.core.metadata.rings.ring import STEP_TOKENS, TOUCHED_SHARE, Ring, building
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
+from trex_paxos.listeners.following.ring_turns import RingTurns
 
 
 class BuiltRings:
     """What the views of one replica share, so that a change costs less than a new ring."""
 
     def __init__(self) -> None:
-        self._rings: dict[str, tuple[MetadataState, Ring]] = {}
-        self._routings: dict[str, tuple[Map[str, Member], object, TableRouting]] = {}
+        self._rings: dict[str, tuple[MetadataState, object, Ring]] = {}
+        self._routings: dict[str, tuple[object, TableRouting]] = {}
         self._stamps: dict[str, Stamps] = {}
         self._locks: dict[tuple[int, str, str], threading.RLock] = {}
         self._layouts: Final[dict[str, RingLayout]] = {}
         self._plans = KeptPlans()
+        self.turns: Final = RingTurns()
 
     def inherit(self, parent: BuiltRings) -> None:
         """In a forked child: go on with what the ``parent`` has built."""
@@ -47,36 +52,57 @@ class BuiltRings:
         handler may read while its thread builds, so they are reentrant."""
         return self._locks.setdefault((os.getpid(), what, name), threading.RLock())
 
-    def ring(self, state: MetadataState, name: str) -> Ring:
+    def ring(self, state: MetadataState, name: str, version: object) -> Ring:
         """The ring ``name``, which ``state`` must have; "" is the default ring."""
-        known = self._rings.get(name)
-        if known is not None and _fits(*known, state, name):
-            return known[1]
-        with self._lock("ring", name):
-            known = self._rings.get(name)
-            ring = ring_of(state, name) if known is None else _updated(*known, state, name)
-            self.keep(state, name, ring)
+        if ring := self.known_ring(state, name, version):
             return ring
+        with self._lock("ring", name):
+            return finished(self.ring_steps(state, name, version))
 
-    def routing(self, state: MetadataState, name: str) -> TableRouting:
+    def known_ring(self, state: MetadataState, name: str, version: object) -> Ring | None:
+        """As :meth:`ring`; None if that would take work."""
+        if known := self._rings.get(name):
+            before, known_version, ring = known
+            if known_version is version or _fits(before, ring, state, name):
+                return ring
+        return None
+
+    def ring_steps(
+        self, state: MetadataState, name: str, version: object
+    ) -> Generator[None, None, Ring]:
+        """As :meth:`ring`, but takes no lock, and yields after each short step."""
+        before, _, ring = self._rings.get(name, (None, None, None))
+        if before is None or ring is None:
+            ring = yield from _built(state, name)
+        else:
+            ring = yield from _updated(before, ring, state, name)
+        self.keep(state, name, ring, version)
+        return ring
+
+    def routing(self, state: MetadataState, name: str, version: object) -> TableRouting:
         """The routing of the ring ``name``, which ``state`` must have."""
-        per_weight = settings_in(state, name).tokens_per_weight
-        layout = per_weight, state.rings.prefixes
-
-        def fitting() -> TableRouting | None:
-            members, known_layout, routing = self._routings.get(name, (None, None, None))
-            return routing if members is state.members and known_layout == layout else None
-
-        if routing := fitting():
+        if routing := self.known_routing(name, version):
             return routing
         with self._lock("routing", name):
-            if routing := fitting():
-                return routing
-            known = self._routings.get(name)
-            table = known[-1].table if known else EMPTY_TABLE
-            routing = TableRouting(table.with_only(members_of(state, name), per_weight))
-            self._routings[name] = state.members, layout, routing
-            return routing
+            routing = self.known_routing(name, version)
+            return routing or finished(self.routing_steps(state, name, version))
+
+    def known_routing(self, name: str, version: object) -> TableRouting | None:
+        """As :meth:`routing`; None if that would take work."""
+        known_version, routing = self._routings.get(name, (None, None))
+        return routing if known_version is version else None
+
+    def routing_steps(
+        self, state: MetadataState, name: str, version: object
+    ) -> Generator[None, None, TableRouting]:
+        """As :meth:`routing`, but takes no lock, and yields after each short step."""
+        _, known = self._routings.get(name, (None, None))
+        table = known.table if known else EMPTY_TABLE
+        per_weight = settings_in(state, name).tokens_per_weight
+        table = yield from table.with_only(members_of(state, name), per_weight)
+        routing = TableRouting(table)
+        self._routings[name] = version, routing
+        return routing
 
     def stamps(self, name: str, routing: TableRouting, past: RingPast) -> Stamps:
         """The cache stamps of the ring ``name``."""
@@ -87,11 +113,11 @@ class BuiltRings:
             stamps = self._stamps[name] = Stamps(routing, past, self._stamps.get(name))
             return stamps
 
-    def keep(self, state: MetadataState, name: str, ring: Ring) -> None:
+    def keep(self, state: MetadataState, name: str, ring: Ring, version: object = None) -> None:
         """Remember that ``ring`` is the ring ``name`` of ``state``."""
         # A ring that nobody reads again must not keep the old values of all keys in memory.
         only_members = replace(EMPTY, members=state.members, ids=state.ids, rings=state.rings)
-        self._rings[name] = only_members, ring
+        self._rings[name] = only_members, version, ring
 
     def forget_deleted(self, state: MetadataState) -> None:
         """Free the rings that ``state`` no longer has."""
@@ -124,17 +150,28 @@ def _fits(before: MetadataState, ring: Ring, state: MetadataState, name: str) ->
     return has_same_members and ring.settings == settings_in(state, name)
 
 
-def _updated(before: MetadataState, ring: Ring, state: MetadataState, name: str) -> Ring:
+def _built(state: MetadataState, name: str) -> Generator[None, None, Ring]:
+    members = Map({member.id: member for member in members_of(state, name)})
+    return (yield from building(settings_in(state, name), members))
+
+
+def _updated(
+    before: MetadataState, ring: Ring, state: MetadataState, name: str
+) -> Generator[None, None, Ring]:
     """The ring ``name`` of ``state``, given that ``ring`` is the one of the state ``before``."""
     if ring.settings != settings_in(state, name):
-        return ring_of(state, name)
+        return (yield from _built(state, name))
     if _fits(before, ring, state, name):
         return ring
     changes = _changed_members(before, state, name)
     moved = sum(not ring.keeps_place(change.key, change.new) for change in changes)
     if moved > 1 + ring.members // TOUCHED_SHARE:
-        return ring_of(state, name)
-    return ring.with_changes(changes)
+        return (yield from _built(state, name))
+    step = STEP_TOKENS // ring.settings.tokens_per_weight
+    for start in range(0, len(changes), step):
+        ring = ring.with_changes(changes[start : start + step])
+        yield
+    return ring
 
 
 def _changed_members(before: MetadataState, state: MetadataState, name: str) -> list[Change]:

@@ -44,6 +44,7 @@ from trex_paxos.listeners.http.parameters import (
 )
 from trex_paxos.listeners.http.watch import Touches, Watch
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.view import StepsLeft, build_in_turns, ring_steps, routing_steps
 from trex_paxos.partitions.core.view import route_of, why_no_route
 from trex_paxos.runtime.http.errors import JSON, PLAIN, RefusedError, slot_headers
 from trex_paxos.runtime.http.read_access import ReadAccess
@@ -63,7 +64,7 @@ class Resource(NamedTuple):
     ``needs`` gives the name or prefix that a caller must be able to read, and a description for the
     error message. By default the caller must be able to read everything. If ``needs`` is None or
     gives None, any caller may ask, and ``touches`` and ``content`` leave out what the caller may
-    not read.
+    not read. ``steps`` gives the work on a ring that the response needs first.
     """
 
     path: str
@@ -72,6 +73,7 @@ class Resource(NamedTuple):
     touches: Callable[[Listener, Any, ReadAccess], Touches]
     content: Callable[[Listener, Any, ReadAccess], Content]
     needs: Needs | None = lambda *_: ("", "the whole state")
+    steps: StepsLeft | None = None
 
 
 def _config_key(listener: Listener, about: OfKey, _access: ReadAccess) -> Content:
@@ -388,7 +390,7 @@ RESOURCES: Final = (
         "/v1/members", OfMembers, responses.MembersAnswer, _of_members, _members, _members_need
     ),
     Resource("/v1/rings", ReadParameters, responses.RingsAnswer, _of_rings, _rings, None),
-    Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs),
+    Resource("/v1/ring", OfRing, responses.RingAnswer, _of_ring, _ring, ring_needs, ring_steps),
     Resource(
         "/v1/ring/members",
         OfRing,
@@ -397,8 +399,18 @@ RESOURCES: Final = (
         _ring_members,
         ring_needs,
     ),
-    Resource("/v1/ring/pick", OfPick, responses.PickAnswer, _of_routing, _pick, ring_needs),
-    Resource("/v1/ring/owner", OfRingKey, responses.OwnerAnswer, _of_owners, _owner, ring_needs),
+    Resource(
+        "/v1/ring/pick", OfPick, responses.PickAnswer, _of_routing, _pick, ring_needs, routing_steps
+    ),
+    Resource(
+        "/v1/ring/owner",
+        OfRingKey,
+        responses.OwnerAnswer,
+        _of_owners,
+        _owner,
+        ring_needs,
+        ring_steps,
+    ),
     Resource(
         "/v1/partitions/route",
         OfGroupKey,
@@ -430,13 +442,13 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     about = asked(request, resource.question)
     until_s = anyio.current_time() + about.wait_s
     await watch.reach(about, until_s)
-    _check(resource, listener, about, access)
+    await _prepare(resource, listener, about, access)
     touches = resource.touches(listener, about, access)
     if about.after is not None:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:
             raise watch.behind(f"slot {about.after} has not come in {about.wait}")
-        _check(resource, listener, about, access)  # a name may stand for another ring by now
+        await _prepare(resource, listener, about, access)  # the ring may be another by now
     slot = listener.applied
     content = resource.content(listener, about, access)
     tags = ",".join(request.headers.getlist("if-none-match"))
@@ -447,6 +459,16 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
             headers = {**PLAIN, **slot_headers(slot), "etag": f'"{tag}"'}  # the client's tag
             return Response(None, 304, headers)
     return answer(request, slot, content)
+
+
+async def _prepare(
+    resource: Resource, listener: Listener, about: ReadParameters, access: ReadAccess
+) -> None:
+    """Check the caller's rights, and build what the response needs while other requests go on."""
+    _check(resource, listener, about, access)
+    if resource.steps is not None and isinstance(about, OfRing):
+        await build_in_turns(resource.steps, listener.last_known, about.name)
+        _check(resource, listener, about, access)
 
 
 def _check(

@@ -141,7 +141,7 @@ def test_a_listener_that_knows_nothing_yet_picks_nobody():
 
 @pytest.mark.parametrize(
     ("module", "builder", "read"),
-    [(tokens, "_built", picked), (built_rings, "ring_of", lambda view: view.ring)],
+    [(tokens, "_built", picked), (built_rings, "_built", lambda view: view.ring)],
     ids=["pick", "ring"],
 )
 async def test_threads_build_once_and_then_take_no_lock(

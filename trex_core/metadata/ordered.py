@@ -135,6 +135,16 @@ class Ordered(Generic[T]):
         return self.size
 
 
+def finished(steps: Generator[None, None, K]) -> K:
+    """Do all ``steps`` of some work at once, and return its result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: K = end.value
+            return result
+
+
 def sorting(items: Iterable[T]) -> Generator[None, None, Ordered[T]]:
     """Sort distinct ``items`` in short steps, and yield after each. Returns the sorted items.
 

@@ -37,9 +37,16 @@ class Answers:
         self.cut = 0
 
     def answer(
-        self, message: bytes, view: ListenerView | None, *, is_tcp: bool, is_allowed: bool
+        self,
+        message: bytes,
+        view: ListenerView | None,
+        *,
+        is_tcp: bool,
+        is_allowed: bool,
+        may_build: bool = True,
     ) -> bytes:
-        """The answer to any bytes; empty if they get none. Without a ``view``, nothing is known."""
+        """The answer to any bytes; empty if they get none. Without a ``view``, nothing is known.
+        For ``may_build``, see :meth:`Names.find`."""
         if len(message) < HEADER.size:
             return b""
         query_id, flags = HEADER.unpack_from(message)[:2]
@@ -55,12 +62,15 @@ class Answers:
         elif query.edns_version:
             reply = Reply(BADVERS)
         else:
-            reply = self._reply(query, view, wire.ANSWER_BYTES_MAX if is_tcp else query.udp_bytes)
+            size = wire.ANSWER_BYTES_MAX if is_tcp else query.udp_bytes
+            reply = self._reply(query, view, size, may_build=may_build)
         self.by_code[reply.code] += 1
         self.cut += reply.is_cut
         return wire.encode_reply(query_id, flags, query, reply)
 
-    def _reply(self, query: Query, view: ListenerView | None, size: int) -> Reply:
+    def _reply(
+        self, query: Query, view: ListenerView | None, size: int, *, may_build: bool
+    ) -> Reply:
         domain = self._domain_of(query.labels)
         if not domain or not query.is_internet or query.kind in (AXFR, IXFR):
             return Reply(REFUSED)
@@ -71,7 +81,7 @@ class Answers:
             return Reply(answers=[self._soa(labels)])
         # For another type, it only matters whether the name exists.
         kind = query.kind if query.kind in (AAAA, SRV) else A
-        found = self._domains[domain].find(labels, kind, view)
+        found = self._domains[domain].find(labels, kind, view, may_build=may_build)
         if isinstance(found, Records):
             if found.servers and kind == query.kind:
                 offset = HEADER.size + len(query.question)

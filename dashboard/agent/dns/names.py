@@ -18,7 +18,7 @@ from trex_paxos.dashboard.agent.dns.labels import DEFAULT, rings_by_label
 from trex_paxos.dashboard.agent.dns.records import Records, Server, server_at
 from trex_paxos.dashboard.agent.dns.wire import Labels
 from trex_paxos.dashboard.agent.settings import DnsTable
-from trex_paxos.listeners.view import ListenerView
+from trex_paxos.listeners.view import ListenerView, routing_steps, version_of
 
 RECORDS_CACHED: Final = 50_000
 NAME_COST: Final = 20
@@ -37,6 +37,13 @@ class NoMembers(Enum):
     """No member of its ring serves."""
 
 
+class UnbuiltRingError(Exception):
+    """The answer needs the tokens of the ring ``name``, which may take long to compute."""
+
+    def __init__(self, name: str) -> None:
+        self.name: Final = name
+
+
 def _tags_of(member: Member) -> bytes:
     """The member's tags, each between two commas. Such text is searched instead of an index, which
     would be far larger than the attribute if a member has thousands of tags or dots."""
@@ -45,19 +52,30 @@ def _tags_of(member: Member) -> bytes:
 
 
 class _Ring:
-    """The members of one ring that serve, as of the last :meth:`update`."""
+    """The members of one ring that serve, and their cached ``records``, as of the last view."""
 
-    def __init__(self, encode: Callable[[str | None, int], Server | None]) -> None:
+    def __init__(self, name: str, encode: Callable[[str | None, int], Server | None]) -> None:
+        self.name: Final = name
+        self._version: object = None
         self._encode = encode
         self._servers: dict[tuple[str | None, int], Server | None] = {}
         self.members: tuple[Member, ...] = ()
         self._tags: list[bytes] = []
         self._all_tags = b""
+        self.forget()
 
-    def update(self, members: Iterable[Member]) -> None:
+    def forget(self) -> None:
+        self.records: dict[tuple[Labels, bool, int], Records] = {}
+        self.cached = 0
+
+    def follow(self, view: ListenerView) -> None:
         """Encoding is slow, so only a new address or weight is encoded."""
-        serving = serving_among(members).members
+        if (version := version_of(view, self.name)) is self._version:
+            return
+        self._version = version
+        serving = serving_among(members_of(view.state, self.name)).members
         if serving != self.members:
+            self.forget()
             self.members = serving
             keys = {(each.address, each.weight) for each in serving}
             self._servers = {key: self._servers.get(key) or self._encode(*key) for key in keys}
@@ -83,7 +101,6 @@ class _Ring:
 class Names:
     """Finds the records of the names below ``domain``.
 
-    ``_records``, and the rings that ``_current`` names, fit the members and rings of the last view.
     Only names with members are cached, and no keys, so no asker can fill the cache with inventions.
     """
 
@@ -91,15 +108,14 @@ class Names:
         self._encode = partial(server_at, domain=domain, ttl=int(table.ttl), agent=agent)
         self._zone = table.zone
         self._random = random
-        self._members: object = None
         self._specs: object = None
-        self._rings: dict[bytes, tuple[str, _Ring]] = {}
-        self._current: set[bytes] = set()
-        self._records: dict[tuple[bytes, Labels, bool, int], Records] = {}
-        self._cached = 0
+        self._rings: dict[bytes, _Ring] = {}
 
-    def find(self, labels: Labels, kind: int, view: ListenerView) -> Records | NoMembers:
-        """The records of the type ``kind``, which is A, AAAA or SRV. ``labels`` lack the domain."""
+    def find(
+        self, labels: Labels, kind: int, view: ListenerView, *, may_build: bool
+    ) -> Records | NoMembers:
+        """The records of the type ``kind``, which is A, AAAA or SRV. ``labels`` lack the domain.
+        Without ``may_build``, a name with a key may raise :class:`UnbuiltRingError`."""
         self._follow(view.state)
         if labels and labels[-1].startswith(b"_"):
             labels += (b"service",)
@@ -114,7 +130,10 @@ class Names:
                     return found.one(self._random)
                 return found
             case [*key, ring, b"pick"] if ring in self._rings:
-                if (pick := view.pick(b".".join(key), self._rings[ring][0])) is None:
+                name = self._rings[ring].name
+                if not may_build and routing_steps(view, name):
+                    raise UnbuiltRingError(name)
+                if (pick := view.pick(b".".join(key), name)) is None:
                     return NoMembers.IDLE
                 return Records(self._ring(ring, view).servers([view.state.members[pick.id]]), kind)
             case [digits, b"addr"] if _ADDRESS.fullmatch(digits):
@@ -137,11 +156,11 @@ class Names:
     def _serving(
         self, label: bytes, tag: Labels, kind: int, view: ListenerView, *, is_near: bool
     ) -> Records | NoMembers:
-        if records := self._records.get((label, tag, is_near, kind)):
-            return records
         if label not in self._rings:
             return NoMembers.UNKNOWN
         ring = self._ring(label, view)
+        if records := ring.records.get((tag, is_near, kind)):
+            return records
         if isinstance(members := ring.tagged(tag), NoMembers):
             return members
         if is_near:
@@ -149,24 +168,24 @@ class Names:
             # While a ring fails open, the members of a zone that is really lost serve too.
             if ring.servers(each for each in near if each.state == "up"):
                 members = near
-        if self._cached > RECORDS_CACHED:
-            self._records, self._cached = {}, 0
-        self._cached += NAME_COST + len(members)
-        records = self._records[label, tag, is_near, kind] = Records(ring.servers(members), kind)
+        if sum(each.cached for each in self._rings.values()) > RECORDS_CACHED:
+            for each in self._rings.values():
+                each.forget()
+        ring.cached += NAME_COST + len(members)
+        records = ring.records[tag, is_near, kind] = Records(ring.servers(members), kind)
         return records
 
     def _ring(self, label: bytes, view: ListenerView) -> _Ring:
-        name, ring = self._rings[label]
-        if label not in self._current:
-            ring.update(members_of(view.state, "" if name == DEFAULT else name))
-            self._current.add(label)
+        ring = self._rings[label]
+        ring.follow(view)
         return ring
 
     def _follow(self, state: MetadataState) -> None:
-        if state.members is self._members and state.rings is self._specs:
+        if state.rings is self._specs:
             return
-        if state.rings is not self._specs:
-            named = rings_by_label(state.rings).items()
-            self._rings = {label.encode(): (name, _Ring(self._encode)) for label, name in named}
-        self._members, self._specs = state.members, state.rings
-        self._current, self._records, self._cached = set(), {}, 0
+        self._specs = state.rings
+        known = {ring.name: ring for ring in self._rings.values()}
+        self._rings = {}
+        for label, shown in rings_by_label(state.rings).items():
+            name = "" if shown == DEFAULT else shown
+            self._rings[label.encode()] = known.get(name) or _Ring(name, self._encode)

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from ipaddress import ip_address, ip_network
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 import anyio
 
 from trex_paxos.dashboard.agent.dns.answers import Answers
+from trex_paxos.dashboard.agent.dns.names import UnbuiltRingError
 from trex_paxos.dashboard.agent.dns.wire import QUERY_BYTES_MAX
 from trex_paxos.dashboard.agent.settings import DnsTable
-from trex_paxos.listeners.view import ListenerView
+from trex_paxos.listeners.view import ListenerView, build_in_turns, routing_steps
 from trex_paxos.runtime.net.acceptor import ACCEPT_AGAIN_S
 
 HOLD_S: Final = 5.0
@@ -26,11 +28,16 @@ POLL_S: Final = 0.01
 CONNECTIONS_MAX: Final = 128
 READ_BYTES: Final = 4096
 ASKERS_CACHED: Final = 1024
+WAITING_MAX: Final = 2048
+"""How many queries may wait for one ring. More are dropped, as by a socket with a full buffer."""
+PIPELINED_MAX: Final = 16
+"""A connection is not read while this many of its queries wait for rings."""
 
 
 class DnsPort:
     """Answers from what ``view`` returns. Each socket gets one answer for each pass of the loop, so
-    that a flood cannot keep the listener from following the cluster."""
+    that a flood cannot keep the listener from following the cluster. A query whose ring must be
+    built first waits in a task, and later queries overtake it."""
 
     def __init__(
         self, table: DnsTable, agent: str, view: Callable[[], ListenerView | None]
@@ -40,6 +47,7 @@ class DnsPort:
         self.connections: list[_Connection] = []
         """The open TCP connections, oldest first."""
         self._listening: set[socket.socket] = set()
+        self._waiting: dict[str, set[asyncio.Task[None]]] = {}
         self._networks = [ip_network(each) for each in table.allow]
         self.allows = lru_cache(maxsize=ASKERS_CACHED)(self._allows)
 
@@ -66,10 +74,47 @@ class DnsPort:
             self.loop.remove_reader(self._listening.pop().fileno())
         # The next program cannot take over a connection, whose query may still be on its way.
         with anyio.move_on_after(DRAIN_S):
-            while self.connections:
+            while self.connections or self._waiting:
                 await anyio.sleep(POLL_S)
         for connection in self.connections.copy():
             connection.close()
+        for tasks in self._waiting.values():
+            for task in tasks:
+                task.cancel()
+
+    def answer(
+        self, message: bytes, later: Callable[[bytes], None], *, is_tcp: bool, is_allowed: bool
+    ) -> bytes | None:
+        """The answer to ``message``, which is empty if it gets none. None means that ``later`` will
+        be called with the answer."""
+        view = self.view()
+        try:
+            return self.answers.answer(
+                message, view, is_tcp=is_tcp, is_allowed=is_allowed, may_build=False
+            )
+        except UnbuiltRingError as unbuilt:
+            ring = unbuilt.name
+        assert view is not None
+        waiting = self._waiting.setdefault(ring, set())
+        if len(waiting) >= WAITING_MAX:
+            return b""
+
+        def newest() -> ListenerView:
+            return self.view() or view  # the listener may end meanwhile
+
+        async def answer_later() -> None:
+            await build_in_turns(routing_steps, newest, ring)
+            later(self.answers.answer(message, newest(), is_tcp=is_tcp, is_allowed=is_allowed))
+
+        task = self.loop.create_task(answer_later())
+        task.add_done_callback(partial(self._forget, ring))
+        waiting.add(task)
+        return None
+
+    def _forget(self, ring: str, task: asyncio.Task[None]) -> None:
+        self._waiting[ring].remove(task)
+        if not self._waiting[ring]:
+            del self._waiting[ring]
 
     def _watch(self, sock: socket.socket) -> None:
         if sock in self._listening:
@@ -79,12 +124,11 @@ class DnsPort:
     def _answer_datagram(self, sock: socket.socket) -> None:
         try:
             message, asker = sock.recvfrom(QUERY_BYTES_MAX + 1)  # one more shows an oversized one
-            is_allowed = self.allows(asker[0])
-            answer = self.answers.answer(message, self.view(), is_tcp=False, is_allowed=is_allowed)
-            if answer:
-                sock.sendto(answer, asker)
         except OSError:  # as if the datagram was lost: the asker retries
-            pass
+            return
+        send = partial(_send_datagram, sock, asker)
+        if answer := self.answer(message, send, is_tcp=False, is_allowed=self.allows(asker[0])):
+            send(answer)
 
     def _accept(self, listening: socket.socket) -> None:
         try:
@@ -109,13 +153,18 @@ class DnsPort:
         return min((each.asked_s for each in self.connections), default=now_s) + IDLE_S - now_s
 
 
+def _send_datagram(sock: socket.socket, asker: tuple[Any, ...], answer: bytes) -> None:
+    with suppress(OSError):  # the asker retries
+        sock.sendto(answer, asker)
+
+
 class _Connection:
     """One TCP connection, which is in the port's list while it is open.
 
     It is *busy* while a whole query or the rest of an answer waits. The loop then calls it when it
-    can send, and otherwise when it can read. So it holds one answer at most, also if the asker
-    never reads. Most connections bring one query, and a transport of asyncio would cost several
-    times as much as the answer.
+    can send, and otherwise when it can read. So it holds one answer, and those that have waited
+    for a ring, also if the asker never reads. Most connections bring one query, and a transport of
+    asyncio would cost several times as much as the answer.
     """
 
     def __init__(self, port: DnsPort, sock: socket.socket, *, is_allowed: bool) -> None:
@@ -124,6 +173,8 @@ class _Connection:
         self._received = bytearray()
         self._unsent = b""
         self._is_busy = False
+        self._waiting = 0
+        """How many of its queries wait for a ring."""
         self.is_allowed = is_allowed
         self.asked_s = port.loop.time()
         """Only a whole query counts, or a byte now and then would keep the connection."""
@@ -138,10 +189,16 @@ class _Connection:
 
     def step(self) -> None:
         """Read, answer one query, and send, as far as that is possible now."""
+        if self._waiting >= PIPELINED_MAX and not self._unsent:
+            self._stop_watching()  # until `_send_later`
+            return
         try:
             if not self._is_busy:
                 if not (data := self._sock.recv(READ_BYTES)):
-                    self.close()
+                    if self._waiting:  # the asker may have closed only its half
+                        self._stop_watching()
+                    else:
+                        self.close()
                     return
                 self._received += data
             if not self._unsent and (end := self._end_of_query()):
@@ -154,10 +211,7 @@ class _Connection:
             self.close()
             return
         if self._is_busy != bool(self._unsent or self._end_of_query()):
-            self._stop_watching()
-            self._is_busy = not self._is_busy
-            watch = self._port.loop.add_writer if self._is_busy else self._port.loop.add_reader
-            watch(self._sock.fileno(), self.step)
+            self._watch(is_busy=not self._is_busy)
 
     def _end_of_query(self) -> int:
         """Where the first query ends, which begins with its length; 0 if it is not whole yet."""
@@ -167,9 +221,24 @@ class _Connection:
     def _answer(self, end: int) -> None:
         message, port = bytes(self._received[2:end]), self._port
         del self._received[:end]
-        answer = port.answers.answer(message, port.view(), is_tcp=True, is_allowed=self.is_allowed)
-        if answer:
+        answer = port.answer(message, self._send_later, is_tcp=True, is_allowed=self.is_allowed)
+        if answer is None:
+            self._waiting += 1
+            self.asked_s = port.loop.time()
+        elif answer:
             self._unsent, self.asked_s = len(answer).to_bytes(2) + answer, port.loop.time()
+
+    def _send_later(self, answer: bytes) -> None:
+        self._waiting -= 1
+        if self in self._port.connections:
+            self._unsent += len(answer).to_bytes(2) + answer
+            self._watch(is_busy=True)
+
+    def _watch(self, *, is_busy: bool) -> None:
+        self._stop_watching()
+        self._is_busy = is_busy
+        watch = self._port.loop.add_writer if is_busy else self._port.loop.add_reader
+        watch(self._sock.fileno(), self.step)
 
     def _stop_watching(self) -> None:
         stop = self._port.loop.remove_writer if self._is_busy else self._port.loop.remove_reader

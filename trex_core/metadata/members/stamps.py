@@ -30,6 +30,7 @@ from trex_paxos.core.metadata.members.tokens import (
     has_same_tokens,
     token_count,
 )
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.rings.places import place_of
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.metadata.rings.specs import PREFIX, key_of, parts_of, ring_name_of, settings_in
@@ -110,7 +111,8 @@ class Stamps:
         self.past: Final = past
         known = earlier.removed if earlier else NO_TOKENS
         per_weight = routing.table.tokens.per_weight
-        self.removed: Final[MemberTokens] = known.covering(past.former, past.former, per_weight)
+        steps = known.covering(past.former, past.former, per_weight)
+        self.removed: Final[MemberTokens] = finished(steps)
 
     def of(self, key: str | bytes, member: str) -> int | None:
         """The stamp of ``key`` at ``member``; None if that member is not the pick."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from itertools import takewhile
 from typing import Final, TypeAlias
 
@@ -16,6 +16,7 @@ import msgspec
 
 from trex_paxos.core.maps import Map
 from trex_paxos.core.metadata.commands import Member
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.rings.ring import Ring, member_tokens
 
 BUCKET_TOKENS: Final = 128
@@ -93,13 +94,13 @@ class MemberTokens(msgspec.Struct, frozen=True):
 
     def covering(
         self, members: Map[str, Member], changed: Iterable[str], per_weight: int
-    ) -> MemberTokens:
+    ) -> Generator[None, None, MemberTokens]:
         """The tokens of ``members``, of which only the ``changed`` names may be new or different.
 
         The result may still have tokens of other names, which the reader skips. So a leave costs
-        nothing, and neither does a return."""
+        nothing, and neither does a return. Yields after each short step."""
         if members and per_weight != self.per_weight:
-            return _built(members, per_weight)
+            return (yield from _built(members, per_weight))
         lacking = {
             name: members[name]
             for name in changed
@@ -111,15 +112,15 @@ class MemberTokens(msgspec.Struct, frozen=True):
         is_crowded = _shift_for(added // 2) < self.index.shift
         is_mostly_unused = len(self.members) > 2 * len(members)
         if is_crowded or is_mostly_unused or len(lacking) > 1 + len(members) // 4:
-            return _built(members, per_weight)
+            return (yield from _built(members, per_weight))
         index = TokenIndex(self.index.shift, self.index.buckets.copy())
         for name, member in lacking.items():
             old = member_tokens(self.members[name], per_weight) if name in self.members else ()
-            _replace(index, name, set(old), set(member_tokens(member, per_weight)))
+            yield from _replace(index, name, set(old), set(member_tokens(member, per_weight)))
         return MemberTokens(index, self.members.update(lacking), per_weight, added)
 
 
-def _replace(index: TokenIndex, name: str, old: set[int], new: set[int]) -> None:
+def _replace(index: TokenIndex, name: str, old: set[int], new: set[int]) -> Iterator[None]:
     """Give ``name`` the ``new`` tokens. Other indexes share the buckets, so those are copied."""
     edits: dict[int, list[int]] = {}
     for token in old ^ new:
@@ -135,9 +136,10 @@ def _replace(index: TokenIndex, name: str, old: set[int], new: set[int]) -> None
                 tokens.insert(place, token)
                 names.insert(place, name)
         index.buckets[at] = tokens, tuple(names)
+        yield
 
 
-def _built(members: Map[str, Member], per_weight: int) -> MemberTokens:
+def _built(members: Map[str, Member], per_weight: int) -> Generator[None, None, MemberTokens]:
     """Sorts one bucket at a time, so that building needs little more memory than the result."""
     count = sum(token_count(member, per_weight) for member in members.values())
     shift = _shift_for(count)
@@ -149,10 +151,12 @@ def _built(members: Map[str, Member], per_weight: int) -> MemberTokens:
             at = token >> shift
             tokens[at].append(token)
             names[at].append(name)
+        yield
     buckets = {}
     for at in reversed(numbers):
         buckets[at] = _bucket_of(zip(tokens.pop(), names.pop(), strict=True))
+        yield
     return MemberTokens(TokenIndex(shift, buckets), members, per_weight, count)
 
 
-NO_TOKENS: Final = _built(Map(), per_weight=0)
+NO_TOKENS: Final = finished(_built(Map(), per_weight=0))

@@ -44,7 +44,7 @@ from trex_paxos.core.metadata.commands import (
     Member,
     Row,
 )
-from trex_paxos.core.metadata.ordered import NOTHING, Ordered, sorting
+from trex_paxos.core.metadata.ordered import NOTHING, Ordered, finished, sorting
 from trex_paxos.core.metadata.rings.balanced import BalancedWalk, Entry
 
 TOKEN_MAX: Final = (1 << 64) - 1
@@ -751,13 +751,7 @@ def _counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
 
 def built(settings: RingSettings, members: Iterable[Member]) -> Ring:
     """Build the ring of ``members`` all at once. :func:`building` does the same in short steps."""
-    steps = building(settings, Map({member.id: member for member in members}))
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            ring: Ring = end.value
-            return ring
+    return finished(building(settings, Map({member.id: member for member in members})))
 
 
 def building(settings: RingSettings, given: Map[str, Member]) -> Generator[None, None, Ring]:

@@ -13,6 +13,7 @@ from trex_paxos.core.metadata.members.change_kinds import kinds_of
 from trex_paxos.core.metadata.members.marks import Marks, with_marks
 from trex_paxos.core.metadata.members.routing import Pick, Routing, TableRouting
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.rings.ring import SPREADS, Ring, key_token, member_tokens
 
 MARKS = {
@@ -48,7 +49,7 @@ def model(members, tokens_per_weight, key):
 
 def check(members, table=EMPTY_TABLE, **ring_settings):
     ring = Ring.of(members, **ring_settings)
-    table = table.with_only(members, ring.settings.tokens_per_weight)
+    table = finished(table.with_only(members, ring.settings.tokens_per_weight))
     routings = Routing(ring, members), TableRouting(table)
     for key in KEYS:
         expected = tuple(
@@ -93,7 +94,7 @@ def test_a_table_gives_the_same_picks_after_any_changes(seed):
 def test_the_tokens_of_former_members_do_not_pile_up():
     table = EMPTY_TABLE
     for number in range(50):
-        table = table.with_only([member(str(number))], 1)
+        table = finished(table.with_only([member(str(number))], 1))
     assert len(list(table.tokens.index.clockwise(0))) <= 3
 
 

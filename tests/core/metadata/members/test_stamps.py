@@ -13,6 +13,7 @@ from trex_paxos.core.metadata.members import stamps
 from trex_paxos.core.metadata.members.routing import TableRouting
 from trex_paxos.core.metadata.members.stamps import Past, Stamps
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
+from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.metadata.rings.specs import settings_in, specs_in
 from trex_paxos.core.metadata.state import EMPTY
@@ -46,8 +47,8 @@ class History:
             EMPTY, slot=slot, config=config, members=members, rings=specs_in(config, config)
         )
         self.past = self.past.after(self.state, changes)
-        self.table = self.table.with_only(
-            members.values(), settings_in(self.state).tokens_per_weight
+        self.table = finished(
+            self.table.with_only(members.values(), settings_in(self.state).tokens_per_weight)
         )
         self.stamps = Stamps(TableRouting(self.table), self.past.of(""), self.stamps)
         return {key: self._checked_stamp(key) for key in KEYS}

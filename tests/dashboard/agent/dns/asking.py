@@ -1,6 +1,7 @@
 """States, queries and answers for the tests of DNS. dnspython's own parser reads each answer."""
 
 import socket
+import threading
 from random import Random
 
 import dns.message
@@ -22,6 +23,7 @@ from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.agent.dns.answers import Answers
 from trex_paxos.dashboard.agent.settings import DnsTable
 from trex_paxos.listeners.following.built_rings import BuiltRings
+from trex_paxos.listeners.following.ring_versions import RingVersions
 from trex_paxos.listeners.view import ListenerView
 
 
@@ -69,11 +71,15 @@ class World:
     def __init__(self, agent="agent-1", **table):
         self.answers = Answers(DnsTable(**table), agent, Random(1))
         self.state, self.confirmed = replace(EMPTY, level=RINGS_LEVEL), True
-        self._built = BuiltRings()
+        self._built, self._versions = BuiltRings(), RingVersions()
+        self._applying = threading.Lock()
         self.create("web", "idle")
 
     def apply(self, command):
-        self.state, result, _ = apply(self.state, self.state.slot + 1, encode_command(command))
+        with self._applying:
+            slot = self.state.slot + 1
+            self.state, result, changes = apply(self.state, slot, encode_command(command))
+            self._versions = self._versions.after(self.state, changes)
         assert not isinstance(decode_result(result), RejectedResult), decode_result(result)
 
     def create(self, *rings):
@@ -93,7 +99,11 @@ class World:
         return self
 
     def view(self):
-        return ListenerView(self.state.slot, self.state, self._built, confirmed=self.confirmed)
+        with self._applying:
+            state, versions = self.state, self._versions
+        return ListenerView(
+            state.slot, state, self._built, confirmed=self.confirmed, _versions=versions
+        )
 
     def send(self, message, *, is_tcp=False, is_allowed=True):
         return self.answers.answer(message, self.view(), is_tcp=is_tcp, is_allowed=is_allowed)

@@ -87,7 +87,7 @@ MUTANTS = (
         "ring-after-wait",
         "a ring is checked again after a wait",
         RESOURCES,
-        "_check(resource, listener, about, access)  #",
+        "await _prepare(resource, listener, about, access)  #",
         "#",
         "test_a_ring_that_gets_a_hidden_prefix_during_a_wait_is_refused",
     ),

@@ -1,0 +1,26 @@
+"""Builds of rings that last until a test lets them end."""
+
+import threading
+
+from trex_paxos.core.metadata.members import tokens
+from trex_paxos.listeners.following import built_rings
+
+
+class HeldBuilds:
+    """From now on, each build of a whole ring takes empty steps until ``may_end`` is set."""
+
+    def __init__(self, monkeypatch):
+        self.may_end, self.count = threading.Event(), 0
+        for module in (tokens, built_rings):
+            monkeypatch.setattr(module, "_built", self._held(module._built))
+
+    def _held(self, build):
+        def steps(*arguments):
+            self.count += 1
+            for _ in range(60_000):
+                if self.may_end.wait(0.001):
+                    return (yield from build(*arguments))
+                yield
+            raise TimeoutError("the build has held up the test")
+
+        return steps
