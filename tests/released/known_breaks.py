@@ -1,6 +1,10 @@
 """Lines of the list that today's code is known to break, each with its reason.
 
 An entry is a line without its signature. Do not add one to make a test pass: put back what is gone.
+
+One break has no line. Up to 0.9.0, the message of most log records was the event's name alone. It
+now has the fields too, since other programs' handlers show nothing else. The name is in
+``record.trex_event``.
 """
 
 SHARED_VARIABLES = {

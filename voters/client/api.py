@@ -281,7 +281,7 @@ class Client(BaseClient):
 
     async def hand_over(self, to: int = 0, *, deadline_s: float | None = None) -> int:
         """Hand leadership to voter ``to`` (0: the most up to date). Returns the new leader's id.
-        Raises Rejected if leadership does not move."""
+        Raises Rejected if leadership does not move, and OutcomeUnknown if it may still move."""
         return await self.driver.hand_over(to, deadline_s)
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:

@@ -62,6 +62,14 @@ while too few voters answer in time.
 """
 
 
+class HandOverUnknown(OutcomeUnknown, NoQuorum, Unavailable):
+    """The leader was asked to hand over, and may still do so. Up to version 0.9.0 that was
+    ``NoQuorum`` or ``Unavailable``, so the handlers of those must catch it too."""
+
+    retry_safe = False
+    ran = None
+
+
 class Admin:
     """The administrative requests of one driver. ``ask_leader`` sends a request over the driver's
     connection to the leader, and retries until the deadline."""
@@ -224,7 +232,7 @@ class Admin:
                 "and connections",
             ) from error
         except (NoQuorum, Unavailable) as error:
-            raise OutcomeUnknown(
+            raise HandOverUnknown(
                 f"voter {before.voter} was asked to hand over, but no new leader was seen in "
                 f"{loop_time() - since:.1f} s. Too few voters run, or a disk is slow or has "
                 "stalled. The leader may still change",

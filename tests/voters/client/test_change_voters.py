@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import pickle
+
 import anyio
 import msgspec
 import pytest
+import typer
 
 from tests.credentials import folder
 from tests.voters.fake_gateway import FakeCluster
 from trex_paxos.core.cluster import ClusterConfig, ConfigError
 from trex_paxos.core.eras import ERA_SLOTS
 from trex_paxos.core.wire.messages import Era, Eras, Refusal, RefusalReason, Status, Waits
+from trex_paxos.dashboard.cli.common import exit_if_expected
 from trex_paxos.voters.client import (
     Client,
     NoQuorum,
@@ -406,8 +410,14 @@ async def test_a_hand_over_without_a_successor_in_time_has_an_unknown_outcome(cl
         return reply
 
     monkeypatch.setattr(admin, "_ask_voter", without_successor)
-    with pytest.raises(OutcomeUnknown, match="The leader may still change"):
+    with pytest.raises(OutcomeUnknown, match="The leader may still change") as raised:
         await cluster.client.hand_over(2, deadline_s=2)
+    for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
+        assert isinstance(error, NoQuorum) and isinstance(error, Unavailable), "as in 0.9.0"
+        assert (error.retry_safe, error.ran) == (False, None)
+    with pytest.raises(typer.Exit) as ended:
+        exit_if_expected(raised.value)
+    assert ended.value.exit_code == 5
 
 
 async def test_a_lost_answer_is_asked_for_again(cluster):
