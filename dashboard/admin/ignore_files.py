@@ -12,6 +12,7 @@ import re
 import sys
 from codecs import BOM_UTF8
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +43,7 @@ _SIGN_OF_A_CONTEXT: Final = re.compile(
 _DOCKERFILE_FOLDERS: Final = ("docker", ".docker", ".devcontainer")
 """A Dockerfile in one of these is usually built with the folder above as its context."""
 _SIGNS_OF_A_REPOSITORY: Final = (".git", ".hg")
+_SUBMODULE_PATH: Final = re.compile(r'^\s*path\s*=\s*"?(.+?)"?\s*$', re.MULTILINE)
 _GUARDED: Final = ("ca.key", "keys.toml", "admin/node.key")
 """The files in ``authority/`` and ``credentials/`` that give control of the whole cluster."""
 _OF_HOLDERS: Final = ("*/node.key", "*/keys.toml")
@@ -74,8 +76,19 @@ def keep_from_images(folder: Path, names: Sequence[str], *, may_be_context: bool
             for file in sorted({root / _FOR_IMAGES, *filter(_is_ignore_file, found)}):
                 if _exclude(file, root, paths) and found:
                     sys.stderr.write(f"Added rules to {file}, so that no image gets the keys.\n")
-        if any(os.path.lexists(root / name) for name in _SIGNS_OF_A_REPOSITORY):
+        is_repository = any(os.path.lexists(root / name) for name in _SIGNS_OF_A_REPOSITORY)
+        if is_repository and not _is_submodule(root):
             break  # the folders above belong to another project
+
+
+def _is_submodule(repository: Path) -> bool:
+    """True if a repository above lists ``repository`` as a part of its own project."""
+    for above in repository.parents:
+        with suppress(OSError):
+            listed = os.fsdecode(read_regular(above / ".gitmodules")[0])
+            if repository in (above / path for path in _SUBMODULE_PATH.findall(listed)):
+                return True
+    return False
 
 
 def _signs_of_a_context(root: Path) -> list[Path]:

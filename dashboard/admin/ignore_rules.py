@@ -17,6 +17,7 @@ HEADING: Final = "# Private keys of TRex"
 _SPECIAL: Final = re.compile(r"[][*\\\n\r+(){}|^\udc80-\udcff]")
 """What some builder does not take literally. Buildah passes ``+`` and ``(`` on to a regular
 expression. Builders also differ in their escapes, but each of them knows ``?``."""
+_STARS_IN_A_NAME: Final = re.compile(r"[^/]\*\*|\*\*[^/]")
 
 
 def rule_for(path: Path) -> str:
@@ -79,9 +80,18 @@ def without_strays(lines: list[str], path: Path, keys: Sequence[Path]) -> list[s
 def admitting(lines: Sequence[str], file: Path) -> str | None:
     """The negation that lets ``file`` into the image, if there is one."""
     for line in map(str.strip, reversed(lines)):
-        if _matches([*_parts(line), "**"], file.parts):
+        if _matches([*_parts(line), "**"], file.parts) or _may_admit(line, file):
             return line if line.startswith("!") else None
     return None
+
+
+def _may_admit(line: str, file: Path) -> bool:
+    """True if some builder may take ``line`` for a negation of ``file``. Builders differ on ``**``
+    inside a name, as in ``!**.toml``. For Docker, that one matches in all folders."""
+    if not (line.startswith("!") and _STARS_IN_A_NAME.search(line[1:].strip())):
+        return False
+    pattern = _for_fnmatch("/".join(_parts(line))).replace("**/", "*")
+    return fnmatchcase(f"{file}/", f"{pattern}/*")  # its `*` also matches a slash
 
 
 def _is_below_heading(lines: Sequence[str], place: int) -> bool:
@@ -119,5 +129,9 @@ def _matches(pattern: Sequence[str], names: Sequence[str]) -> bool:
     first, *rest = pattern
     if first == "**":
         return any(_matches(rest, names[skipped:]) for skipped in range(len(names) + 1))
-    first = re.sub(r"\\(.)", r"[\1]", first.replace("[^", "[!"))  # Go's syntax, for fnmatch
-    return bool(names) and fnmatchcase(names[0], first) and _matches(rest, names[1:])
+    return bool(names) and fnmatchcase(names[0], _for_fnmatch(first)) and _matches(rest, names[1:])
+
+
+def _for_fnmatch(pattern: str) -> str:
+    """``pattern``, which has Go's syntax, in that of ``fnmatch``."""
+    return re.sub(r"\\(.)", r"[\1]", pattern.replace("[^", "[!"))

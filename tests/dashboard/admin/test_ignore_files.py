@@ -281,3 +281,34 @@ def test_the_search_ends_at_a_repositorys_root(make):
     make(Path("ops/.git"))
     assert protected("own") == ["own"]
     assert "/c/authority" in Path("ops/.dockerignore").read_text()
+
+
+@pytest.mark.parametrize("path", ["ops", "deploy/my ops"])
+def test_the_search_goes_on_above_a_submodule(path):
+    git("init", "-q", path)
+    git("-C", path, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "--allow-empty", "-mx")
+    git("submodule", "add", "-q", f"./{path}", path)
+    assert protected(base=f"{path}/c") == [f"/{path}/c/authority", f"/{path}/c/credentials"]
+
+
+def test_the_search_ends_at_a_repository_that_is_none_of_the_submodules():
+    Path(".gitmodules").write_text('[submodule "ops"]\n\tpath = other/ops\n')
+    git("init", "-q", "ops")
+    assert protected("own") == ["own"]
+
+
+@pytest.mark.parametrize("wide", ["!**.key", "!**node.key", "!ops/**.key", "!ops**", "!**admin"])
+def test_two_stars_inside_a_name_admit_keys_in_all_folders(wide, capsys):
+    protected(AUTHORITY, CREDENTIALS, wide)
+    assert f"because of the line {wide!r}" in capsys.readouterr().err
+
+
+def test_two_stars_inside_a_name_let_no_key_in_after_an_exception():
+    Path(".dockerignore").write_text(f"{NARROW}\n!**.toml\n!**.md\n")
+    assert "Warning" not in trex("init", "ops/c", "--voters=1")
+    assert Path(".dockerignore").read_text().splitlines()[-2:] == [CREDENTIALS, NARROW]
+
+
+def test_two_stars_inside_a_name_are_not_trusted_to_exclude_a_key(capsys):
+    protected(AUTHORITY, CREDENTIALS, "!ops", "ops/**.key")
+    assert "because of the line '!ops'" in capsys.readouterr().err

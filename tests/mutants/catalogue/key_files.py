@@ -23,4 +23,20 @@ MUTANTS = (
         "if False",
         TEST + "the_rule_of_0_9_0_is_moved_unless_that_lets_the_admins_key_in",
     ),
+    one(
+        "image-stars-stay-in-one-folder",
+        RULE,
+        RULES,
+        " or _may_admit(line, file)",
+        "",
+        TEST + "two_stars_inside_a_name_let_no_key_in_after_an_exception",
+    ),
+    one(
+        "image-search-ends-at-a-submodule",
+        RULE,
+        "dashboard/admin/ignore_files.py",
+        " and not _is_submodule(root)",
+        "",
+        TEST + "the_search_goes_on_above_a_submodule[ops]",
+    ),
 )
