@@ -75,7 +75,7 @@ class RingWatch:
                     stores.append(verdict)
         counts = count_rings(state.rings, state.members.values())
         troubles = tuple(_troubles(state, counts, now_ms))
-        return RingsRead(now_ms, RingVerdicts(tuple(stores)), counts, troubles)
+        return RingsRead(now_ms, RingVerdicts(tuple(stores)), counts, troubles, state.rings)
 
 
 def _troubles(

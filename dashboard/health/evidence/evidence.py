@@ -24,7 +24,7 @@ from trex_paxos.dashboard.health.evidence.majority import (
     from_status,
     judge,
 )
-from trex_paxos.dashboard.health.evidence.ring_counts import RingCount
+from trex_paxos.dashboard.health.evidence.ring_counts import Kind, RingCount
 from trex_paxos.node.health.ring_report import RingReport
 from trex_paxos.node.health.ring_verdict import RingVerdicts
 from trex_paxos.partitions.core.view import GroupInfo
@@ -182,6 +182,8 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     members: MembersRead = MembersRead()
     counts: tuple[RingCount, ...] = ()
     """The rings in the dashboard's own state."""
+    lost: Mapping[Kind, int] = {}
+    """The members that the dashboard has lately seen leave because of a fault."""
     paused_ms: int = 0
     """For how long the tool was paused while it gathered this; 0 if too briefly to matter."""
     is_starved: bool = False

@@ -15,6 +15,15 @@ from trex_paxos.core.metadata.nodes.status import status_of
 from trex_paxos.core.metadata.rings.specs import RingSpecs, ring_name_of
 
 
+class Kind(NamedTuple):
+    """What some members have in common. ``zone`` is "" if they have none."""
+
+    ring: str
+    zone: str
+    fault: str
+    """"silent", "failing" or "lost"; "" if they have no fault."""
+
+
 class RingCount(NamedTuple):
     """The numbers of one ring's members."""
 
@@ -30,6 +39,8 @@ class RingCount(NamedTuple):
     """This includes a store's nodes that are down."""
     missed: int = 0
     """How many members served at a backup, and are not back since its restore."""
+    kinds: Mapping[Kind, int] = {}
+    """The number of ordinary members of each kind."""
 
 
 def count_rings(specs: RingSpecs, members: Iterable[Member]) -> tuple[RingCount, ...]:
@@ -53,4 +64,10 @@ def _count(ring: str, members: Sequence[Member]) -> RingCount:
     whys = Counter(status_of(each) if each.node else condition_of(each).why for each in absent)
     shown = whys["failing"], whys["drained"], whys["silent"] + whys["down"]
     suspect, missed = sum(map(is_suspect, absent)), sum(map(is_missed, absent))
-    return RingCount(ring, len(members), up, suspect, causes, *shown, missed=missed)
+    kinds = Counter(Kind(ring, each.zone or "", _fault(each)) for each in members if not each.node)
+    return RingCount(ring, len(members), up, suspect, causes, *shown, missed=missed, kinds=kinds)
+
+
+def _fault(member: Member) -> str:
+    why = condition_of(member).why or ""
+    return why if why in ("silent", "failing") else ""

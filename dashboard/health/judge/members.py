@@ -128,6 +128,7 @@ _RESTORED: Final = TEXTS[Trouble.NONE_SERVES]._replace(
     "not return, remove them: `trex members leave MEMBER...`.",
 )
 MANY_DOWN: Final = "members_many_down"
+SOME_DOWN: Final = "members_down"
 CODES: Final = {kind: f"members_{kind}" for kind in TEXTS} | {Trouble.HEALTH_IGNORED: MANY_DOWN}
 """The code of each trouble. A warning with one of these makes the cluster degraded."""
 STARTING: Final = CODES[Trouble.STARTING]
@@ -284,6 +285,6 @@ def suspects(evidence: Evidence) -> Iterator[Finding]:
             subject=subject_of(one_line(ring)),
             words=f"has {share} silent or failing",
             advice="The tab Members says which, since when and why.",
-            code=MANY_DOWN if are_many(down, total) else "members_down",
+            code=MANY_DOWN if are_many(down, total) else SOME_DOWN,
             short=f"{share} silent or failing",
         )

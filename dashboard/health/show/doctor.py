@@ -13,6 +13,7 @@ from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Finding, Level, well
+from trex_paxos.dashboard.health.judge.ring_causes import condensed
 from trex_paxos.dashboard.health.judge.rules import apply_rules
 from trex_paxos.dashboard.health.judge.verdict import noteworthy, sum_up
 
@@ -60,7 +61,7 @@ def examine(evidence: Evidence) -> Diagnosis:
         by_check.setdefault(each.check, []).append(each)
     for lines_of in by_check.values():
         checks += [each for each in lines_of if each.level != "ok"] or lines_of
-    last, code = _verdict(judged, found, checks)
+    last, code = _verdict(judged, condensed(found, evidence), checks)
     return Diagnosis((*checks, last), code)
 
 

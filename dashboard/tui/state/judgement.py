@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 import functools
+from collections import Counter
+from typing import Generic, NamedTuple, TypeVar
 
+from trex_paxos.core.metadata.rings.specs import RingSpecs
+from trex_paxos.core.monitoring.members import RECENT_MS
 from trex_paxos.core.stream.freshness import NEVER, STALE_MS, age_in
 from trex_paxos.dashboard.fmt import age
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
+from trex_paxos.dashboard.health.evidence.heard import LogLine
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
 from trex_paxos.dashboard.health.evidence.majority import Health
+from trex_paxos.dashboard.health.evidence.ring_counts import Kind
 from trex_paxos.dashboard.health.finding import Finding
+from trex_paxos.dashboard.health.judge.ring_causes import condensed
 from trex_paxos.dashboard.health.judge.rules import apply_rules
 from trex_paxos.dashboard.health.judge.this_machine import CLOCK_APART_MS
 from trex_paxos.dashboard.health.judge.verdict import Verdict, noteworthy, sum_up
+from trex_paxos.dashboard.tui.state.lost_members import lost_members
 from trex_paxos.dashboard.tui.state.view import View
+
+_T = TypeVar("_T")
 
 
 def evidence_in(view: View) -> Evidence:
@@ -29,40 +39,54 @@ def evidence_in(view: View) -> Evidence:
         view=view,
         offsets_ms=offsets_ms,
         counts=view.rings.counts,
+        lost=_lost(_ById(view.log), _ById(view.rings.specs), view.now_ms // 1000),
         stores=view.rings.stores,
         groups=view.groups,
     )
 
 
-class _ById:
-    """A cache key that compares views by identity. That is enough, because views are immutable."""
+class _ById(Generic[_T]):
+    """A cache key that compares values by identity. That is enough, because they are immutable."""
 
-    __slots__ = ("view",)
+    __slots__ = ("value",)
 
-    def __init__(self, view: View) -> None:
-        self.view = view
+    def __init__(self, value: _T) -> None:
+        self.value = value
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _ById) and other.view is self.view
+        return isinstance(other, _ById) and other.value is self.value
 
     def __hash__(self) -> int:
-        return id(self.view)
+        return id(self.value)
+
+
+class _Judged(NamedTuple):
+    health: Health
+    findings: tuple[Finding, ...]
+    verdict: Verdict
 
 
 @functools.lru_cache(maxsize=2)
-def _cached(view: _ById) -> tuple[Health, tuple[Finding, ...]]:
-    evidence = evidence_in(view.view)
-    return evidence.health, noteworthy(apply_rules(evidence))
+def _cached(view: _ById[View]) -> _Judged:
+    evidence = evidence_in(view.value)
+    found = noteworthy(apply_rules(evidence))
+    return _Judged(evidence.health, found, sum_up(evidence.health, condensed(found, evidence)))
+
+
+@functools.lru_cache(maxsize=1)
+def _lost(log: _ById[tuple[LogLine, ...]], specs: _ById[RingSpecs], now_s: int) -> Counter[Kind]:
+    """Cached, because each frame has a new view, and the log has thousands of lines."""
+    return lost_members(log.value, specs.value, now_s * 1000 - RECENT_MS)
 
 
 def health_of(view: View) -> Health:
     """The judgement of the cluster, based on the heartbeats."""
-    return _cached(_ById(view))[0]
+    return _cached(_ById(view)).health
 
 
 def findings(view: View) -> tuple[Finding, ...]:
     """All findings for a view, the most severe first."""
-    return _cached(_ById(view))[1]
+    return _cached(_ById(view)).findings
 
 
 def copy_age(view: View) -> str:
@@ -80,4 +104,4 @@ def copy_age(view: View) -> str:
 
 def verdict(view: View) -> Verdict:
     """The one-line summary of a view."""
-    return sum_up(*_cached(_ById(view)))
+    return _cached(_ById(view)).verdict

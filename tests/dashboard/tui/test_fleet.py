@@ -6,6 +6,7 @@ import pytest
 
 from tests.dashboard.fakes import FakeFeed, FakeListener
 from tests.dashboard.stage import on_stage, shown
+from tests.dashboard.tui.services import sees
 from tests.dashboard.tui.staging import after, settled, staged, words
 from tests.member_conditions import SINCE_MS, marked
 from tests.waiting import until_async
@@ -55,7 +56,11 @@ async def test_the_first_line_counts_the_members_that_are_down():
     async with running as pilot:
         await until_async(lambda: stage.app.view.rings.counts, 90)
         await settled(stage, pilot)
-        assert "Default ring: 101 of 300 members silent or failing" in stage.text().splitlines()[0]
+        await sees(
+            stage,
+            "Zone eu-west-1b: 100 of 100 members silent, in the default ring.",
+            "Default ring: 101 of 300 members silent or failing",
+        )
         assert "degraded" in stage.text().splitlines()[0]
         assert "members up  ! default 199 of 300" in stage.text()
 
