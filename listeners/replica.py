@@ -54,6 +54,7 @@ from trex_paxos.core.stream.learner import (
     RepairHeard,
     StreamIn,
     TimeIs,
+    Unfed,
     first_state,
 )
 from trex_paxos.core.stream.proof import ContradictionError
@@ -367,6 +368,8 @@ class ListenerReplica:
             self._take_catchups(enough)
             self._take_datagrams(enough)
             now_ms = self.now_ms()
+            if learning.state.pause_ms and self.network.is_unfed:
+                self._learn(Unfed(now_ms))
             if learning.wake_ms is not None and now_ms >= learning.wake_ms:
                 self._learn(TimeIs(now_ms))
             if self.catching_up.arrived:

@@ -67,11 +67,23 @@ class OpenNetwork:
         self.freshness: Final = own.freshness if own else ListenerFreshness(timing, clock_ms())
         self.quiet: Final = own.quiet if own else Quiet(instance=0)
         self.quiet.is_monitor = is_monitor
+        if own and is_monitor:
+            own.act_as_tool()
 
     @property
     def way(self) -> str:
         """How the stream reaches this listener now, and why, as text for users."""
         return getattr(self.stream, "way", "")
+
+    @property
+    def is_unfed(self) -> bool:
+        """True if no stream arrives, and the search for one takes a while."""
+        return getattr(self.stream, "is_unfed", False)
+
+    @property
+    def only_polls(self) -> bool:
+        """True if no stream has arrived for long, although the listener searches for one."""
+        return getattr(self.stream, "only_polls", False)
 
     def use(self, voters: Voters) -> None:
         """Receive from, ask and trust ``voters`` from the next slot on."""

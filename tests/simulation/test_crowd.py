@@ -13,7 +13,7 @@ from tests.simulator.crowd.world import SCENARIOS, WAYS, Options, simulate
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.roster import REPORTS_PER_S_MAX
 from trex_paxos.core.stream.turns import turns_ms
-from trex_paxos.listeners.source.upstream import PATH_MAX
+from trex_paxos.listeners.source.upstream import PATH_MAX, UpstreamChoice
 from trex_paxos.voters.archive.rate_limit import BYTES_PER_S_MAX
 from trex_paxos.voters.net.frame_server import GREETINGS_BURST, GREETINGS_PER_S
 
@@ -27,6 +27,7 @@ def check(options: Options) -> dict:
     assert row["starved"] == 0
     assert row["last_ms"]["max"] <= 1000 * LAST_S[options.scenario]
     assert row["depth"] <= PATH_MAX
+    assert not any(row["overflow"]), "where relays can be reached, they come first"
     assert worst["requests"] <= 60
     assert worst["reports"] <= (2 if starts else 1.5) * REPORTS_PER_S_MAX
     assert worst["handshakes"] <= GREETINGS_PER_S + GREETINGS_BURST + 1
@@ -59,6 +60,47 @@ def test_a_thousand_around_three_voters(way, scenario):
 @pytest.mark.parametrize(("way", "scenario"), CASES)
 def test_ten_thousand(way, scenario):
     check(Options(10_000, way, scenario))
+
+
+def behind_firewalls(listeners: int, scenario: str, closed: float = 1, **more) -> dict:
+    options = Options(listeners, "unicast", scenario, voters=3, rate=2, closed=closed, **more)
+    return simulate(options)
+
+
+@pytest.mark.parametrize("scenario", ["calm", "start", "switch", "datagram"])
+@pytest.mark.parametrize("closed", [1, 0.7])
+def test_machines_that_reach_only_their_voters_all_get_the_stream(scenario, closed):
+    row = behind_firewalls(300, scenario, closed, seconds=30 if scenario == "start" else 10)
+    assert (row["starved"], row["listed"]) == (0, 300)
+    assert row["last_ms"]["max"] <= 1000 * LAST_S.get(scenario, 1)
+    assert sum(row["overflow"]) > 0
+
+
+def test_without_the_last_resort_only_the_archives_usual_places_are_served(monkeypatch):
+    monkeypatch.setattr(UpstreamChoice, "_needs_last_resort", False)
+    row = behind_firewalls(300, "calm", seconds=5, seconds_max=5)
+    assert row["starved"] == 300 - 3 * 64
+
+
+def test_a_dead_voters_followers_spread_over_the_other_overflows():
+    row = behind_firewalls(600, "dead")
+    _, *others = row["overflow"]
+    assert row["starved"] == 0
+    assert row["oldest_ms"] <= OLD_MS
+    assert max(others) < 1.3 * min(others)
+
+
+def test_nobody_stays_in_the_overflow_once_relays_can_be_reached():
+    row = behind_firewalls(300, "opened", seconds=50)
+    assert (row["starved"], row["overflow"]) == (0, [0, 0, 0])
+    assert row["last_ms"]["max"] < 100, "the move interrupts no stream"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("scenario", ["start", "switch", *OUTAGES])
+def test_a_thousand_behind_firewalls(scenario):
+    assert behind_firewalls(1000, scenario)["starved"] == 0
 
 
 def check_outage(listeners: int, way: str, outage: str, voters: int = 5) -> None:

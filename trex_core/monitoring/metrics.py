@@ -324,6 +324,18 @@ VOTER: Final = (
     ),
     Metric("trex_listeners", "gauge", "Listeners that report", lambda v, _: v.listeners),
     Metric(
+        "trex_overflow_listeners",
+        "gauge",
+        "Listeners that reach no relay, and follow in the overflow of this voter's archive",
+        lambda v, _: v.status.overflow.followers,
+    ),
+    Metric(
+        "trex_turned_away_listeners",
+        "gauge",
+        "Listeners that this voter's archive keeps refusing, and that get no stream elsewhere",
+        lambda v, _: v.status.overflow.turned_away,
+    ),
+    Metric(
         "trex_lease_uncounted_seconds_total",
         "counter",
         "Time that the voter, as leader, did [not count](internals/protocol.md#leases) for a lease",

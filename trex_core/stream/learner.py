@@ -246,6 +246,12 @@ class Installed(msgspec.Struct, frozen=True, gc=False):
     now_ms: int
 
 
+class Unfed(msgspec.Struct, frozen=True, gc=False):
+    """The listener has lost the stream by unicast, and finds no new source at once."""
+
+    now_ms: int
+
+
 class TimeIs(msgspec.Struct, frozen=True, gc=False):
     """A clock event: the start, or a requested wake-up."""
 
@@ -253,7 +259,7 @@ class TimeIs(msgspec.Struct, frozen=True, gc=False):
 
 
 LearnerEvent: TypeAlias = (
-    StreamIn | RepairHeard | HelperHeard | CatchupIn | HelperFailed | Installed | TimeIs
+    StreamIn | RepairHeard | HelperHeard | CatchupIn | HelperFailed | Installed | Unfed | TimeIs
 )
 
 
@@ -302,6 +308,9 @@ def learn(
             turn.on_catchup_failed(helper)
         case Installed(slot=slot, chain=chain):
             turn.on_installed(slot, chain)
+        case Unfed():
+            # A4: the leader's pause no longer explains the silence, so the polls begin earlier.
+            turn.set(pause_ms=0)
         case TimeIs():  # pragma: no branch - there is no other event
             pass
     turn.after()

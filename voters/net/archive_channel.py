@@ -3,7 +3,8 @@
 While the archive has followers, the voter passes the archive every stream datagram. That is one
 non-blocking send, however many followers there are. The archive sends back the followers' datagrams
 for voters, and RENEWAL, which means that the archive still has followers. So an archive that exits
-or hangs costs the voter nothing.
+or hangs costs the voter nothing. While the archive has an overflow, it also sends the figures of
+that, for the voter's status.
 
 Once a second, the voter also sends its newest confirmation. The archive computes the age from that,
 so the age goes on rising if the voter hangs.
@@ -21,10 +22,13 @@ import msgspec
 from trex_paxos.core.access.outside import RuleKeys
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.stream.freshness import Confirmation
+from trex_paxos.core.wire.messages import Overflow
 from trex_paxos.runtime.portable import IS_LINUX, ask_buffer
 
 RENEWAL: Final = b"+"
 """Sent by the archive while there are followers. Not a stream datagram."""
+OVERFLOW: Final = b"#"
+"""Sent by the archive in front of the figures of its overflow, which are JSON."""
 DETAIL: Final = b"?"
 """Sent by the voter in front of a datagram that is only for monitors."""
 CONFIRMED: Final = b"!"
@@ -67,6 +71,8 @@ class ArchiveChannel:
             ask_buffer(self._other, socket.SO_RCVBUF, DOWN_BYTES)
             ask_buffer(self.socket, socket.SO_RCVBUF, UP_BYTES)
         self._followed_until_s = 0.0
+        self._overflow = Overflow()
+        self._overflow_until_s = 0.0
 
     @property
     def inherited(self) -> int:
@@ -81,6 +87,16 @@ class ArchiveChannel:
         """True if the archive has reported followers recently."""
         return now_s < self._followed_until_s
 
+    def take_overflow(self, data: bytes, now_s: float) -> None:
+        """Record the figures that :func:`encode_overflow` has made."""
+        with suppress(ValueError):  # from an archive of another version
+            self._overflow = msgspec.json.decode(data.removeprefix(OVERFLOW), type=Overflow)
+            self._overflow_until_s = now_s + FOLLOWED_S
+
+    def overflow(self, now_s: float) -> Overflow:
+        """The figures of the archive's overflow, if it has sent any recently."""
+        return self._overflow if now_s < self._overflow_until_s else Overflow()
+
     def confirm(self, confirmed: Confirmation | None) -> None:
         """Send the archive the voter's newest confirmation, or None if the voter has had none."""
         with suppress(OSError):  # the archive is down or hangs
@@ -90,6 +106,11 @@ class ArchiveChannel:
         """Close both ends."""
         self.socket.close()
         self._other.close()
+
+
+def encode_overflow(figures: Overflow) -> bytes:
+    """The datagram in which an archive sends its voter ``figures``."""
+    return OVERFLOW + msgspec.json.encode(figures)
 
 
 def decode_confirmation(data: bytes) -> Confirmation | None:

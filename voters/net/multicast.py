@@ -55,7 +55,7 @@ from trex_paxos.runtime.net.sockets import ANY_INTERFACE, join, send_on, socket_
 from trex_paxos.runtime.portable import ask_buffer
 from trex_paxos.voters.config import StartError
 from trex_paxos.voters.logs import log
-from trex_paxos.voters.net.archive_channel import DETAIL, RENEWAL, ArchiveChannel, waiting
+from trex_paxos.voters.net.archive_channel import DETAIL, OVERFLOW, RENEWAL, ArchiveChannel, waiting
 from trex_paxos.voters.net.detail_filter import PASSES_ONE_IN, drop_most_details
 from trex_paxos.voters.net.frame_server import Count, NotYetStartError
 
@@ -308,6 +308,8 @@ class StreamSockets:
                 for data in waiting(pair.socket, datagrams_max // 2):
                     if data == RENEWAL:
                         pair.renewed(self._loop.time())
+                    elif data.startswith(OVERFLOW):
+                        pair.take_overflow(data, self._loop.time())
                     else:
                         yield data
         except OSError:

@@ -34,6 +34,7 @@ from trex_paxos.core.wire.messages import (
     Divergence,
     FaultyListeners,
     Fingerprints,
+    Overflow,
     Overload,
     PeerView,
     Status,
@@ -173,6 +174,7 @@ class StatusReporter:
         self.listener_faults: tuple[FaultyListeners, ...] = ()
         self.down_ports: tuple[tuple[str, str], ...] = ()
         self.is_archive_down = False
+        self.overflow = Overflow()
         self.certificates: Final = CertificateWatch()
         self._write_error = self._read_error = ""
         """Why the last snapshot failed, and why the last hash of the state failed."""
@@ -374,6 +376,7 @@ class StatusReporter:
             relayed_clients=self.relays.clients if self.relays else 0,
             clients=self.port.clients if self.port else 0,
             is_crowded=self._is_crowded(now_s),
+            overflow=self.overflow,
             has_rules=True,
             voter_epochs=keys.voter.epochs if keys.voter else (),
             stream_epochs=keys.stream.epochs if keys.stream else (),

@@ -31,6 +31,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     stream.arrival,
     stream.repair,
     stream.freshness,
+    stream.turned_away,
     leadership.quorum,
     leadership.leader,
     leadership.heartbeats,

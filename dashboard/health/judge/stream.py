@@ -189,6 +189,30 @@ def repair(evidence: Evidence) -> Iterator[Finding]:
     yield well(name, "here", own + others)
 
 
+def turned_away(evidence: Evidence) -> Iterator[Finding]:
+    """Warn of listeners that an archive keeps refusing. No other finding can name them, because
+    their reports reach no voter."""
+    for voter, status in sorted(evidence.statuses.items()):
+        overflow = status.overflow
+        if not overflow.turned_away:
+            continue
+        if overflow.followers < overflow.places:
+            cure = "Upgrade them: listeners of 0.10.0 and older cannot use an archive's overflow."
+        else:
+            cure = (
+                f"The archive's overflow is full with {count(overflow.places)} listeners. It takes "
+                "a quarter of the voter's limit of open files, up to 2,048: raise that limit to "
+                "8,192 or more, and restart the voter."
+            )
+        yield Finding(
+            "archives", "warn", f"voter {voter}",
+            f"its archive turns away {plural(overflow.turned_away, 'listener')} without a relay. "
+            "They only poll, and `trex listeners` does not show them",
+            f"{cure} Or let the listeners reach each other on all TCP ports, so that they relay.",
+            "listeners_turned_away", "turns listeners away",
+        )  # fmt: skip
+
+
 def freshness(evidence: Evidence) -> Iterator[Finding]:
     """Warn if what the tool has heard is old."""
     view = evidence.view

@@ -222,6 +222,18 @@ def test_a_quiet_stream_may_be_silent_for_two_pauses_longer_but_not_after_a_slot
     assert one.catchup and one.state.pause_ms == 0
 
 
+@pytest.mark.parametrize("unfed_ms", [0, 500, 999, 1_000, 2_000])
+def test_a_listener_without_a_feed_polls_without_waiting_for_the_leaders_pauses(unfed_ms):
+    one = Driven()
+    slow = msgspec.structs.replace(DIGEST, pause_ms=960)
+    one.take(StreamIn(1, msgspec.structs.replace(tip(0), digest=slow), 0))
+    one.take(learner.Unfed(unfed_ms))
+    if unfed_ms < CONFIG.silence_ms:
+        assert not one.catchup and one.wake_ms == CONFIG.silence_ms
+        one.take(TimeIs(one.wake_ms))
+    assert len(one.catchup) == 1
+
+
 def test_a_silent_stream_is_replaced_by_tcp() -> None:
     one = Driven()
     one.take(TimeIs(0))

@@ -568,6 +568,14 @@ def test_silent_listeners_are_marked_and_forgotten():
     assert not view.listeners
 
 
+def test_a_new_tool_judges_silence_by_the_number_of_listeners_that_the_voters_know():
+    view = healthy_world(listeners=0).view
+    few_ms, voter = views.listener_silent_ms(view), view.voters[0]
+    digest = msgspec.structs.replace(voter.digest, listeners=ListenerDigest(known=300))
+    voters = (msgspec.structs.replace(voter, digest=digest), *view.voters[1:])
+    assert views.listener_silent_ms(msgspec.structs.replace(view, voters=voters)) > 2.5 * few_ms
+
+
 def test_hundreds_that_fall_behind_at_once_do_not_drive_the_voters_out_of_the_log():
     world = healthy_world(listeners=0)
     for each in range(3_000):

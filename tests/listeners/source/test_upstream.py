@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from trex_paxos.listeners.source.upstream import ASKED_MAX, PAUSE_S, Upstream, UpstreamChoice
 
 ARCHIVES = [Upstream(voter, "voter", voter) for voter in (1, 2, 3)]
@@ -90,3 +92,78 @@ def test_a_new_listener_that_no_archive_answers_in_time_pauses_long():
     searched(overrun)
     overrun.again_s(0)
     assert len(searched(overrun)) == len(ARCHIVES), "a quick refusal is no overrun"
+
+
+# --- behind a firewall ----------------------------------------------------------------------
+
+
+def last_resort(place):
+    return place._replace(is_last_resort=True)
+
+
+def behind_firewall(choice, names=NAMED, reachable=()):
+    """Whom it asks if the archives refuse, and of the relays only the ``reachable`` ones answer."""
+    asked = []
+    while choice.has_next:
+        asked.append(place := choice.take())
+        if place.voter or place in reachable:
+            choice.answered(place)
+        choice.refused(place, names if place.voter else ())
+    return asked
+
+
+def begun(instance=0):
+    choice = UpstreamChoice(instance, lambda: 0.5)
+    choice.begin(ARCHIVES, 0, 0)
+    return choice
+
+
+def test_after_four_silent_relays_the_full_archive_is_the_last_resort():
+    assert behind_firewall(begun())[:6] == [ARCHIVES[0], *RELAYS, last_resort(ARCHIVES[0])]
+
+
+@pytest.mark.parametrize("names", [(), NAMED[:1]])
+def test_with_few_relays_all_archives_are_asked_before_the_last_resort(names):
+    relays = RELAYS[: len(names)]
+    assert behind_firewall(begun(), names) == [*ARCHIVES, *relays, *map(last_resort, ARCHIVES)]
+
+
+@pytest.mark.parametrize("reachable", RELAYS)
+def test_a_relays_refusal_is_an_answer(reachable):
+    asked = behind_firewall(begun(), reachable=[reachable])
+    assert asked == [ARCHIVES[0], *RELAYS, *ARCHIVES[1:]]
+
+
+def test_each_search_tries_the_relays_afresh():
+    choice = begun()
+    behind_firewall(choice)
+    choice.found(last_resort(ARCHIVES[0]))
+    choice.begin(ARCHIVES, 0, 0)
+    assert behind_firewall(choice)[:6] == [ARCHIVES[1], *RELAYS, last_resort(ARCHIVES[1])]
+
+
+def test_a_tool_asks_as_a_last_resort_at_once_and_searches_if_it_is_refused():
+    choice = UpstreamChoice(0, float)
+    choice.is_tool = True
+    choice.begin(ARCHIVES, 0, 0)
+    first, *others = map(last_resort, ARCHIVES)
+    assert behind_firewall(choice) == [first, *RELAYS, *others]
+    assert choice.overflow_pause_s(0) == 0 < choice.overflow_pause_s(1)
+
+
+def test_a_search_from_the_overflow_is_short_and_ever_rarer():
+    choice = begun()
+    choice.found(last_resort(ARCHIVES[2]))
+    choice.begin_in_overflow()
+    assert behind_firewall(choice, [*NAMED, "10.0.0.2:1"]) == [ARCHIVES[2], *RELAYS]
+    pauses = [choice.overflow_pause_s(searches) for searches in (0, 1, 2, 6, 100_000)]
+    assert pauses == [10, 20, 40, 640, 640]
+
+
+def test_the_followers_of_a_lost_archive_spread_over_the_others():
+    firsts = []
+    for instance in range(0, 30, 3):
+        choice = UpstreamChoice(instance, float)
+        choice.found(last_resort(ARCHIVES[0]))
+        firsts.append(searched(choice)[0].voter)
+    assert sorted(firsts) == [2] * 5 + [3] * 5

@@ -21,6 +21,7 @@ HELP = {
     "loss": "the share of datagrams that each listener loses in 'loss'",
     "history": "slots before the run; from 16,384 on, new listeners load a snapshot",
     "start_s": "the time over which listeners start in 'start'",
+    "closed": "the share of listeners whose firewall lets no other listener connect",
 }
 
 

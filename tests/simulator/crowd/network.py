@@ -100,7 +100,7 @@ class Port:
     def _syn(self, dial: Dial) -> None:
         if dial.over:
             return
-        if self._owner.up and dial.client.up:
+        if self._owner.accepts and dial.client.up:
             self._owner.count("connects")
             self._owner.count("bytes_in", SYN_BYTES)
             if len(self._queue) <= self._backlog:

@@ -20,7 +20,7 @@ from trex_paxos.core.wire.messages import (
 )
 from trex_paxos.listeners.source.upstream import Upstream
 from trex_paxos.runtime.net.fanout import NAMED_MAX, referral
-from trex_paxos.voters.archive import server, stream_relay
+from trex_paxos.voters.archive import overflow, server, stream_relay
 from trex_paxos.voters.archive.answers import SNAPSHOT_CHUNK_BYTES
 from trex_paxos.voters.archive.rate_limit import CHUNK_BYTES_MAX, Bandwidth, Pace
 from trex_paxos.voters.net import frame_server
@@ -75,7 +75,7 @@ class Voter:
             server.BACKLOG,
         )
         self.followers: dict[object, None] = {}
-        self.followers_max = stream_relay.FOLLOWERS_MAX
+        """Also those of the overflow."""
         self.passed_on = TokenBucket(stream_relay.UP_PER_S_MAX, stream_relay.UP_PER_S_MAX)
         self._open: dict[object, Pace] = {}
         self._resting: dict[object, float] = {}
@@ -143,6 +143,25 @@ class Voter:
 
     # --- the archive ------------------------------------------------------------------------
 
+    @property
+    def accepts(self) -> bool:
+        return self.up
+
+    @property
+    def usual_followers(self) -> list:
+        return [each for each in self.followers if not each.is_in_overflow]
+
+    @property
+    def overflow(self) -> int:
+        return len(self.followers) - len(self.usual_followers)
+
+    def has_room(self, client) -> bool:
+        usual = self.usual_followers
+        return len(usual) < stream_relay.FOLLOWERS_MAX or client in usual
+
+    def has_room_in_overflow(self) -> bool:
+        return self.overflow < overflow.OVERFLOW_MAX
+
     def relays(self) -> tuple[str, ...]:
         chance = self.crowd.chance
 
@@ -150,7 +169,7 @@ class Voter:
             able = () if self.crowd.multicast else self.crowd.roster.relays(int(self.clock.now))
             return chance.sample(able, min(NAMED_MAX, len(able)))
 
-        return referral([each.helps for each in self.followers], reported, chance)
+        return referral([each.helps for each in self.usual_followers], reported, chance)
 
     def admit(self, client) -> bool:
         """As ``ArchiveServer.admit``, for clients that share one certificate."""

@@ -45,6 +45,7 @@ SCENARIOS = {
 MORE_SCENARIOS = {
     "calm": "nothing goes wrong",
     "repair": "one datagram and its first repairs lost for all",
+    "opened": "the firewalls between listeners open",
     **OUTAGES,
 }
 MEASURES = (
@@ -87,6 +88,7 @@ class Options:
     history: int = SNAPSHOT_SLOTS + 100
     snapshot_bytes: int = 256 << 10
     start_s: float = 1
+    closed: float = 0
 
 
 class Crowd:
@@ -112,6 +114,8 @@ class Crowd:
         self.voter_ids = tuple(range(1, options.voters + 1))
         self.voters = [Voter(self, each) for each in self.voter_ids]
         self.listeners = [Listener(self, each) for each in range(options.listeners)]
+        for each in self.listeners[: round(options.closed * options.listeners)]:
+            each.is_closed = True
         self.nodes = {each.instance: each for each in (*self.voters, *self.listeners)}
         self.places = {each.place: each for each in self.nodes.values()}
         self.state = learner.first_state(self.cluster_id, self.tip, self.chains[-1])
@@ -318,6 +322,9 @@ class Crowd:
             case "start":
                 for each in listeners:
                     self.clock.after(self.chance.random() * options.start_s * 1000, each.start)
+            case "opened":
+                for each in listeners:
+                    each.is_closed = False
             case "relays":
                 self._kill()
             case outage if outage in OUTAGES:
@@ -414,6 +421,7 @@ class Crowd:
             **asdict(options),
             "simulated_s": round((self.clock.now - self._began_ms) / 1000),
             "starved": len(self._stragglers()),
+            "overflow": [each.overflow for each in self.voters],
             "listed": self.roster.size(int(self.clock.now)),
             "depth": max(self._depth_max, *(each.depth for each in live)) * (not self.multicast),
             "last_ms": {"median": round(median(waits), 1), "max": round(max(waits), 1)},

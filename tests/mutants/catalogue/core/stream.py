@@ -55,6 +55,14 @@ MUTANTS = (
         "simulation/test_quiet_stream.py::test_one_lost_tip_at_rest_is_no_silence",
     ),
     one(
+        "unfed-listener-waits-for-the-pauses",
+        "a listener that has lost its feed polls after one second",
+        LEARNER,
+        "            turn.set(pause_ms=0)\n",
+        "            pass\n",
+        "core/stream/test_learner.py::test_a_listener_without_a_feed_polls_without_waiting_for_the_leaders_pauses",
+    ),
+    one(
         "silence-stays-quiet",
         "a listener that is cut off asks the voters each second",
         LEARNER,

@@ -121,6 +121,14 @@ MUTANTS = (
         "voters/archive/test_stream_relay.py::test_what_an_archive_passes_on_goes_to_the_voter_and_no_further",
     ),
     one(
+        "follower-forges-the-figures",
+        "only the archive reports its overflow to the voter",
+        STREAM_RELAY,
+        "            if datagram.startswith(OVERFLOW):\n",
+        "            if False:\n",
+        "voters/archive/test_overflow.py::test_a_follower_cannot_forge_the_figures",
+    ),
+    one(
         "first-state-is-too-old-to-offer",
         "a new disk gets a snapshot, however old",
         ANSWERS,
