@@ -572,7 +572,8 @@ def test_a_new_tool_judges_silence_by_the_number_of_listeners_that_the_voters_kn
     view = healthy_world(listeners=0).view
     few_ms, voter = views.listener_silent_ms(view), view.voters[0]
     digest = msgspec.structs.replace(voter.digest, listeners=ListenerDigest(known=300))
-    voters = (msgspec.structs.replace(voter, digest=digest), *view.voters[1:])
+    tip = msgspec.structs.replace(voter.tip, digest=digest)
+    voters = (msgspec.structs.replace(voter, tip=tip), *view.voters[1:])
     assert views.listener_silent_ms(msgspec.structs.replace(view, voters=voters)) > 2.5 * few_ms
 
 

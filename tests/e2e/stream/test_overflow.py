@@ -76,11 +76,11 @@ def listening(cluster, name):
 
 def findings(cluster):
     printed = trex("doctor", "--json", env=cluster.environment).stdout
-    return {each["code"]: each for each in json.loads(printed)}
+    return json.loads(printed)
 
 
 def turned_away(cluster):
-    return findings(cluster).get("listeners_turned_away")
+    return [each for each in findings(cluster) if "turns away" in each["words"]]
 
 
 async def test_a_listener_without_a_relay_follows_in_the_overflow_until_there_is_room(
@@ -105,8 +105,9 @@ async def test_a_listener_without_a_relay_follows_in_the_overflow_until_there_is
             return "newest" in trex("listeners", "--json", env=cluster.environment).stdout
 
         await run_sync(until, is_listed)
-        codes = set(await run_sync(findings, cluster))
-        assert not codes & {"no_stream", "no_heartbeat", "listeners_turned_away"}
+        found = await run_sync(findings, cluster)
+        of_stream = [each for each in found if each["check"] in ("multicast stream", "archives")]
+        assert {each["level"] for each in of_stream} == {"ok"}, of_stream
         for feed in (feeds[0], *tools):
             feed.leave()
         await until_async(lambda: listener.status.stream == "unicast through voter 1")
