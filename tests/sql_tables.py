@@ -155,6 +155,24 @@ LOG = {
             **_WHO_WROTE,
         },
     ),
+    "member_events": Table(
+        "One row when a member joins, leaves, or changes its state or the reason for it. Nodes of "
+        "stores are left out, and a gap of history has no events. A condition on `time` makes a "
+        "query of a long history fast.",
+        {
+            "time": "as in `commits`",
+            "slot": "the slot of the event",
+            "ring": "the ring that the member was in then",
+            "id": "the member",
+            "zone": "its zone then",
+            "event": "`joined`, `left`, or its state afterwards: `up`, `down`, `draining` or "
+            "`joining`",
+            "why": "as in [`member_health`](#member_health). For a member that left with its "
+            "lease: `lease expired` or `lease revoked`",
+            "error": "the error of its check",
+            "writer": _WHO_WROTE["writer"],
+        },
+    ),
     "history_gaps": Table(
         "The [gaps](#how-far-history-reaches) in `commits` and `history`.",
         {"first_slot": "the first missing slot", "last_slot": "the last missing slot"},
@@ -200,6 +218,9 @@ LOG = {
 
 PAST = {
     "members_at(slot)": Table("`members` as it was at that slot.", {}, like="members"),
+    "member_health_at(slot)": Table(
+        "`member_health` as it was at that slot.", {}, like="member_health"
+    ),
     "config_at(slot)": Table("`config` as it was at that slot.", {}, like="config"),
     "ring_members_at(slot)": Table(
         "`ring_members` as it was at that slot.", {}, like="ring_members"

@@ -21,7 +21,7 @@ SCHEMAS: Final = _names("store system main internal information_schema pg_catalo
 
 TABLES: Final = _names("""
     ballots commits config elections history leased leases listener locks members ring voters
-    history_gaps member_health partitions
+    history_gaps member_events member_health partitions
     ring_health ring_members ring_nodes ring_plans ring_ranges ring_shares ring_zone_loss rings
     bridges claims cursor earlier_history filling identity named_ranges retention ring_copies
     sessions
@@ -39,7 +39,7 @@ TABLES: Final = _names("""
 """The tables and views of the store, and the views that describe the catalog."""
 
 TABLE_FUNCTIONS: Final = _names("""
-    config_at diff known_slot members_at ring_members_at
+    config_at diff in_utc known_slot member_health_at members_at ring_members_at
 
     generate_series json_each json_tree range repeat repeat_row summary unnest
 
@@ -67,7 +67,7 @@ COLLATIONS: Final = ("collate_", "icu_collate_")
 """Prefixes of the functions that make a sort key, one for each language."""
 
 FUNCTIONS: Final = _names("""
-    content partition_of
+    content partition_of slot_at
 
     != !__postfix !~~ !~~* % & && * ** + - ->> / // < <-> << <= <=> <@ = > >= >> @ @> ^ ^@ abs acos
     acosh add age aggregate ago alias any_value apply approx_count_distinct approx_quantile

@@ -44,7 +44,8 @@ from trex_paxos.core.metadata.rings.ring import Range, RingSettings
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.sessions import encode_session
 from trex_paxos.core.wire.messages import Kind, Seat, Value
-from trex_paxos.listeners.store.member_health import member_health_view
+from trex_paxos.listeners.store.member_health import IS_PREFIX, member_events, member_health
+from trex_paxos.listeners.store.slot_times import SLOT_TIMES
 from trex_paxos.partitions.listener.sql_views import PARTITION_VIEWS
 
 STATEMENT_BYTES_MAX: Final = 4 << 20
@@ -342,18 +343,24 @@ _CHANGES: Final = """(SELECT slot, kind, key, old, new FROM main.history
     UNION ALL SELECT slot, kind, key, old, new FROM internal.bridges)"""
 
 
-def _at(name: str, table: _Table, kind: str) -> str:
-    """The macro ``name``, which returns ``table`` as it was at a slot. ``kind`` is the kind of that
-    table's changes in ``history``. Rows that have not changed since come from the table, and the
-    others from ``old`` of their first change after the slot. The first branch has no rows, but
-    makes a bad slot an error even if everything else is empty."""
-    return f"""CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE
-    WITH moment AS (SELECT slot FROM internal.known_slot(at_slot)),
+def _past(table: _Table, changes: str, slot: str) -> str:
+    """A query for ``table`` as it was at ``slot``. ``changes`` is the condition for that table's
+    rows in ``history``. Rows that have not changed since come from the table, and the others from
+    ``old`` of their first change after the slot. The first branch has no rows, but makes a bad slot
+    an error even if everything else is empty."""
+    return f"""WITH moment AS (SELECT slot FROM internal.known_slot({slot})),
     changed AS (
         SELECT key, arg_min_null(old, slot) AS old FROM {_CHANGES}
-        WHERE kind = '{kind}' AND slot > (SELECT slot FROM moment) GROUP BY key
+        WHERE {changes} AND slot > (SELECT slot FROM moment) GROUP BY key
     )
     SELECT {table.empty} FROM moment WHERE slot IS NULL UNION ALL {table.past}"""  # noqa: S608
+
+
+def _at(name: str, table: _Table, kind: str) -> str:
+    """The macro ``name``, which returns ``table`` as it was at a slot. ``kind`` is the kind of that
+    table's changes in ``history``."""
+    past = _past(table, f"kind = '{kind}'", "at_slot")
+    return f"CREATE OR REPLACE MACRO main.{name}(at_slot) AS TABLE {past}"
 
 
 MACROS: Final = (
@@ -378,7 +385,12 @@ MACROS: Final = (
     FROM (
         SELECT asked_slot, slot, coalesce(earlier_slot, history_from_slot) AS first_slot,
             list_filter(gaps, lambda one: asked_slot >= one[1] AND asked_slot < one[2])[1] AS gap
-        FROM (SELECT CAST(asked AS BIGINT) AS asked_slot), internal.cursor, (
+        FROM (
+            SELECT CASE WHEN regexp_matches(given::VARCHAR, '[0-9][-/:][0-9]')
+                THEN error(given || ' is a time, not a slot. Give slot_at(time) in its place')
+                ELSE CAST(given AS BIGINT) END AS asked_slot
+            FROM (SELECT asked AS given)
+        ), internal.cursor, (
             SELECT min(first_slot) FILTER (is_reachable) AS earlier_slot,
                 list([last_slot + 1, gap_end]) AS gaps
             FROM internal.earlier_history
@@ -410,7 +422,12 @@ MACROS: Final = (
         count(*) AS slots, min(time) AS first_time, max(time) AS last_time
     FROM main.commits GROUP BY ballot ORDER BY first_slot""",
     *PARTITION_VIEWS,
-    member_health_view("SELECT 'default' AS ring, * FROM main.members"),
+    *SLOT_TIMES,
+    *member_health(
+        "SELECT 'default' AS ring, * FROM main.members",
+        "SELECT 'default' AS ring, * FROM main.members_at(health_slot)",
+    ),
+    member_events(writer="NULL::VARCHAR"),
 )
 """Macros and views that are recreated whenever a store is opened. They hold no data, and older
 files get them this way."""
@@ -433,10 +450,13 @@ def _with_ring(members: str, config: str) -> str:
     ) AS named ON starts_with(member.id, named.prefix)"""  # noqa: S608
 
 
+_PAST_PREFIXES: Final = _past(CONFIG, IS_PREFIX, "(FROM ring_moment)")
+"""Only its prefixes of rings are those of the past. ``config_at`` would read all keys' history."""
 _RING_MEMBERS: Final = (
     f"CREATE OR REPLACE VIEW main.ring_members AS {_with_ring('main.members', 'main.config')}",
     "CREATE OR REPLACE MACRO main.ring_members_at(ring_slot) AS TABLE "
-    + _with_ring("main.members_at(ring_slot)", "main.config_at(ring_slot)"),
+    "WITH ring_moment AS (FROM internal.known_slot(ring_slot)) "
+    + _with_ring("main.members_at((FROM ring_moment))", f"({_PAST_PREFIXES})"),
 )
 """To be created again whenever ``members`` gains a column."""
 _RING_VIEWS: Final = (
@@ -454,7 +474,7 @@ _RING_VIEWS: Final = (
         )
     ) GROUP BY ring, member ORDER BY ring, member""",
     *_RING_MEMBERS,
-    member_health_view("FROM main.ring_members"),
+    *member_health("FROM main.ring_members", "FROM main.ring_members_at(health_slot)"),
 )
 
 
@@ -564,7 +584,7 @@ LEVEL_STEPS: Final = {
             ),
             *(sql for table in _NAMED_LOG for sql in (table.create, table.prepare)),
         ),
-        tuple(map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG)),
+        (*map(_with_names, LOG_TABLES, _EARLIER_LOG, _NAMED_LOG), member_events(writer="writer")),
     ),
     NODES_LEVEL: LevelStep(
         (MEMBERS_7, PLANS),
@@ -573,7 +593,10 @@ LEVEL_STEPS: Final = {
             _at("members_at", MEMBERS_7, "member"),
             *_RING_MEMBERS,
             *_NODE_VIEWS,
-            member_health_view("FROM main.ring_members WHERE node IS NULL"),
+            *member_health(
+                "FROM main.ring_members WHERE node IS NULL",
+                "FROM main.ring_members_at(health_slot) WHERE node IS NULL",
+            ),
         ),
     ),
 }

@@ -80,7 +80,7 @@ def test_a_select_says_which_slot_it_is_at(store):
     assert run(store, "FROM config").rows == (("k", "v", 6),)
     assert [name for (name,) in run(store, "SHOW TABLES").rows] == [
         "ballots", "commits", "config", "history", "history_gaps", "leases", "listener",
-        "member_health", "members", "partitions", "ring", "voters",
+        "member_events", "member_health", "members", "partitions", "ring", "voters",
     ]  # fmt: skip
     assert run(store, "WITH a AS (SELECT 1 AS n) SELECT n FROM a WHERE n > 1").rows == ()
 
