@@ -151,7 +151,11 @@ class Names:
         if len(labels) > 2 or not labels[0].startswith(b"_"):
             return NoMembers.UNKNOWN
         ring, tag = labels[0][1:], labels[1][1:]
-        return self._serving(ring, () if tag == b"tcp" else (tag,), kind, view, is_near=is_near)
+        found = self._serving(ring, () if tag == b"tcp" else (tag,), kind, view, is_near=is_near)
+        if isinstance(found, Records) and found.is_alias:
+            # A resolver may ask for A first. It would follow the alias, and find no SRV there.
+            return Records([], kind)
+        return found
 
     def _serving(
         self, label: bytes, tag: Labels, kind: int, view: ListenerView, *, is_near: bool

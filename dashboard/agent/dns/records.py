@@ -88,6 +88,11 @@ class Records:
         else:
             self._hosts = list(dict.fromkeys(each.host for each in self.servers))
 
+    @property
+    def is_alias(self) -> bool:
+        """True if the answer is a CNAME."""
+        return self._kind == CNAME
+
     def one(self, random: Random) -> Records:
         """The records of one of the servers, chosen by weight."""
         return Records(random.choices(self.servers, cum_weights=self._weights), self._kind)

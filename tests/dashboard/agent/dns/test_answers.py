@@ -104,6 +104,16 @@ def test_only_host_names_alone_give_an_alias():
     assert world.get("web.service") == world.get("web.pick") == "NODATA"
 
 
+def test_a_name_for_srv_is_no_alias():
+    """A resolver such as unbound asks for A first, and would look for SRV at the host."""
+    world = World()
+    world.join("a.example:80", "blue")
+    for name in ("_web._tcp", "_web._tcp.service", "_web._blue.service", "_web._tcp.near"):
+        assert world.get(name) == world.get(name, "AAAA") == "NODATA"
+        assert world.get(name, "SRV") == ["1 256 80 a.example."]
+    assert world.get("_key.web.pick") == ["a.example."]
+
+
 def test_a_key_is_lowered_and_is_never_a_tag(world):
     for key in ("green", "_tcp", *(f"User.{number}" for number in range(30))):
         host, port = world.view().pick(key.lower(), "web").address.split(":")
