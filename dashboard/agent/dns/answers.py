@@ -15,6 +15,7 @@ from trex_paxos.dashboard.agent.dns.records import Records
 from trex_paxos.dashboard.agent.dns.wire import HEADER, Labels, Query, Reply
 from trex_paxos.dashboard.agent.settings import DnsTable
 from trex_paxos.listeners.view import ListenerView
+from trex_paxos.runtime.net.resolver import pending_hosts
 
 CODES: Final = (NOERROR, NXDOMAIN, SERVFAIL, REFUSED, FORMERR, NOTIMP, BADVERS)
 _SOA_NUMBERS: Final = (1, 3600, 600, 86400)
@@ -67,6 +68,18 @@ class Answers:
         self.by_code[reply.code] += 1
         self.cut += reply.is_cut
         return wire.encode_reply(query_id, flags, query, reply)
+
+    def may_wait(self, message: bytes) -> bool:
+        """True if ``message`` is a query that is worth holding until the listener has caught up."""
+        if len(message) < HEADER.size or HEADER.unpack_from(message)[1] & wire.RESPONSE:
+            return False
+        query = wire.parse_query(message)
+        if query is None or not self._domain_of(query.labels):
+            return False
+        # The machine's resolver may add a search domain to a voter's name, and ask this agent.
+        # The listener would then wait for an answer that waits for the listener.
+        name = b".".join((*query.labels, b"")).decode(errors="replace")
+        return not any(name.startswith(f"{host.lower()}.") for host in pending_hosts())
 
     def _reply(
         self, query: Query, view: ListenerView | None, size: int, *, may_build: bool

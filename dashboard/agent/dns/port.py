@@ -29,9 +29,10 @@ CONNECTIONS_MAX: Final = 128
 READ_BYTES: Final = 4096
 ASKERS_CACHED: Final = 1024
 WAITING_MAX: Final = 2048
-"""How many queries may wait for one ring. More are dropped, as by a socket with a full buffer."""
+"""How many queries may wait for the listener, or for one ring. More are dropped, as by a socket
+with a full buffer."""
 PIPELINED_MAX: Final = 16
-"""A connection is not read while this many of its queries wait for rings."""
+"""A connection is not read while this many of its queries wait."""
 
 
 class DnsPort:
@@ -47,6 +48,8 @@ class DnsPort:
         self.connections: list[_Connection] = []
         """The open TCP connections, oldest first."""
         self._listening: set[socket.socket] = set()
+        self._held: list[tuple[bytes, Callable[[bytes], None], bool]] | None = None
+        """The queries that wait for the listener, while they may."""
         self._waiting: dict[str, set[asyncio.Task[None]]] = {}
         self._networks = [ip_network(each) for each in table.allow]
         self.allows = lru_cache(maxsize=ASKERS_CACHED)(self._allows)
@@ -57,16 +60,12 @@ class DnsPort:
 
     async def run(self, sockets: list[socket.socket], stopping: anyio.Event) -> None:
         """Answer until ``stopping`` is set. The sockets stay open, with what is still unread."""
-        with anyio.move_on_after(HOLD_S):
-            while not ((view := self.view()) and view.confirmed):
-                if stopping.is_set():
-                    return
-                await anyio.sleep(POLL_S)
         self.loop = asyncio.get_running_loop()
         self._listening = set(sockets)
         for sock in sockets:
             sock.setblocking(False)
             self._watch(sock)
+        await self._hold(stopping)
         while not stopping.is_set():
             with anyio.move_on_after(self._close_idle()):
                 await stopping.wait()
@@ -82,11 +81,32 @@ class DnsPort:
             for task in tasks:
                 task.cancel()
 
+    async def _hold(self, stopping: anyio.Event) -> None:
+        """Let queries wait until the listener has caught up, and then answer them."""
+        if self._has_caught_up():
+            return
+        self._held = held = []
+        with anyio.move_on_after(HOLD_S):
+            while not (self._has_caught_up() or stopping.is_set()):
+                await anyio.sleep(POLL_S)
+        self._held = None
+        for message, later, is_tcp in held:
+            if answer := self.answer(message, later, is_tcp=is_tcp, is_allowed=True):
+                later(answer)
+
+    def _has_caught_up(self) -> bool:
+        return (view := self.view()) is not None and view.confirmed
+
     def answer(
         self, message: bytes, later: Callable[[bytes], None], *, is_tcp: bool, is_allowed: bool
     ) -> bytes | None:
         """The answer to ``message``, which is empty if it gets none. None means that ``later`` will
         be called with the answer."""
+        if self._held is not None and is_allowed and self.answers.may_wait(message):
+            if len(self._held) >= WAITING_MAX:
+                return b""
+            self._held.append((message, later, is_tcp))
+            return None
         view = self.view()
         try:
             return self.answers.answer(
@@ -174,7 +194,7 @@ class _Connection:
         self._unsent = b""
         self._is_busy = False
         self._waiting = 0
-        """How many of its queries wait for a ring."""
+        """How many of its queries wait for the listener or a ring."""
         self.is_allowed = is_allowed
         self.asked_s = port.loop.time()
         """Only a whole query counts, or a byte now and then would keep the connection."""

@@ -198,6 +198,12 @@ def name_of(host: str, *, only_ipv6: bool = False) -> Name:
     return name
 
 
+def pending_hosts() -> list[str]:
+    """The host names that this process is looking up now."""
+    with _lock:
+        return [host for (host, _), name in _names.items() if name.is_pending]
+
+
 def prefetch(hosts: Iterable[str]) -> list[Name]:
     """Start to look up those of ``hosts`` that have no address yet, all at once, and return their
     entries. These hosts can then be reached even if the name server dies before their first use."""

@@ -24,6 +24,7 @@ from trex_paxos.core.cluster import ConfigError
 from trex_paxos.dashboard.agent.dns import port as dns_port
 from trex_paxos.dashboard.agent.dns.sockets import bound
 from trex_paxos.dashboard.agent.settings import DnsTable
+from trex_paxos.runtime.net import resolver
 
 FOUND = ["127.1.0.0"]
 
@@ -54,6 +55,41 @@ def test_a_query_waits_for_the_listener():
         until(lambda: len(looks) > 2)
         world.fill(1).confirmed = True
         assert outcome(parsed(sock.recv(512))) == FOUND
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+def test_a_query_for_another_domain_never_waits(tcp):
+    with serving(lambda: None) as (_, number):
+        assert lookup(number, "voter1.example.", tcp=tcp) == "REFUSED"
+
+
+def test_the_own_lookup_of_the_agent_does_not_wait_for_the_agent(monkeypatch):
+    with serving(lambda: None) as (_, number):
+        answers = []
+
+        def with_a_search_domain(host, _):
+            answers.append(lookup(number, f"{host}.service"))
+            return ["127.0.0.1"], ""
+
+        monkeypatch.setattr(resolver, "_names", {})
+        monkeypatch.setattr(resolver, "_ask", with_a_search_domain)
+        assert resolver.addresses_of("Voter1") == ["127.0.0.1"]
+        assert answers == ["SERVFAIL"]
+
+
+def test_only_so_many_queries_wait_for_the_listener(monkeypatch):
+    monkeypatch.setattr(dns_port, "WAITING_MAX", 1)
+    world = World()
+    world.confirmed = False
+    with serving(world.view) as (port, number), connected(number) as sock:
+        names = "web.service", "idle.service", "example."
+        sock.sendall(b"".join(framed(query(each).to_wire()) for each in names))
+        with sock.makefile("rb") as stream:
+            assert outcome(parsed(read_frame(stream))) == "REFUSED"
+            world.fill(1).confirmed = True
+            assert outcome(parsed(read_frame(stream))) == FOUND
+        assert lookup(number, "web.service") == FOUND
+        assert port.answers.by_code[NOERROR] == 2
 
 
 def test_after_the_wait_ignorance_is_servfail(monkeypatch):
