@@ -20,6 +20,7 @@ from trex_paxos.core.credentials import KEYS_FILE, PRIVATE_FILE
 from trex_paxos.core.metadata.commands import STATE_BYTES_MAX
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.dashboard.admin.authority import AUTHORITY_KEY_FILE
+from trex_paxos.dashboard.agent.dns.reports import METRICS as DNS
 from trex_paxos.dashboard.cli.commands.deploy_files import MODES
 from trex_paxos.version import VERSION
 
@@ -27,7 +28,7 @@ DEPLOY = Path(__file__).parent.parent / "deploy"
 UNITS = sorted(DEPLOY.glob("*.service"))
 EXPOSED_MAX = 2.5
 """Of 10, as ``systemd-analyze security`` counts."""
-_NAMES = {metric.name: metric for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD)}
+_NAMES = {metric.name: metric for metric in (*VOTER, *SERVICE, *LISTENER, *RINGS, *ETCD, *DNS)}
 _PROCESS = re.compile(r"process_(cpu_seconds_total|resident_memory_bytes|start_time_seconds)")
 OF_OTHERS = {
     "up",

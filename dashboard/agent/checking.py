@@ -19,7 +19,7 @@ from trex_paxos.core.metadata.commands import (
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.agent.following import load_modules
-from trex_paxos.dashboard.agent.handover import HELD_VARIABLE
+from trex_paxos.dashboard.agent.handover import HELD_VARIABLE, STORE_VARIABLE
 from trex_paxos.dashboard.agent.ignored import ADVICE, ignored_files
 from trex_paxos.dashboard.agent.reading import read_settings
 from trex_paxos.dashboard.agent.settings import Settings
@@ -31,7 +31,7 @@ from trex_paxos.runtime.http.binding import listening
 
 def check_agent(file: Path, held_port: str | None) -> Settings:
     """Raise unless this installation can run ``file``. At a reload, ``held_port`` is the running
-    agent's port. Then a different port must be free, and the store's folder must be writable."""
+    agent's port. Then a different port must be free, and a different store writable."""
     settings = read_settings(file)
 
     def place(key: str) -> str:
@@ -62,7 +62,9 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
         for key in settings.dns_sockets():
             if key not in os.environ.get(HELD_VARIABLE, "").split():
                 bound(key, settings.places["dns"]).close()
-    if settings.store and held_port is not None:
+    # The agent does without a store that it may not use. So that must not block each reload.
+    is_new_store = str(settings.store) != os.environ.get(STORE_VARIABLE)
+    if settings.store and held_port is not None and is_new_store:
         nearest = next(each for each in (settings.store, *settings.store.parents) if each.exists())
         if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
             raise ConfigError(f"{place('store')}: {nearest} is no folder that the agent may write")

@@ -1,4 +1,4 @@
-"""The alarm of an agent that cannot start, and the name that it remembers for that alarm."""
+"""The alarm of an agent or its listener that cannot start, and the name that it remembers."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from urllib.parse import quote
 import anyio
 import msgspec
 
+from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.dashboard.agent.control import ask, read_marker
-from trex_paxos.dashboard.agent.parts import FindCluster
+from trex_paxos.dashboard.agent.parts import RETRY_INTERVAL_S, FindCluster
 from trex_paxos.dashboard.agent.reading import guess_name
 from trex_paxos.dashboard.agent.settings import Settings
 from trex_paxos.runtime.durable import write_whole
@@ -23,6 +24,8 @@ from trex_paxos.runtime.files import read_regular
 
 DELAY_S_MAX: Final = 1.8
 ASK_S: Final = 0.5
+PAUSE_S_MAX: Final = 20.0
+"""The longest pause between two reports. The voters forget the alarm after a minute."""
 
 
 class LastStart(msgspec.Struct, frozen=True):
@@ -30,7 +33,46 @@ class LastStart(msgspec.Struct, frozen=True):
 
     name: str
     has_files: bool = False
+    """As :meth:`Settings.must_be_heard`."""
     has_failed: bool = False
+
+
+class ListenerAlarm:
+    """Tells the voters that the listener of the running agent ``name`` cannot start."""
+
+    def __init__(self, name: str, is_silence_a_fault: Callable[[], bool]) -> None:
+        self._name = name
+        self._is_silence_a_fault = is_silence_a_fault
+        self.forget()
+
+    def forget(self) -> None:
+        """The listener has started. Its own reports end the alarm."""
+        self._told: tuple[ClusterConfig, Path] | None = None
+        self._pause_s = RETRY_INTERVAL_S
+        self._next_s = 0.0
+
+    async def report(self, cluster: ClusterConfig, credentials: Path) -> None:
+        """Report a failed start, unless the last report is too recent."""
+        if anyio.current_time() >= self._next_s:
+            self._told = cluster, credentials
+            self._next_s = anyio.current_time() + self._pause_s
+            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+            await self._send(leaving=False)
+
+    async def end(self) -> None:
+        """End the alarm, because the agent stops or reloads."""
+        await self._send(leaving=True)
+
+    async def _send(self, *, leaving: bool) -> None:
+        from trex_paxos.listeners.source.lone_report import failed_start, send_alone
+
+        if self._told is not None:
+            report = failed_start(
+                self._name, keeps_files=self._is_silence_a_fault(), leaving=leaving
+            )
+            # The report may fail for the listener's own reason, which the log has already.
+            with suppress(Exception), anyio.move_on_after(DELAY_S_MAX):
+                await send_alone(*self._told, report)
 
 
 def report_failed_start(file: Path, folder: Path, find: FindCluster, *, is_reload: bool) -> None:
@@ -51,7 +93,7 @@ def note_good_start(settings: Settings, folder: Path, find: FindCluster) -> None
     """Remember the name. End an alarm under another name, which no report of this agent would."""
 
     def note() -> None:
-        last, now = _recall(folder), LastStart(settings.name, bool(settings.files))
+        last, now = _recall(folder), LastStart(settings.name, settings.must_be_heard())
         if last != now:
             _remember(folder, now)
         if last and last.has_failed and last.name != now.name:

@@ -19,10 +19,13 @@ from typing import TYPE_CHECKING, Final
 import anyio
 import msgspec
 
+from trex_paxos.core.cluster import ClusterConfig
 from trex_paxos.core.monitoring.problems import ProblemClock, Undone
+from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.listener_faults import Fault
 from trex_paxos.core.wire.messages import Problem
 from trex_paxos.dashboard.agent.control import Answer, read_marker
+from trex_paxos.dashboard.agent.failed_start import ListenerAlarm
 from trex_paxos.dashboard.agent.parts import FindCluster, Part
 from trex_paxos.dashboard.agent.settings import Settings
 from trex_paxos.dashboard.agent.trial import FileResults
@@ -31,10 +34,11 @@ from trex_paxos.runtime.aio.daemon_threads import call_in_thread
 from trex_paxos.runtime.aio.disk_calls import DiskPoll, StalledError, ask_disk
 from trex_paxos.runtime.aio.loop_thread import loop_options
 from trex_paxos.runtime.opening import found_on_disk
-from trex_paxos.runtime.process import collect_rarely
+from trex_paxos.runtime.process import collect_rarely, only
 
 if TYPE_CHECKING:
     from trex_paxos.dashboard.agent.port import Port
+    from trex_paxos.dashboard.agent.store import AgentStore
     from trex_paxos.dashboard.render.kept_file import KeptFile
     from trex_paxos.dashboard.render.turns import SharedCommand
     from trex_paxos.listeners.listener import Listener
@@ -49,6 +53,8 @@ def load_modules(settings: Settings) -> None:
     """Import just the modules that ``settings`` need, before an upgrade can replace their files."""
     modules = {
         "listeners.listener": True,
+        "listeners.source.lone_report": True,
+        "dashboard.agent.store": settings.store,
         "listeners.store.storage": settings.store,
         "listeners.sql.unix_socket": settings.store,
         "dashboard.agent.port": settings.http,
@@ -115,6 +121,8 @@ class ListenerThread:
         self._folder = folder
         self._is_unlisted = read_marker(folder, None) is not None
         self._part = Part("listener")
+        self._alarm = ListenerAlarm(settings.name, self._is_silence_a_fault)
+        self._store: AgentStore | None = None
         self._listener: Listener | None = None
         self._files: dict[str, KeptFile] = {}
         self._must_end: Future[None] = Future()
@@ -146,7 +154,18 @@ class ListenerThread:
     async def _report_files(self, listener: Listener) -> None:
         from trex_paxos.listeners.listener import report_files
 
-        report_files(listener, keeps_files=bool(self._settings.files) and not self._is_unlisted)
+        report_files(listener, keeps_files=self._is_silence_a_fault())
+
+    def _is_silence_a_fault(self) -> bool:
+        return self._settings.must_be_heard() and not self._is_unlisted
+
+    def has_other_cluster(self, cluster_id: bytes) -> bool:
+        """True if the listener follows another cluster than ``cluster_id``."""
+        if (listener := self._listener) is None:
+            return False
+        from trex_paxos.listeners.listener import replica_of
+
+        return replica_of(listener).cluster_id != cluster_id
 
     def is_cut_off(self) -> bool:
         """True if the listener has a state but cannot reach the voters, so a new listener would get
@@ -176,32 +195,45 @@ class ListenerThread:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(trial, self._loop))
 
     def stalled_store(self) -> list[Path]:
-        """The store's file, if its disk has stalled."""
-        from trex_paxos.listeners.listener import replica_of
+        """The store's folder, if its disk has stalled."""
+        return [self._store.folder] if self._store and self._store.is_stalled else []
 
-        storage = replica_of(self._listener).storage if self._listener else None
-        return [storage.store.path] if storage and storage.store.stalls.is_stalled else []
+    def old_stores(self) -> list[str]:
+        """The files of other clusters' stores that have been set aside."""
+        return self._store.old_files if self._store else []
 
     def ring(self) -> Answer:
         """The slot and the age of the state, or why there is none."""
-        listener = self._listener
-        if listener is None or not listener.ready:
+        if (listener := self._listener) is None:
             return {"slot": None, "age_s": None, "error": self._why_not_ready()}
         status = listener.status
-        error = status.trouble or status.store_error or ""
+        trouble = status.trouble if status.ready else self._why_not_ready()
+        error = "\n".join(filter(None, (trouble, status.store_error)))
+        if not status.ready:
+            return {"slot": None, "age_s": None, "error": error}
         return {"slot": status.applied, "age_s": status.age_s, "error": error}
+
+    def _reaches_voters(self) -> bool:
+        age_s = self._listener.status.age_s if self._listener else None
+        return age_s is not None and age_s * 1000 <= OLD_MS
 
     async def dns(self) -> Answer | None:
         """The status of DNS, if the agent answers it."""
         if not (table := self._settings.dns):
             return None
-        rings: Answer = {"rings_without_label": [], "rings_with_host_names": []}
+        notes: Answer = {
+            "rings_without_label": [],
+            "rings_with_host_names": [],
+            "rings_with_both_families": [],
+            "unknown_zone": "",
+        }
         if view := self._dns_view():  # so the listener's thread has finished its imports
-            from trex_paxos.dashboard.agent.dns.reports import missed_rings
+            from trex_paxos.dashboard.agent.dns.reports import surprises
 
             # In a thread, because many members must not delay a lease's renewal.
-            rings = await call_in_thread(partial(missed_rings, view.state))
-        return {"listen": table.addresses(), "domains": table.domains, **rings}
+            notes = await call_in_thread(partial(surprises, view.state, table.zone))
+        has_ring = bool(view and view.applied)
+        return {"listen": table.addresses(), "domains": table.domains, "has_ring": has_ring} | notes
 
     def _dns_view(self) -> ListenerView | None:
         """What DNS answers from. Until the listener has caught up, only a store's state will do."""
@@ -211,7 +243,7 @@ class ListenerThread:
             view = listener.last_known()
         except Exception:  # noqa: BLE001 - the listener's failure, which `_part` reports
             return None
-        return view if listener.ready or (self._settings.store and not view.confirmed) else None
+        return view if listener.ready or (listener.directory and not view.confirmed) else None
 
     def files(self) -> list[Answer]:
         """A row for each file."""
@@ -243,6 +275,10 @@ class ListenerThread:
     async def _run(self) -> None:
         load_modules(self._settings)
         collect_rarely()
+        if folder := self._settings.store:
+            from trex_paxos.dashboard.agent.store import AgentStore
+
+            self._store = AgentStore(folder, self._settings.history)
         self._loop, stopping = asyncio.get_running_loop(), anyio.Event()
         asyncio.wrap_future(self._must_end).add_done_callback(lambda _: stopping.set())
         # The port closes `stack` when it gets a listener, so DNS cannot be on it.
@@ -257,34 +293,41 @@ class ListenerThread:
                 tasks.start_soon(dns.run, sockets, stopping)
                 metrics.append((METRICS, dns.answers))
             if sock := self._sockets.get(settings.http):
-                from trex_paxos.dashboard.agent.port import Port
+                from trex_paxos.dashboard.agent.port import AGENT_METRICS, Port
 
-                port = Port(sock, stack, metrics)
+                port = Port(sock, stack, [(AGENT_METRICS, self._reaches_voters), *metrics])
             await self._part.run_with_retries(
                 partial(self._try_to_follow, port, stopping), stopping
             )
+            await self._alarm.end()
 
     async def _try_to_follow(self, port: Port | None, stopping: anyio.Event) -> None:
+        found = None
         try:
-            await self._follow(port, stopping)
-        except Exception:
+            found = await found_on_disk(self._find)
+            await self._follow(*found, port, stopping)
+        except Exception as error:
+            has_started = self._listener is not None  # and so has sent reports of its own
             self._listener, self._files = None, {}
+            self._part.record_failure(only(error))
             if port is not None:
                 await port.refuse_reads()
+            if found and not has_started:
+                await self._alarm.report(*found)
             raise
 
-    async def _follow(self, port: Port | None, stopping: anyio.Event) -> None:
+    async def _follow(
+        self, cluster: ClusterConfig, credentials: Path, port: Port | None, stopping: anyio.Event
+    ) -> None:
         from trex_paxos.listeners.listener import open_listener, report_problems
-        from trex_paxos.listeners.options import ListenerOptions
 
-        settings, (cluster, credentials) = self._settings, await found_on_disk(self._find)
-        options = ListenerOptions(history=settings.history)
-        opening = open_listener(
-            cluster, credentials, name=settings.name, directory=settings.store, options=options
-        )
-        async with opening as listener, anyio.create_task_group() as tasks:
-            if settings.store:
-                await tasks.start(listener.serve_sql)
+        settings = self._settings
+        opening = self._store.listening if self._store else open_listener
+        async with (
+            opening(cluster, credentials, name=settings.name) as listener,
+            anyio.create_task_group() as tasks,
+        ):
+            self._alarm.forget()
             self._listener, self._part.error = listener, ""
             tasks.start_soon(self._report_wait, listener)
             if settings.files:

@@ -21,6 +21,8 @@ from trex_paxos.voters.client.holding.agent_holder import HolderState
 VARIABLE: Final = "_TREX_AGENT_HANDOVER"
 HELD_VARIABLE: Final = "_TREX_AGENT_HELD"
 """Tells ``trex agent check`` the agent's sockets of DNS. An older version would refuse a flag."""
+STORE_VARIABLE: Final = "_TREX_AGENT_STORE"
+"""Tells it the folder of the agent's store, in the same way."""
 VARIABLE_BYTES_MAX: Final = 120_000
 """Linux refuses an ``exec`` with a variable of 128 KiB."""
 CHECK_S: Final = 60.0
@@ -68,10 +70,11 @@ def _program() -> list[str]:
     return [str(Path(sys.argv[0]).absolute())]
 
 
-def check_installed(file: Path, http: str, dns_sockets: list[str]) -> None:
+def check_installed(file: Path, http: str, dns_sockets: list[str], store: Path | None) -> None:
     """Raise :class:`ConfigError` unless the installed version can run ``file`` in place of an agent
-    that listens at ``http`` and ``dns_sockets``. This blocks."""
+    that listens at ``http`` and ``dns_sockets``, and has ``store``. This blocks."""
     command = [*_program(), "agent", "check", f"--held-port={http}", str(file.absolute())]
+    held = {HELD_VARIABLE: " ".join(dns_sockets), STORE_VARIABLE: str(store or "")}
     try:
         ran = subprocess.run(
             command,
@@ -79,7 +82,7 @@ def check_installed(file: Path, http: str, dns_sockets: list[str]) -> None:
             capture_output=True,
             timeout=CHECK_S,
             check=False,
-            env={**os.environ, HELD_VARIABLE: " ".join(dns_sockets)},
+            env={**os.environ, **held},
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ConfigError(f"the installed TRex does not run: {error}. Install it again") from error

@@ -207,6 +207,7 @@ class Agent:
                     "pid": os.getpid(),
                     "dns": await self._listener.dns(),
                     "ring": self._listener.ring(),
+                    "old_stores": self._listener.old_stores(),
                     "members": self._members.status(),
                     "files": self._listener.files(),
                     "refused_reload": self._refusal,
@@ -266,10 +267,15 @@ class Agent:
 
     def _check_reload(self) -> None:
         """Raise :class:`ConfigError` if the next program could not replace this one."""
-        check_installed(self._file, self._http, self._settings.dns_sockets())
+        check_installed(self._file, self._http, self._settings.dns_sockets(), self._settings.store)
         if self._members.client or self._listener.ring()["slot"] is not None:
             cluster, credentials = self._find()
             Credentials(credentials, cluster.cluster_id_bytes)
+            if self._listener.has_other_cluster(cluster.cluster_id_bytes):
+                raise ConfigError(
+                    "the cluster file is now that of another cluster, as after a restore. A reload "
+                    "would keep the leases of the old one. Restart the agent"
+                )
         if (self._http or self._settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
                 "it does not hear the voters, so after a reload its port would have no ring to "

@@ -2,21 +2,35 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from contextlib import AsyncExitStack
+from functools import partial
+from typing import Final
 
 import anyio
-from starlette.responses import PlainTextResponse
+from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from trex_paxos.core.monitoring.metrics import Metric
 from trex_paxos.core.monitoring.vitals import EtcdState
+from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.listeners.http.app import application
 from trex_paxos.listeners.listener import Listener, replica_of, report_http
 from trex_paxos.runtime.http.auth import OPEN_PATHS, SQL_PATH, Guarded
 from trex_paxos.runtime.http.errors import RefusedError
 from trex_paxos.runtime.http.guard import Guard
-from trex_paxos.runtime.http.monitor import Monitor, Reports, open_to_all
+from trex_paxos.runtime.http.monitor import Monitor, Reports, exposition, open_to_all
 from trex_paxos.runtime.http.server import serving
+
+AGENT_METRICS: Final = (
+    Metric(
+        "trex_agent_reaches_voters",
+        "gauge",
+        f"1 if the voters have confirmed the agent's ring in the last {OLD_MS // 1000} s",
+        lambda reaches_voters, _: reaches_voters(),
+    ),
+)
 
 
 def _reads(listener: Listener, metrics: Reports) -> ASGIApp:
@@ -38,10 +52,15 @@ def _reads(listener: Listener, metrics: Reports) -> ASGIApp:
     return answer
 
 
-async def _not_ready(scope: Scope, receive: Receive, send: Send) -> None:
-    message = "The agent cannot follow the cluster yet. `trex agent status` says why"
-    refusal = RefusedError(503, "not_ready", message).response()
-    response = PlainTextResponse("ok\n") if scope["path"] == "/livez" else refusal
+async def _not_ready(metrics: Reports, scope: Scope, receive: Receive, send: Send) -> None:
+    response: Response
+    if scope["path"] == "/livez":
+        response = PlainTextResponse("ok\n")
+    elif scope["path"] == "/metrics":  # the alert for SERVFAIL needs them most now
+        response = PlainTextResponse(exposition(os.getpid(), *metrics))
+    else:
+        message = "The agent cannot follow the cluster yet. `trex agent status` says why"
+        response = RefusedError(503, "not_ready", message).response()
     await response(scope, receive, send)
 
 
@@ -59,7 +78,8 @@ class Port:
         """Answer with 503 until there is a listener."""
         if not self._refuses:
             self._refuses = True
-            server = serving(open_to_all(_not_ready), self._sock.dup(), drains=True)
+            answer = open_to_all(partial(_not_ready, self._metrics))
+            server = serving(answer, self._sock.dup(), drains=True)
             await self._refusing.enter_async_context(server)
 
     async def serve(self, listener: Listener, stopping: anyio.Event) -> None:

@@ -249,6 +249,11 @@ class Settings(Struct):
         """False if the agent would have no member, no file and no DNS."""
         return bool(self.members or self.files or self.dns)
 
+    def must_be_heard(self) -> bool:
+        """True if the agent's silence is to raise a warning. With DNS, the alarms of its members
+        suffice, so that a lost spot machine does not fail the doctor."""
+        return bool(self.files or (self.dns and not self.members))
+
     def dns_sockets(self) -> list[str]:
         """The keys of the sockets of DNS in a handover, such as "udp:127.0.0.1:8600"."""
         addresses = self.dns.addresses() if self.dns else []

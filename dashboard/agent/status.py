@@ -39,6 +39,32 @@ def problems_in(status: Answer) -> Iterator[str]:
         yield "the last reload"
 
 
+def dns_notes(dns: Answer) -> Iterator[str]:
+    """What the user of the agent's DNS may not expect. None of it changes an exit code."""
+    if not dns.get("has_ring", True):
+        yield "every lookup gets SERVFAIL, because the agent has no ring yet"
+    if zone := dns.get("unknown_zone"):
+        yield (
+            f"no member has the zone {zone!r}, so `near` gives the members of all zones. Check the "
+            "spelling of zone in [dns], including its case"
+        )
+    for name in dns["rings_without_label"]:
+        yield (
+            f"the ring {name} has no label, so no lookup finds it. Its name is too long, "
+            "or gives the same label as another ring's. Create it under another name"
+        )
+    for name in dns["rings_with_host_names"]:
+        yield (
+            f"members of the ring {name} have host names, which most programs do not "
+            "find by A or AAAA. Give them IP addresses, or ask for SRV"
+        )
+    for name in dns.get("rings_with_both_families", ()):
+        yield (
+            f"the ring {name} has both IPv4 and IPv6 addresses. A program that prefers one family "
+            "sends all its requests to those members. Give all members addresses of one family"
+        )
+
+
 def is_settled(before: Answer, after: Answer, changed: list[str]) -> bool:
     """True if the agent has its ring and its members again, and the voters have the result of the
     first check of each ``changed`` member."""

@@ -228,8 +228,17 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.listener }} has fallen silent, so its files may be out of date'
+          summary: '{{ $labels.listener }} has fallen silent, so its files or its DNS may be out of date'
           description: Start its agent or `trex render` again, or repair its network. The voters forget it after 15 minutes, so the end of this alert does not mean that it is back.
+      # A short burst, as at a start, leaves the window before the time has passed.
+      - alert: TrexAgentDnsFails
+        expr: rate(trex_dns_answers_total{code="SERVFAIL"}[4m]) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The DNS of agent {{ $labels.instance }} answers SERVFAIL
+          description: It has not reached the voters since its start, or its listener cannot start. For the cause, run `trex agent status` on that machine.
       - alert: TrexListenerLosesPackets
         expr: rate(trex_nack_sent_total[5m]) * 60 >= 20
         for: 10m

@@ -317,10 +317,31 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: trex-voters, listener: edge7}
             exp_annotations:
-              summary: edge7 has fallen silent, so its files may be out of date
+              summary: edge7 has fallen silent, so its files or its DNS may be out of date
               description: Start its agent or `trex render` again, or repair its network. The voters forget it after 15 minutes, so the end of this alert does not mean that it is back.
       - eval_time: 3m
         alertname: TrexAgentSilent
+  - name: an agent answers SERVFAIL for long, and another only at its start
+    interval: 1m
+    input_series:
+      - series: trex_dns_answers_total{job="trex-agents", instance="a1", code="SERVFAIL"}
+        values: 0+20x8 160x10
+      - series: trex_dns_answers_total{job="trex-agents", instance="a2", code="SERVFAIL"}
+        values: 0 20x18
+      - series: trex_dns_answers_total{job="trex-agents", instance="a2", code="NXDOMAIN"}
+        values: 0+20x18
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: TrexAgentDnsFails
+      - eval_time: 7m
+        alertname: TrexAgentDnsFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trex-agents, instance: a1, code: SERVFAIL}
+            exp_annotations:
+              summary: The DNS of agent a1 answers SERVFAIL
+              description: It has not reached the voters since its start, or its listener cannot start. For the cause, run `trex agent status` on that machine.
+      - eval_time: 14m
+        alertname: TrexAgentDnsFails
   - name: clients are relayed for a while
     interval: 1m
     input_series:

@@ -74,10 +74,10 @@ class StallWatch:
         while not job.done() and not self.is_stalled:
             await asyncio.wait([job], timeout=LOOK_S)
             if not job.done() and (self._probe is None or self._probe.is_done):
-                self._probe = DiskCall(self._write_probe)
+                self._probe = DiskCall(self.write_probe)
 
-    def _write_probe(self) -> None:
-        # An error is an answer too.
+    def write_probe(self) -> None:
+        """Return when the disk has answered. An error is an answer too."""
         with suppress(OSError), tempfile.TemporaryFile(dir=self._folder, buffering=0) as file:
             file.write(b"\0")
             sync_file(file.fileno())

@@ -273,7 +273,7 @@ VOTER: Final = (
     Metric(
         "trex_agent_silent",
         "gauge",
-        "1 for an agent or renderer with files that [is silent](agent.md#status), for up to 16",
+        "1 for an agent or renderer whose [silence is a fault](agent.md#status), for up to 16",
         lambda v, _: {
             name: 1
             for each in v.status.listener_faults

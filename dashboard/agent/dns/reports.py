@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import Final
 
 from trex_paxos.core.addresses import is_address
@@ -29,15 +30,20 @@ METRICS: Final = (
 )
 
 
-def missed_rings(state: MetadataState) -> Answer:
-    """The rings that a lookup may miss. This reads every member."""
-
-    def has_host_names(ring: str) -> bool:
-        hosts = (host_and_port(each.address)[0] for each in members_of(state, ring))
-        return any(host and not is_address(host) for host in hosts)
-
-    with_names = filter(has_host_names, ("", *state.rings))
+def surprises(state: MetadataState, zone: str) -> Answer:
+    """Where a lookup may not give what its user expects. This reads every member."""
+    hosts = {
+        ring or DEFAULT: {host_and_port(each.address)[0] for each in members_of(state, ring)} - {""}
+        for ring in ("", *state.rings)
+    }
+    is_zone_known = any(each.zone == zone for each in state.members.values())
     return {
         "rings_without_label": sorted({*state.rings} - {*rings_by_label(state.rings).values()}),
-        "rings_with_host_names": [each or DEFAULT for each in with_names],
+        "rings_with_host_names": [ring for ring in hosts if not all(map(is_address, hosts[ring]))],
+        "rings_with_both_families": [ring for ring in hosts if _has_both_families(hosts[ring])],
+        "unknown_zone": "" if is_zone_known else zone,
     }
+
+
+def _has_both_families(hosts: set[str]) -> bool:
+    return len({ip_address(each).version for each in hosts if is_address(each)}) == 2

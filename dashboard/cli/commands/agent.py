@@ -337,7 +337,7 @@ def status(
 
 
 def _print_status(answer: Answer) -> None:
-    from trex_paxos.dashboard.agent.status import PENDING
+    from trex_paxos.dashboard.agent.status import PENDING, dns_notes
 
     _print(f"agent: version {answer['version']}, process {answer['pid']}")
     ring, age = answer["ring"], "not known"
@@ -357,16 +357,10 @@ def _print_status(answer: Answer) -> None:
         _print(line, error=each["error"], pending=pending, note=notes)
     if dns := answer.get("dns"):
         _print_dns(dns["listen"], dns["domains"])
-        for name in dns["rings_without_label"]:
-            _print(
-                f"dns: the ring {name} has no label, so no lookup finds it. Its name is too long, "
-                "or gives the same label as another ring's. Create it under another name"
-            )
-        for name in dns["rings_with_host_names"]:
-            _print(
-                f"dns: members of the ring {name} have host names, which most programs do not "
-                "find by A or AAAA. Give them IP addresses, or ask for SRV"
-            )
+        for note in dns_notes(dns):
+            _print(f"dns: {note}")
+    for file in answer.get("old_stores", ()):
+        _print(f"store: {file} is another cluster's store. It stays until you delete it")
     if refusal := answer.get("refused_reload"):
         _print("reload: refused, so the agent runs with its old settings", error=refusal)
 

@@ -83,7 +83,8 @@ TEXTS: Final = {
     Fault.STORE_STOPPED: Text(
         "without a working store",
         "has a store that has stopped, so its SQL queries fail",
-        "Free space on its disk, or repair the disk. The store then goes on by itself.",
+        "Free space on its disk, or repair the disk. The store then goes on by itself. For an "
+        "agent, `trex agent status` on that machine gives the cause.",
     ),
     Fault.OLD_FILE: Text(
         "using an old cluster file",
@@ -113,15 +114,15 @@ TEXTS: Final = {
         level="note",
     ),
     Fault.SILENT_AGENT: Text(
-        "silent with files",
-        "has fallen silent without a clean stop, so its files may be out of date",
+        "silent with files or DNS",
+        "has fallen silent without a clean stop, so its files or its DNS may be out of date",
         "Start its agent or `trex render` again, or repair its network. If the machine is gone "
         f"for good, this ends after {VANISHED_MS // 60_000} minutes.",
     ),
 }
 NOT_STARTED: Final = Text(
     "unable to start",
-    "is an agent that cannot start, so it updates no file and holds no member",
+    "is an agent that cannot start, or cannot start its listener, so its files and its DNS fail",
     "For the cause, read the agent's log on that machine.",
 )
 
@@ -348,8 +349,8 @@ def by_cause(found: Iterable[Finding], judged: Health) -> Iterator[Finding]:
 
 
 def _silent_listeners(view: Heard, silent: Iterable[ListenerView]) -> Iterator[Finding]:
-    """An agent with files has a fault of its own. One without is only a note, since its members
-    have alarms. So is a plain listener after a minute, when the voters take it for dead."""
+    """An agent with files, or with DNS alone, has a fault of its own. Another is only a note, since
+    its members have alarms. So is a plain listener after a minute, when it is taken for dead."""
     by_level: dict[Level, list[ListenerView]] = {"warn": [], "note": []}
     for each in sorted(silent, key=lambda each: each.heard_ms):
         if not is_failed_start(each.report) and not each.report.keeps_files:

@@ -85,8 +85,8 @@ def advice(survey: Survey) -> Iterator[str]:
     """What to do about the problems of agents, or why the list lacks them."""
     statuses = [each for each in survey.statuses.values() if isinstance(each, Status)]
     if names := sorted(survey.silent_agents):
-        who = some_of(names, len(names))
-        yield f"Silent, with files that may be old: {who}. {TEXTS[Fault.SILENT_AGENT].advice}"
+        who, text = some_of(names, len(names)), TEXTS[Fault.SILENT_AGENT]
+        yield f"Silent, with files or DNS that may be old: {who}. {text.advice}"
     listeners = survey.census.listeners()
     if any(is_failed_start(each.report) for each in listeners):
         yield f"An agent cannot start. {NOT_STARTED.advice}"

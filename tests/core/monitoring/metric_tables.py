@@ -2,6 +2,7 @@
 
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
 from trex_paxos.dashboard.agent.dns.reports import METRICS as DNS
+from trex_paxos.dashboard.agent.port import AGENT_METRICS
 
 
 def tables() -> str:
@@ -13,6 +14,7 @@ def tables() -> str:
         ("listener", LISTENER),
         ("listener, for each ring of nodes", RINGS),
         ("listener with `--etcd`", ETCD),
+        ("listener in an agent", AGENT_METRICS),
         ("listener in an agent with `[dns]`", DNS),
     ):
         rows = [f"| metric of a {who} | kind | meaning |", "| --- | --- | --- |"]

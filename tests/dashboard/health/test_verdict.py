@@ -75,7 +75,8 @@ def test_an_agent_that_was_killed_twice_is_named_once(ages_ms):
     (line,), code = said(found, "listeners")
     assert (line.code, code) == ("listener_silent_agent", 1)
     assert (
-        verdict(found.view).words == f"warning: listener {WELL.name}: silent with files. V{LEADS}"
+        verdict(found.view).words
+        == f"warning: listener {WELL.name}: silent with files or DNS. V{LEADS}"
     )
 
 

@@ -14,6 +14,9 @@ WHO = "only the agent's user and root can unlist"
 ROOT = "root changes nothing outside the agent's folder"
 LOCAL = "the agent's port only reads, and only for this machine"
 DNS = "dashboard/agent/dns/"
+STORE = "listeners/store/"
+OPTIONAL = STORE + "test_optional.py::test_"
+FOREIGN = OPTIONAL + "another_clusters_store_is_never_read_and_stays_until_the_voters_answer"
 ASKERS = "only loopback and `allow` may ask DNS"
 
 # fmt: off
@@ -28,6 +31,9 @@ MUTANTS = (
     one("dns-allows-all", ASKERS, DNS + "port.py", "address.is_loopback or", "True or", DNS + "test_port.py::test_only_loopback_and_allow_may_ask"),
     one("dns-answers-the-refused", ASKERS, DNS + "answers.py", "not is_allowed or ", "", DNS + "test_answers.py::test_what_is_refused"),
     one("dns-denies-from-store", "a stored state proves no absence", DNS + "answers.py", "if not view.confirmed:", "if False:", DNS + "test_answers.py::test_a_stored_state_denies_nothing"),
+    one("agent-uses-foreign-store", "an agent never answers from another cluster's store", STORE + "file.py", "if row[1] != cluster_id and self.optional is not None:", "if False:", FOREIGN),
+    one("agent-moves-store-early", "only its voters show that a store is the wrong one", STORE + "file.py", "may_replace = self.optional.has_reached_voters()", "may_replace = True", FOREIGN),
+    one("agent-overwrites-old-store", "no old store is deleted", STORE + "optional.py", "if not any(Path(name + end).exists() for end in files)", "if name", OPTIONAL + "no_earlier_file_is_overwritten_and_a_crash_parts_no_files"),
     one("agent-sql", LOCAL, PORT, 'scope["path"] == SQL_PATH', "False", READS),
 )
 # fmt: on

@@ -1,0 +1,88 @@
+"""The store of an agent, which may be another listener's or another cluster's."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.listeners.feed import CLUSTER_ID, Feed
+from trex_paxos.core.metadata.commands import ConfigPut
+from trex_paxos.listeners.sql.queries import SqlUnavailableError
+from trex_paxos.listeners.store import optional as optional_module
+from trex_paxos.listeners.store.database import Store
+from trex_paxos.listeners.store.file import ForeignStoreError
+from trex_paxos.listeners.store.optional import OptionalStore
+
+FILE, OTHER_CLUSTER = "store.duckdb", bytes(reversed(CLUSTER_ID))[:-1] + b"x"
+
+
+@pytest.fixture(scope="module")
+def crashed(tmp_path_factory):
+    """The folder of the listener `one` after a crash. Its key is only in the write-ahead log."""
+    running, copy = tmp_path_factory.mktemp("running"), tmp_path_factory.mktemp("crashed")
+    feed = Feed()
+    with closing(Store.open(running / FILE, CLUSTER_ID, "one")) as store:
+        store.write(feed.batch([*feed.start(), feed.command(ConfigPut("audit", "trail"))]))
+        shutil.copytree(running, copy, dirs_exist_ok=True)
+    (copy / "side").write_text("kept")
+    return copy
+
+
+@pytest.fixture
+def path(crashed, tmp_path):
+    shutil.copytree(crashed, tmp_path, dirs_exist_ok=True)
+    return tmp_path / FILE
+
+
+def open_other(path, has_reached_voters=lambda: True):
+    optional = OptionalStore(("side", "absent"), has_reached_voters)
+    return Store.open(path, OTHER_CLUSTER, "one", replaces_damaged=True, optional=optional)
+
+
+def check_is_whole(old):
+    assert Path(f"{old}.side").read_text() == "kept"
+    with closing(Store.open(old, CLUSTER_ID, "one")) as store:
+        assert store.load().metadata.config["audit"].value == "trail"
+
+
+def test_the_store_of_another_name_is_used(path):
+    optional = OptionalStore((), lambda: False)
+    with closing(Store.open(path, CLUSTER_ID, "two", optional=optional)) as store:
+        assert store.refusal is None and "audit" in store.load().metadata.config
+
+
+def test_another_clusters_store_is_never_read_and_stays_until_the_voters_answer(path):
+    reached = []
+    with closing(open_other(path, lambda: bool(reached))) as store:
+        assert store.load() is None
+        with pytest.raises(ForeignStoreError):
+            store.resume()
+        with pytest.raises(SqlUnavailableError, match="belongs to cluster"), store.connect():
+            pass
+        assert not list(path.parent.glob("*.old*"))
+        reached.append(True)
+        store.resume()
+        assert (store.slot, store.refusal) == (0, None)
+    check_is_whole(path.with_name(f"{FILE}.old"))
+
+
+def test_no_earlier_file_is_overwritten_and_a_crash_parts_no_files(path, monkeypatch):
+    def crash_at_the_store(old, new):
+        if old == path:
+            raise KeyboardInterrupt
+        old.rename(new)
+
+    (first := path.with_name(f"{FILE}.old")).write_text("of the last restore")
+    monkeypatch.setattr(optional_module, "move_whole", crash_at_the_store)
+    with pytest.raises(KeyboardInterrupt):
+        open_other(path)
+    monkeypatch.undo()
+    open_other(path).close()
+    second = path.with_name(f"{FILE}.old-2")
+    optional = OptionalStore((), bool)
+    optional.find_old(path)
+    assert optional.old == [first, second] and first.read_text() == "of the last restore"
+    check_is_whole(second)
