@@ -71,6 +71,14 @@ class Place(msgspec.Struct, frozen=True):
     trouble: str = ""
 
 
+class Neighbours(msgspec.Struct, frozen=True):
+    """The kernel's table of the machines in this subnet, for the ``protocol`` "IPv4" or "IPv6"."""
+
+    protocol: str
+    entries: int
+    limit: int
+
+
 class Here(msgspec.Struct, frozen=True):
     """Facts about this machine and process; None means unknown.
 
@@ -90,6 +98,7 @@ class Here(msgspec.Struct, frozen=True):
     optimized: bool = False
     unreachable: Mapping[int, str] = {}
     """Voters of this machine that others cannot reach, and why."""
+    neighbours: tuple[Neighbours, ...] = ()
 
 
 class Reception(msgspec.Struct, frozen=True):

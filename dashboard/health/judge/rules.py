@@ -61,6 +61,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     certificates.authorities,
     certificates.shut_out,
     this_machine.buffers,
+    this_machine.neighbours,
     this_machine.process,
     this_machine.pauses,
     this_machine.host_names,

@@ -13,6 +13,8 @@ from trex_paxos.dashboard.health.finding import HERE, Finding, unchecked, well
 
 FILES_MIN: Final = 1_024
 """The lowest acceptable limit on the open files of a process."""
+NEIGHBOURS_FULL: Final = 0.8
+"""A table of neighbours is nearly full from this share of its limit on."""
 CLOCK_APART_MS: Final = 1_000
 """Wall clocks that differ by more than this get a note.
 
@@ -42,6 +44,25 @@ def buffers(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
     else:
         yield well("receive buffer", "here", f"the kernel allows {size(here.buffer_bytes)}")
+
+
+def neighbours(evidence: Evidence) -> Iterator[Finding]:
+    """Check that the kernel can remember more machines of this subnet."""
+    for table in evidence.here.neighbours if evidence.here else ():
+        if table.entries < NEIGHBOURS_FULL * table.limit:
+            continue
+        setting = f"net.{table.protocol.lower()}.neigh.default.gc_thresh"
+        limit = 8 * max(table.entries, table.limit)
+        yield Finding(
+            "this machine", "warn", "here",
+            f"the kernel's table of {table.protocol} neighbours has {count(table.entries)} of "
+            f"{count(table.limit)} entries. When it is full, this machine drops its packets to "
+            "further machines of its subnet",
+            f"Run `sysctl -w {setting}2={limit // 2} {setting}3={limit}`, on the host if this is a "
+            "container. Put both settings into a file in /etc/sysctl.d, so that they outlast a "
+            "reboot.",
+            "many_neighbours", "table of neighbours nearly full",
+        )  # fmt: skip
 
 
 def process(evidence: Evidence) -> Iterator[Finding]:
