@@ -2,6 +2,7 @@
 
 import threading
 
+from trex_paxos.core.metadata import queries
 from trex_paxos.core.metadata.members import tokens
 from trex_paxos.listeners.following import built_rings
 
@@ -11,8 +12,8 @@ class HeldBuilds:
 
     def __init__(self, monkeypatch):
         self.may_end, self.count = threading.Event(), 0
-        for module in (tokens, built_rings):
-            monkeypatch.setattr(module, "_built", self._held(module._built))
+        for module, name in ((tokens, "_built"), (built_rings, "_built"), (queries, "building")):
+            monkeypatch.setattr(module, name, self._held(getattr(module, name)))
 
     def _held(self, build):
         def steps(*arguments):

@@ -44,3 +44,12 @@ async def test_a_change_in_one_ring_looks_at_no_member_of_another(rings, monkeyp
     monkeypatch.delattr(built_rings, "members_of")
     await rings.add(engine(MemberUpdate("small/1", weight=2)), put("ring/new/prefix", "new/"))
     assert "large/old" in str((await rings.web.ask(path + "large")).json)
+
+
+async def test_asking_for_the_nodes_of_a_ring_holds_up_no_other_request(rings, monkeypatch):
+    builds = HeldBuilds(monkeypatch)
+    waiting = asyncio.ensure_future(rings.web.ask("/v1/ring/nodes?key=k&ring=large"))
+    await until_async(lambda: builds.count)
+    assert (await rings.web.ask("/v1/rings")).status == 200
+    builds.may_end.set()
+    assert (await waiting).status == 409 and builds.count == 1

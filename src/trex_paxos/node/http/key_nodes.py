@@ -36,8 +36,9 @@ async def key_nodes(watch: Watch, request: Request) -> Response:
     """
     listener, about = watch.listener, asked(request, OfKeyNodes)
     await watch.reach(about, anyio.current_time() + about.wait_s)
-    key = about.key
-    view = nodes_asked(listener, about.ring, key, ReadAccess(request.scope))
+    key, access = about.key, ReadAccess(request.scope)
+    await build_ring(listener, about.ring, access)
+    view = nodes_asked(listener, about.ring, key, access)
     too_few = view.why_too_few(key)
     answer = KeyNodesAnswer(
         as_of=listener.applied,
@@ -50,6 +51,17 @@ async def key_nodes(watch: Watch, request: Request) -> Response:
         why_too_few=too_few,
     )
     return uncached(encode(answer), answer.as_of)
+
+
+async def build_ring(listener: Listener, name: str, access: ReadAccess) -> None:
+    """Do the slow part of :func:`nodes_asked`, while the listener serves other requests."""
+    ring, nodes = OfRing(ring=name), replica_of(listener).nodes
+    prefix, _ = ring_needs(listener, ring)
+    if not access.has(prefix):  # `nodes_asked` refuses
+        return
+    await nodes.used_rings.build(ring.name)
+    if ring.name in ("", *listener.state.rings):
+        nodes.node_ring(ring.name)  # so that `ring_asked` builds no second copy
 
 
 def nodes_asked(listener: Listener, name: str, key: str, access: ReadAccess) -> NodeRing:

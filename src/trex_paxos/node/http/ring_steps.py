@@ -30,7 +30,7 @@ from trex_paxos.node.core.read_pace import ReadPace
 from trex_paxos.node.core.reading import Read
 from trex_paxos.node.core.versions import is_version
 from trex_paxos.node.core.writing import TICK_MS, Lags, Write
-from trex_paxos.node.http.key_nodes import nodes_asked, uncached
+from trex_paxos.node.http.key_nodes import build_ring, nodes_asked, uncached
 from trex_paxos.node.http.tickets import bad_ticket, ticket_in, ticket_text
 from trex_paxos.runtime.http.auth import grant_in
 from trex_paxos.runtime.http.body import body_of
@@ -130,6 +130,7 @@ class RingSteps:
         report = json_of(await body_of(request, STEP_BYTES_MAX, BODY_S), StepReport)
         await watch.ready()
         access = ReadAccess(request.scope)
+        await build_ring(watch.listener, about.ring, access)
 
         def view() -> NodeRing:
             return nodes_asked(watch.listener, about.ring, about.key, access)
