@@ -9,7 +9,6 @@ draining member would hold if up, and what each joining member will take once up
 
 from __future__ import annotations
 
-import itertools
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -40,8 +39,6 @@ SPACE: Final = 1 << 64
 """The size of the token space."""
 WHO_MAX: Final = 4
 """Maximum number of members and settings named as the cause of a change."""
-STEP_MEMBERS: Final = 64
-"""The number of members added to a new ring in one step."""
 FLOWS_MAX: Final = 200
 """Maximum number of flows (transfers between two members) kept for one change of the ring."""
 WHOLE_SHARE: Final = 4
@@ -194,7 +191,7 @@ def place(state: MetadataState, before: ShownRing | None = None, name: str = "")
     incrementally if ``before`` is an earlier result for that ring."""
     members = {member.id: member for member in members_of(state, name)}
     if before is None or before.name != name:
-        ring = _ring_in_steps(built(settings_in(state, name), ()), members)
+        ring = built(settings_in(state, name), members.values())
         return _placed(state, name, members, ring, _tally(ring.ranges()), None)
     changes = _member_changes(before.members, members)
     settings = _setting_changes(before.state, state, name)
@@ -211,17 +208,6 @@ def place(state: MetadataState, before: ShownRing | None = None, name: str = "")
         _tally(gone, holdings, -1)
         _tally(delta.put, holdings)
     return _placed(state, name, members, ring, holdings, newest)
-
-
-def _ring_in_steps(ring: Ring, members: Mapping[str, Member]) -> Ring:
-    """Add ``members`` to ``ring`` in short steps, so that other threads can run.
-
-    Building the ring at once would sort all tokens in a single call.
-    """
-    rest = iter(members.items())
-    while step := list(itertools.islice(rest, STEP_MEMBERS)):
-        ring = ring.with_changes(Change("member", name, None, member) for name, member in step)
-    return ring
 
 
 def _placed(

@@ -127,6 +127,17 @@ def test_replicas_lie_in_different_zones_and_fill_up_from_the_same_when_there_ar
     assert Ring.of(members, 3, "none").replicas_at(0) == ("a1", "a2", "a3")
 
 
+@pytest.mark.parametrize("spread", ["zone", "none"])
+@pytest.mark.parametrize("zones", ["aabc", "aaab", ["1", None, None, "a"], [None] * 4])
+@pytest.mark.parametrize("factor", [1, 3])
+def test_ranges_that_are_derived_from_their_neighbours_equal_walks(spread, zones, factor):
+    # The light member is often beyond the limit of a walk. One zone has the name of a member.
+    heavy = [member(str(number), zones[number], weight=12) for number in range(3)]
+    light = member("3", zones[3], tokens=(1 << 61, 1 << 62))
+    held = Ring.of([*heavy, light], factor, spread)
+    assert all(row.replicas == held.replicas_at(row.end) for row in held.ranges())
+
+
 def test_a_zone_far_away_is_not_looked_for_beyond_the_limit():
     near = [member("a1", "a", tokens=tuple(range(200))), member("a2", "a", tokens=(300,))]
     far = member("b", "b", tokens=(1000,))

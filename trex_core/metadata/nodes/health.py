@@ -83,13 +83,11 @@ def zone_losses(view: NodeRing) -> dict[str, ShortShares]:
     zones, current = _zones(view), _current(view)
     if not zones:
         return {}
-    zone_of = {name: zone for zone, names in zones.items() for name in names}
     now = _tokens_by_copies(view, current)
     tokens = {zone: now.copy() for zone in sorted(zones)}
     # One pass for all zones: a range changes only for the zones that hold a copy of the range.
-    for owners, count in view.layout.shares.items():
-        holders = owners & current
-        for zone, lost in Counter(zone_of[name] for name in holders if name in zone_of).items():
+    for holders, count in _tokens_by_zones(view, current).items():
+        for zone, lost in _copies_by_zone(holders).items():
             tokens[zone][len(holders)] -= count
             tokens[zone][len(holders) - lost] += count
     return {zone: _shares_of(view, each) for zone, each in tokens.items()}
@@ -116,6 +114,20 @@ def _tokens_by_copies(view: NodeRing, current: set[str]) -> Counter[int]:
     return tokens
 
 
+def _tokens_by_zones(view: NodeRing, among: set[str]) -> Counter[tuple[str | None, ...]]:
+    """How many tokens have their owners ``among`` these members in which zones. A large ring has
+    far fewer such combinations than sets of owners."""
+    zone_of = {each.id: each.zone for each in view.own_members}
+    tokens: Counter[tuple[str | None, ...]] = Counter()
+    for owners, count in view.layout.shares.items():
+        tokens[tuple(map(zone_of.get, owners & among))] += count
+    return tokens
+
+
+def _copies_by_zone(zones: tuple[str | None, ...]) -> Counter[str]:
+    return Counter(zone for zone in zones if zone is not None)
+
+
 def _shares_of(view: NodeRing, tokens: Counter[int]) -> ShortShares:
     def below(copies: int) -> float:
         return sum(tokens[have] for have in range(copies)) / ALL_TOKENS
@@ -135,11 +147,9 @@ def crowded_share(view: NodeRing) -> float:
         most += 1
     if all(size <= most for size in sizes):
         return 0.0
-    zone_of = {name: zone for zone, names in zones.items() for name in names}
     crowded = 0
-    for owners, count in view.layout.shares.items():
-        copies = Counter(zone_of[name] for name in owners if name in zone_of)
-        if max(copies.values(), default=0) > most:
+    for holders, count in _tokens_by_zones(view, {each.id for each in view.own_members}).items():
+        if max(_copies_by_zone(holders).values(), default=0) > most:
             crowded += count
     return crowded / ALL_TOKENS
 

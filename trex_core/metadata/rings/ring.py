@@ -346,10 +346,10 @@ class Ring:
         ring has one range with no replicas."""
         start, end = 0, -1
         for at, chunk in enumerate(self._entries.chunks):
-            for index, entry in enumerate(chunk):
+            for entry, replicas in zip(chunk, self._walks_in(at), strict=True):
                 if entry[0] != end:
                     end = entry[0]
-                    yield Range(start, end, self._walk(at, index)[0])
+                    yield Range(start, end, replicas)
                     start = end + 1
         if end != TOKEN_MAX:
             yield Range(start, TOKEN_MAX, self._walk(0, 0)[0])
@@ -506,7 +506,10 @@ class Ring:
             return built(settings, given.values()), [], []
         if not gone and not came and settings == self.settings:
             return (self if given is self._given else self._with_given(given)), [], []
-        entries = self._entries.edited(gone, came)
+        if len(came) > len(self._entries.chunks):  # merging copies each chunk only once
+            entries = self._entries.edited(gone, ()).merged(sorted(came))
+        else:
+            entries = self._entries.edited(gone, came)
         return Ring(settings, entries, placed, given, zones), gone, came
 
     def _with_given(self, given: Map[str, Member]) -> Ring:
@@ -567,6 +570,36 @@ class Ring:
                     return tuple(chosen), looked
             at += 1
             index = 0
+
+    def _walks_in(self, at: int) -> list[tuple[str, ...]]:
+        """The replicas found from each entry of chunk ``at``.
+
+        If a walk has found a different zone for each copy, the walk from the entry before is
+        known: that entry's member comes first, and displaces the replica of its zone, or else the
+        last one. That is several times faster than walking."""
+        chunk = self._entries.chunks[at]
+        if self._balanced is not None or self._want_zones not in (0, self._want):
+            return [self._walk(at, index)[0] for index in range(len(chunk))]
+        walks = []
+        replicas: list[str] = []
+        zones: list[str | None] = []
+        looked = SPREAD_TOKENS_MAX
+        for index in reversed(range(len(chunk))):
+            _, member, zone = chunk[index]
+            looked += 1
+            if looked > SPREAD_TOKENS_MAX:  # the first walk, or one that may give up on a zone
+                found, looked = self._walk(at, index)
+                replicas, zones = list(found), [self._placed[name].zone for name in found]
+            else:
+                if self._want_zones and zone is not None:
+                    displaced = zones.index(zone) if zone in zones else -1
+                else:
+                    displaced = replicas.index(member) if member in replicas else -1
+                del replicas[displaced], zones[displaced]
+                replicas.insert(0, member)
+                zones.insert(0, zone)
+            walks.append(tuple(replicas))
+        return walks[::-1]
 
     def _rare(self, at: int, looked: int, seen: list[str]) -> tuple[tuple[Entry, ...], int] | None:
         """A shortcut for a long walk that has ``looked`` at so many entries and reached chunk
