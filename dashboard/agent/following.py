@@ -20,6 +20,7 @@ import anyio
 import msgspec
 
 from trex_paxos.core.cluster import ClusterConfig
+from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.core.monitoring.problems import ProblemClock, Undone
 from trex_paxos.core.stream.freshness import OLD_MS
 from trex_paxos.core.stream.listener_faults import Fault
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 END_S: Final = 15.0
 READY_S: Final = 5.0
 REPORT_S: Final = 2.0
+CATCH_UP_S: Final = 0.5
 
 
 def load_modules(settings: Settings) -> None:
@@ -166,6 +168,19 @@ class ListenerThread:
         from trex_paxos.listeners.listener import replica_of
 
         return replica_of(listener).cluster_id != cluster_id
+
+    def state(self) -> MetadataState:
+        """The listener's copy of the state; empty while there is none."""
+        view = self._dns_view()
+        return view.state if view else EMPTY
+
+    async def catch_up(self) -> None:
+        """Wait briefly until :meth:`state` has all writes that the voters have confirmed."""
+        if (listener := self._listener) and listener.ready:
+            # Without the voters, or if the listener ends, the copy stays as it is.
+            with anyio.move_on_after(CATCH_UP_S), suppress(Exception):
+                passed = asyncio.run_coroutine_threadsafe(listener.barrier(), self._loop)
+                await asyncio.wrap_future(passed)
 
     def is_cut_off(self) -> bool:
         """True if the listener has a state but cannot reach the voters, so a new listener would get

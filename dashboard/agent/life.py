@@ -18,8 +18,10 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.cluster import ConfigError
+from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.dashboard.agent.control import SOCKET, Answer, ask, make_private
 from trex_paxos.dashboard.agent.failed_start import note_good_start, report_failed_start
+from trex_paxos.dashboard.agent.failing_open import rings_opened
 from trex_paxos.dashboard.agent.following import ListenerThread
 from trex_paxos.dashboard.agent.handover import (
     Handover,
@@ -187,12 +189,13 @@ class Agent:
                 writer.write(json.dumps(answer).encode() + b"\n")
 
     async def _answer(self, request: Answer) -> Answer:
-        name = request["name"]
+        name, before = request["name"], self._listener.state()
         self._members.apply_markers(name)
         await self._listener.apply_marker()
         match request["verb"]:
             case "unlist":
-                return await self._members.confirm_unlisting(name)
+                confirmed = await self._members.confirm_unlisting(name)
+                return confirmed | {"failing_open": await self._rings_opened(name, before)}
             case "reload":
                 if await call_in_thread(partial(self._has_reloaded, request.get("after_file"))):
                     return {"is_current": True}
@@ -215,6 +218,14 @@ class Agent:
                 }
             case _:
                 raise ConfigError(f"the agent still runs {VERSION}. Run `trex agent reload` first")
+
+    async def _rings_opened(self, name: str | None, before: MetadataState) -> list[str]:
+        """The rings that fail open since the member ``name``, or each member, was unlisted."""
+        await self._listener.catch_up()  # so that of two unlistings at once, one notices
+        members = self._settings.members
+        ids = {members[each].options.join.id for each in ([name] if name else members)}
+        # In a thread, because a large ring must not delay a lease's renewal.
+        return await call_in_thread(partial(rings_opened, before, self._listener.state(), ids))
 
     async def _on_hangup(self) -> None:
         while not self._may_hand_over.is_set():

@@ -286,6 +286,12 @@ def unlist(
     for each in answer["unconfirmed"]:
         reason = answer["refusals"].get(each, "the voters have not confirmed the unlisting")
         say(f"Warning: {each} may still get requests: {reason}")
+    for ring in answer.get("failing_open", ()):  # an older agent does not report them
+        which = f"the ring {ring}" if ring else "the default ring"
+        say(
+            f"Warning: the unlisting has made {which} fail open. Two thirds or more of the "
+            "remaining members are silent or failing, so those get requests again. Repair them"
+        )
     time.sleep(answer["linger_s"])
     has_old_file = _warn(_file_warnings(directory))
     if fail_on_warning and (answer["unconfirmed"] or has_old_file):
