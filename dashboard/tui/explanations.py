@@ -70,7 +70,7 @@ def explain_voter(view: View, voter: int) -> str:
     lines = [f"# Voter {voter}"]
     own = [each for each in findings(view) if each.subject == f"voter {voter}"]
     # While writes fail, a voter without a fault of its own must not say that all is well.
-    of_all = [each for each in findings(view) if each.code in (*WRITES_FAIL, "cut_off")]
+    of_all = [each for each in findings(view) if each.code in (*WRITES_FAIL, "cut_off", "in_doubt")]
     lines.append(_list(own or of_all))
     lines.append(_restart_words(judged, voter))
     digest = known.digest
@@ -84,10 +84,11 @@ def explain_voter(view: View, voter: int) -> str:
     if heard_now(view, known):
         lines.append(_ROLES.get(digest.role, "It runs.") + f" Last heard from {ago} ago.")
     else:
-        lines.append(f"It is **silent**: last heard from {ago} ago. The numbers are that old.")
+        state = "It is **silent**" if known.silent else "Its state is **unknown**"
+        lines.append(f"{state}: last heard from {ago} ago. The numbers are that old.")
     span = _open_span(view, voter)
     if span is not None and span.why and span.role != "down":
-        since_ms = led_since_ms(view, known) if span.role == "leader" else span.from_ms
+        since_ms = led_since_ms(view, span.ballot) if span.role == "leader" else span.from_ms
         duration = fmt.age(view.now_ms - since_ms)
         lines.append(f"It has had this role for {duration}. Reason: {as_markdown(span.why)}.")
     if judged.leader == voter and digest.quorum_age_ms >= 0:

@@ -75,7 +75,8 @@ class RingWatch:
                     stores.append(verdict)
         counts = count_rings(state.rings, state.members.values())
         troubles = tuple(_troubles(state, counts, now_ms))
-        return RingsRead(now_ms, RingVerdicts(tuple(stores)), counts, troubles, state.rings)
+        specs = tuple(state.rings.values())
+        return RingsRead(now_ms, RingVerdicts(tuple(stores)), counts, troubles, specs)
 
 
 def _troubles(

@@ -10,10 +10,14 @@ import msgspec
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot, VoterDigest, Waits
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.evidence.heard import (
+    HEARTBEAT_MS_MAX,
+    HERE_SILENT_MS,
     PAUSED_MS,
     Heard,
     VoterView,
+    has_fallen_silent,
     is_missing,
+    last_heard_ms,
     silent_after_ms,
     unheard_ms,
     waited_ms,
@@ -30,11 +34,6 @@ from trex_paxos.dashboard.health.evidence.majority import (
     knows_free_space,
 )
 
-HERE_SILENT_MS: Final = 1_500
-"""If no voter has been heard from for this long, this machine is disconnected or all voters are
-down. Every voter sends a heartbeat each second."""
-HEARTBEAT_MS_MAX: Final = 1_000
-"""The interval between two stream heartbeats of a voter is shorter than this."""
 BOOTS_MS: Final = 60_000
 """The period over which restarts are counted."""
 BOOTS_OFTEN: Final = 3
@@ -56,9 +55,14 @@ def ballot_of(voter: VoterView) -> Ballot:
     return NO_BALLOT if voter.tip is None else voter.tip.ballot
 
 
-def last_heard_ms(view: Heard) -> int | None:
-    """When the last heartbeat of any voter arrived."""
-    return max((each.heard_ms for each in view.voters if each.heard_ms is not None), default=None)
+def in_doubt(view: Heard) -> list[int]:
+    """The voters whose heartbeats are overdue, while that may be due to a gap in the stream."""
+    return [
+        each.voter
+        for each in view.voters
+        if each.tip and not each.silent
+        if is_missing(view, each) and not has_fallen_silent(view, each)
+    ]
 
 
 def is_waking(view: Heard) -> bool:
@@ -85,7 +89,8 @@ def known_from(view: Heard) -> tuple[Known, ...]:
     """What the heartbeats say about each voter, in the form that ``judge`` takes."""
     leader = max(claimants(view), key=ballot_of, default=None)
     newest_ms = last_heard_ms(view)
-    cut_off = newest_ms is None or view.now_ms - newest_ms > HERE_SILENT_MS or is_waking(view)
+    is_unheard = newest_ms is None or view.now_ms - newest_ms > HERE_SILENT_MS
+    cut_off = is_unheard or is_waking(view) or in_doubt(view)
     return tuple(
         _silent(view, each)
         if cut_off
@@ -106,11 +111,11 @@ def _silent(view: Heard, voter: VoterView) -> Known:
 
 def _known(view: Heard, leader: VoterView | None, voter: VoterView, digest: VoterDigest) -> Known:
     leads = voter.tip is not None and voter.tip.leading
-    hears = _hears(view, digest)
+    hears, heard_ms = _hears(view, digest), voter.heard_ms or 0
     role, quorum_age_ms = digest.role, digest.quorum_age_ms
     if leader is None and not _is_fresh_report(view, voter):
         quorum_age_ms = -1
-    elif leader and not leads and (voter.heard_ms or 0) < led_since_ms(view, leader) + LINK_MS:
+    elif leader and not leads and heard_ms < led_since_ms(view, ballot_of(leader)) + LINK_MS:
         hears.pop(leader.voter, None)  # reported before this leader could reach the voter
         role = ""
     if leads:
@@ -188,14 +193,13 @@ def _boots(view: Heard, voter: VoterView) -> int:
     return sum(view.now_ms - each < BOOTS_MS for each in voter.boots_ms)
 
 
-def led_since_ms(view: Heard, leader: VoterView) -> int:
-    """When the current leadership of ``leader`` began, as far as is known; the start of watching if
+def led_since_ms(view: Heard, ballot: Ballot) -> int:
+    """When the leadership under ``ballot`` began, as far as is known; the start of watching if
     the timeline does not show that leadership.
 
     A leadership is identified by its ballot, and has several periods in the view's timeline if the
-    leader was silent for a while.
+    leader was silent for a while, or the stream had a gap.
     """
-    ballot = ballot_of(leader)
     begun = (each.from_ms for each in view.spans if each.role == "leader" and each.ballot == ballot)
     return min(begun, default=view.since_ms)
 

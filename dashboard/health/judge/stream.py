@@ -9,8 +9,14 @@ from trex_paxos.core.addresses import with_port
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import age, count, plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reception
-from trex_paxos.dashboard.health.evidence.heard import behind_slots
-from trex_paxos.dashboard.health.evidence.heartbeats import HERE_SILENT_MS, is_waking, last_heard_ms
+from trex_paxos.dashboard.health.evidence.heard import (
+    HERE_SILENT_MS,
+    Heard,
+    behind_slots,
+    is_hidden_by_gap,
+    last_heard_ms,
+)
+from trex_paxos.dashboard.health.evidence.heartbeats import in_doubt, is_waking
 from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import Finding, unchecked, well
 
@@ -213,6 +219,15 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
 
 
+def _on_doubt(view: Heard, late: Collection[int]) -> Finding:
+    advice = "The heartbeats of the other voters settle that within two seconds."
+    if is_hidden_by_gap(view, HERE_SILENT_MS):
+        words = f"the stream is back after a gap, but has brought nothing of {listed(late)} yet"
+        return Finding("multicast stream", "note", "here", words, advice, "in_doubt")
+    words = f"the heartbeats of {listed(late)} have stopped, or this machine's stream has a gap"
+    return Finding("multicast stream", "bad", "here", words, advice, "in_doubt")
+
+
 def freshness(evidence: Evidence) -> Iterator[Finding]:
     """Warn if what the tool has heard is old."""
     view = evidence.view
@@ -242,6 +257,8 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             "After a restore, start trex-dash again with the new cluster file.",
             "cut_off", "disconnected from the voters",
         )  # fmt: skip
+    elif silent_ms <= HERE_SILENT_MS and (late := in_doubt(view)):
+        yield _on_doubt(view, late)
     own = view.followed
     if own is not None and newest_ms is not None and silent_ms <= HERE_SILENT_MS:
         lag = own.tip - own.applied

@@ -21,6 +21,7 @@ _IMPLIED: Final = (
     "none_electable",
 )
 """The codes of findings that only repeat the verdict, under a heading of the doctor."""
+_WHY_UNKNOWN: Final = ("cut_off", "in_doubt", "paused", "too_slow")
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -59,7 +60,7 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
     pending = [each for each in found if each.code in ("versions", members.STARTING)]
     state = judged.state
     if state == "unknown":
-        here = [each for each in found if each.code in ("cut_off", "paused", "too_slow")]
+        here = [each for each in found if each.code in _WHY_UNKNOWN]
         text = judged.why if judged.may_run else "no voter has been heard from yet"
         text = here[0].words if here else text
         return Verdict(here[0].level if here else "note", state, f"unknown: {text}", 0, 0)

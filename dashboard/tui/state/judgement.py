@@ -6,7 +6,7 @@ import functools
 from collections import Counter
 from typing import Generic, NamedTuple, TypeVar
 
-from trex_paxos.core.metadata.rings.specs import RingSpecs
+from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
 from trex_paxos.core.monitoring.members import RECENT_MS
 from trex_paxos.core.stream.freshness import NEVER, STALE_MS, age_in
 from trex_paxos.dashboard.fmt import age
@@ -74,9 +74,11 @@ def _cached(view: _ById[View]) -> _Judged:
 
 
 @functools.lru_cache(maxsize=1)
-def _lost(log: _ById[tuple[LogLine, ...]], specs: _ById[RingSpecs], now_s: int) -> Counter[Kind]:
+def _lost(
+    log: _ById[tuple[LogLine, ...]], specs: _ById[tuple[RingSpec, ...]], now_s: int
+) -> Counter[Kind]:
     """Cached, because each frame has a new view, and the log has thousands of lines."""
-    return lost_members(log.value, specs.value, now_s * 1000 - RECENT_MS)
+    return lost_members(log.value, RingSpecs(specs.value), now_s * 1000 - RECENT_MS)
 
 
 def health_of(view: View) -> Health:

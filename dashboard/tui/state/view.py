@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from trex_paxos.core.metadata.rings.specs import NO_RINGS, RingSpecs
+from trex_paxos.core.metadata.rings.specs import RingSpec
 from trex_paxos.core.wire.messages import Ballot, MemberTrouble, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.evidence.heard import (
@@ -95,7 +95,7 @@ class RingsRead(msgspec.Struct, frozen=True, tag=True):
     troubles: tuple[MemberTrouble, ...] = ()
     """What the voters' rules find in the dashboard's own copy. A heartbeat has room for the
     troubles of only a few rings."""
-    specs: RingSpecs = NO_RINGS
+    specs: tuple[RingSpec, ...] = ()
 
 
 class GroupsRead(msgspec.Struct, frozen=True, tag=True):

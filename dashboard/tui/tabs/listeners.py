@@ -35,9 +35,11 @@ from trex_paxos.core.stream.roster import BEHIND_MS
 from trex_paxos.dashboard.fmt import age, count, plural, version_order
 from trex_paxos.dashboard.health.evidence.heard import (
     ListenerView,
+    is_hidden_by_gap,
     is_overdue,
     lag_slots,
     listener_silent_ms,
+    replaced_listeners,
 )
 from trex_paxos.dashboard.health.judge.listeners import TEXTS, fault_words
 from trex_paxos.dashboard.tui.feed import Feed
@@ -83,6 +85,8 @@ class Standing(msgspec.Struct, frozen=True, gc=False):
 
 OVERDUE: Final = Standing(3, "~", "~", "overdue", "note", True)
 """A listener that was at the tip, but whose report of the newer slots is late."""
+UNKNOWN: Final = Standing(3, "?", "?", "unknown", "dim", True)
+"""A listener whose reports may have been lost in a gap of the dashboard's own stream."""
 PROBLEM_WORDS: Final = {
     Fault.STALE_FILE: "stale file",
     Fault.CANNOT_JOIN: "cannot join",
@@ -353,6 +357,7 @@ commit: what it misses, it repairs by itself. This tab shows what each one last 
 | `! stale file`, `! cannot join`, `! not reloaded` | run `trex agent status` on that machine |
 | `~ overdue` | its next report is late, and the cluster has newer slots |
 | `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
+| `~ unknown` | the stream to this dashboard has or had a gap. On the map, that is `?` |
 | `◦ starting` | it is in its first seconds, and not yet ready |
 
 **lag** is how many slots the listener lacked at its last report. If that report or its ring is old,
@@ -460,14 +465,20 @@ One character for each listener, in order of name, so that each keeps its place:
         view = self._view
         limit_ms = listener_silent_ms(view)
         now_ms, tip_slot = view.now_ms, view.tip_slot
+        replaced = replaced_listeners(view)
         everyone = {
             key: standing(listener, now_ms, limit_ms, tip_slot)
             for key, listener in view.listeners.items()
+            if key not in replaced
         }
+        if is_hidden_by_gap(view, limit_ms):
+            for key, each in everyone.items():
+                if each.mark == "×" and not view.listeners[key].silent:
+                    everyone[key] = UNKNOWN
         # A silent listener does not count: a killed process returns under the same name.
         live = Counter(name for (name, _), each in everyone.items() if 0 < each.rank < 6)
         self._twice = frozenset(name for name, times in live.items() if times > 1)
-        versions = Counter(each.report.version for each in view.listeners.values())
+        versions = Counter(view.listeners[key].report.version for key in everyone)
         self._version = max(
             versions, key=lambda each: (versions[each], version_order(each)), default=""
         )
@@ -572,6 +583,8 @@ One character for each listener, in order of name, so that each keeps its place:
         text += f", {count(marks['×'])} silent"
         if marks["~"]:
             text += f", {count(marks['~'])} overdue"
+        if marks["?"]:
+            text += f", {count(marks['?'])} unknown"
         if marks["◦"]:
             text += f", {count(marks['◦'])} starting"
         return text

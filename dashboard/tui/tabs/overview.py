@@ -14,7 +14,12 @@ from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.monitoring.vitals import STALL_MS
 from trex_paxos.core.wire.messages import Seat
 from trex_paxos.dashboard.fmt import age, count, micros, one_line, size
-from trex_paxos.dashboard.health.evidence.heard import VoterView, is_missing, silent_after_ms
+from trex_paxos.dashboard.health.evidence.heard import (
+    VoterView,
+    has_fallen_silent,
+    is_missing,
+    silent_after_ms,
+)
 from trex_paxos.dashboard.health.evidence.majority import Health
 from trex_paxos.dashboard.health.finding import LEVELS, SIGNS, Level
 from trex_paxos.dashboard.tui.feed import Feed
@@ -106,7 +111,11 @@ def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -
         return tuple(known.get(column.name, blank) for column in COLUMNS)
     ago_ms = view.now_ms - voter.heard_ms
     heard_words = f"{whole_age(ago_ms)} ago" if silent or ago_ms >= NOW_MS else "now"
-    role = "silent" if voter.silent or is_missing(view, voter) else digest.role
+    role = digest.role
+    if voter.silent or has_fallen_silent(view, voter):
+        role = "silent"
+    elif view.is_in_gap or is_missing(view, voter):
+        role, tone = "unknown", "dim"
     behind = digest.fixed < view.tip_slot and not silent
     plain: tuple[tuple[str, str], ...] = (
         ("promised", str(digest.promised)),
@@ -129,6 +138,8 @@ def voter_cells(view: View, voter: VoterView, level: Level, address: str = "") -
     if role == "silent":  # a failure, as in the voter's lane and its event
         cells["sign"], cells["role"] = (SIGNS["bad"], "bad"), (role, "bad")
         cells["heard"] = (heard_words, "bad")
+    elif role == "unknown":
+        cells["sign"], cells["role"] = ("?", tone), (role, tone)
     if digest.waits.sync_ms > STALL_MS and not silent:
         cells["p99"] = ("stalled", "bad")
     if not digest.has_room:
@@ -196,10 +207,11 @@ failure. Press tab to get here: Enter opens the ring in the tab Members. With on
 window, one line names the sick rings, and says how many of their members are up.
 
 **Leadership.** A lane for each voter, now at the right. `━ 0.17.3` leads under that ballot, `▒`
-stands for election, `░` asks the others for a leader, `·` follows, `×` is silent. In a low window,
-voters that have only followed make way. Press tab to get here: ← → move, and a sentence describes
-the selected period. **p** and **n** go to the previous and next change, **[** and **]** show more
-or less time, home and end go to the oldest time and to now.
+stands for election, `░` asks the others for a leader, `·` follows, `×` is silent. `?` is unknown:
+no voter was heard, because all were down or the stream to this dashboard had a gap. In a low
+window, voters that have only followed make way. Press tab to get here: ← → move, and a sentence
+describes the selected period. **p** and **n** go to the previous and next change, **[** and **]**
+show more or less time, home and end go to the oldest time and to now.
 
 **Traffic.** The slots committed in each second, and the time from proposal to commit that 99 % of
 them stay below (p99). `_` is zero, and `·` is a second without data. Below are the newest slots:
@@ -252,8 +264,10 @@ history says of members and leaders, and that line says how far back the history
             levels[each.voter] in ("ok", "note") and not is_silent(view, each)
             for each in view.voters
         )
-        self.query_one("#voters-panel", Panel).name_as(f"Voters: {well} of {len(levels)} well")
-        words, level = leadership_title(judgement.health_of(view))
+        health = judgement.health_of(view)
+        how = "unknown" if health.state == "unknown" else f"{well} of {len(levels)} well"
+        self.query_one("#voters-panel", Panel).name_as(f"Voters: {how}")
+        words, level = leadership_title(health)
         leadership = self.query_one("#leadership", Panel)
         leadership.name_as(f"Leadership: {SIGNS[level]} {words}")
         if not leadership.has_class(f"-{level}"):

@@ -11,11 +11,13 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
+from msgspec.structs import replace
 from textual import events
 from textual.binding import Binding, BindingType
 
 from trex_paxos.dashboard.fmt import age, moment, visible
 from trex_paxos.dashboard.health.evidence.heard import Span
+from trex_paxos.dashboard.health.evidence.heartbeats import led_since_ms
 from trex_paxos.dashboard.tui.state.view import View
 from trex_paxos.dashboard.tui.widgets.lines import Line, Lines, Picture, Piece, wrap
 from trex_paxos.dashboard.tui.widgets.pane import Subject
@@ -36,15 +38,23 @@ ZOOMS_MS: Final = (
 """The zoom levels, in milliseconds for each column."""
 ZOOM: Final = 3
 """The widest of ZOOMS_MS that the timeline chooses by itself: one second for each column."""
-RANKS: Final = {"follower": 0, "down": 1, "leader": 2, "polling": 3, "candidate": 4}
+RANKS: Final = {"follower": 0, "unknown": 1, "down": 2, "leader": 3, "polling": 4, "candidate": 5}
 """The priority of each role. If several fall into one column, the highest is drawn."""
-GLYPHS: Final = {"follower": "·", "down": "×", "leader": "━", "polling": "░", "candidate": "▒"}
+GLYPHS: Final = {
+    "follower": "·",
+    "down": "×",
+    "leader": "━",
+    "polling": "░",
+    "candidate": "▒",
+    "unknown": "?",
+}
 STYLES: Final = {
     "follower": "follow",
     "down": "down",
     "leader": "lead",
     "polling": "poll",
     "candidate": "stand",
+    "unknown": "dim",
 }
 LEGEND: Final = {
     "leader": "leads",
@@ -56,6 +66,7 @@ LEGEND: Final = {
 DID: Final = {
     "follower": ("followed", "has followed"),
     "down": ("was silent", "has been silent"),
+    "unknown": ("was hidden by a gap in the stream", "has been hidden by a gap in the stream"),
     "leader": ("led", "has led"),
     "polling": ("asked the others for a leader", "has asked the others for a leader"),
     "candidate": ("stood for election", "has stood for election"),
@@ -126,6 +137,8 @@ def _stretch(span: Span | None, columns: int) -> str:
             label = f"▒ stands {span.ballot} "
         case "polling":
             label = "░ asks "
+        case "unknown":
+            label = "? unknown "
         case "down":
             label = "× silent "
         case _:
@@ -282,6 +295,8 @@ class Timeline(Lines, can_focus=True):
         span = self.span if self.has_focus else self._leading
         words = "nothing is known of this moment" if self.has_focus else "nobody is known to lead"
         if span is not None:
+            if span.role == "leader" and span.to_ms is None:  # a gap does not end a leadership
+                span = replace(span, from_ms=led_since_ms(self._view, span.ballot))
             words = span_words(span, self._view.now_ms)
         wrapped = (*wrap(words, self.size.width - 2, max(1, lines)), "")
         return [((f" {each}", ""),) for each in wrapped[:lines]]

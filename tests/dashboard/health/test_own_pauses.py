@@ -83,8 +83,10 @@ def test_a_starved_dashboard_reports_a_dead_leader(ms, dead):
         assert ms < 500 or verdict(world.view).state != "healthy"
     world.tell(Clock(world.now_ms))
     pause(world, ms)
-    assert "voter 1" in blamed(world)
-    assert set(blamed(world)) <= {f"voter {each}" for each in dead}
+    if dead == (1,):
+        assert blamed(world) == ["voter 1"]
+    else:  # without any heartbeat, the dashboard's own stream may be at fault
+        assert verdict(world.view).state == "unknown" and set(blamed(world)) <= {"dashboard"}
 
 
 def test_a_starved_dashboard_believes_the_voters_that_miss_another():
@@ -100,7 +102,8 @@ def test_a_pause_is_forgiven_only_once():
     pause(world, 5_000)
     world.run(1_000)
     world.kill(1)
-    world.run(860)
+    assert verdict(world.run(860)).level == "bad"
+    world.run(760)
     assert blamed(world) == ["voter 1"]
 
 
@@ -228,4 +231,4 @@ def test_the_doctor_takes_a_quiet_stream_for_no_pause_of_its_own():
         return probe.view()
 
     view = own_pauses.run(listen)
-    assert not view.paused_ms and all(each.silent for each in view.voters)
+    assert not view.paused_ms and view.is_in_gap

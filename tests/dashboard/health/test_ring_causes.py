@@ -40,7 +40,8 @@ def watching(state, troubles=()):
     troubles = (*troubles_in(state), *troubles)
     heard = view({each: tip(each, member_troubles=troubles) for each in VOTERS})
     counts = count_rings(state.rings, state.members.values())
-    return reduce(heard, RingsRead(heard.now_ms, RingVerdicts(), counts, specs=state.rings))
+    specs = tuple(state.rings.values())
+    return reduce(heard, RingsRead(heard.now_ms, RingVerdicts(), counts, specs=specs))
 
 
 def headline(state):

@@ -135,7 +135,7 @@ def test_silence_begins_after_the_bound_of_the_role_and_is_said_once():
     ages = {each.voter: world.now_ms - each.heard_ms for each in world.view.voters}
     world.run(LEADER_SILENT_MS - ages[3] - 20)
     assert not world.view.voter(3).silent
-    world.run(300)
+    world.run(1_000)  # until the heartbeat of another voter shows that the stream works
     assert world.view.voter(3).silent and not world.view.voter(4).silent
     world.run(VOTER_SILENT_MS)
     assert world.view.voter(4).silent

@@ -102,7 +102,7 @@ def test_a_listener_has_a_sign_and_a_word(told, age_ms, word, mark):
 
 
 def silent_ms(known):
-    return listener_silent_ms(SimpleNamespace(listeners=range(known)))
+    return listener_silent_ms(SimpleNamespace(listeners=range(known), voters=()))
 
 
 def test_each_is_heard_more_seldom_the_more_there_are_so_silent_comes_later():

@@ -492,7 +492,7 @@ async def test_addresses_are_shown_whole_where_there_is_room():
 
 
 def test_a_silent_voter_does_not_look_as_if_it_led():
-    view = seen(voter(3, leading=True))
+    view = seen(msgspec.structs.replace(voter(3, leading=True), silent=True))
     view = msgspec.structs.replace(view, now_ms=NOW_MS + 8_400)
     told = cells(view, 3, "bad")
     assert told["role"] == ("silent", "bad")
