@@ -2,6 +2,8 @@
 
 Only equal states prove that a divergence has ended, so states are hashed while it lasts. Unequal
 hashes of states prove nothing, since the snapshots of equal machines may differ.
+
+The comparison lives in memory. What it finds is kept in ``marks``.
 """
 
 from __future__ import annotations
@@ -10,9 +12,13 @@ import hashlib
 from contextlib import suppress
 from typing import Final
 
+import msgspec
+
+from trex_paxos.core.engine.marks import Marks, judge
 from trex_paxos.core.engine.messages import Hashes, InstanceId
+from trex_paxos.core.engine.store import Store
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.monitoring.comparison import VoterComparison
+from trex_paxos.core.monitoring.comparison import Disk, VoterComparison
 from trex_paxos.core.replica import MachineReplica
 from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Era
 
@@ -24,10 +30,15 @@ QUIET_PERIODS_MAX: Final = 64
 class Comparing:
     """The comparison of the instance ``me`` with the other voters."""
 
-    def __init__(self, me: InstanceId, replica: MachineReplica[Machine]) -> None:
+    def __init__(self, me: InstanceId, replica: MachineReplica[Machine], store: Store) -> None:
         self.hash_slots = 0
         """The state is hashed after each multiple of this power of two; 0: never."""
+        self._incarnation = me[1]
         self._replica = replica
+        self._store = store
+        self._disks: tuple[Disk, ...] = ()
+        self._heard: dict[Disk, tuple[int, Marks]] = {}
+        """The boot and the marks of each of ``_disks`` that this instance has heard from."""
         self._comparison = VoterComparison(
             me[:2], replica.hashes, states_count=False, hides_state=True
         )
@@ -37,22 +48,47 @@ class Comparing:
     @property
     def differs_from(self) -> tuple[int, ...]:
         """The voters whose results have differed, and whose states have not been equal since."""
-        divergence = self._comparison.divergence()
-        return () if divergence is None or divergence.only_bytes else divergence.voters
+        return tuple(voter for voter, _ in self._store.marks.differing)
 
     def on_hashes(self, sender: InstanceId, hashes: Hashes) -> None:
         """Take another voter's hashes."""
-        self._comparison.hear(sender[:2], sender[2], hashes.fingerprints, hashes.compared)
+        disk, boot, marks = sender[:2], sender[2], hashes.marks
+        if disk not in self._disks:
+            return
+        # P4: a late message may have the marks of a state that the sender has replaced since.
+        known_boot, known = self._heard.get(disk, (boot, marks))
+        if (boot, marks.copied) >= (known_boot, known.copied):
+            self._heard[disk] = boot, marks
+        self._comparison.hear(disk, boot, hashes.fingerprints, hashes.compared)
+        self._compare()
+
+    def _compare(self) -> None:
+        """Compare, and have the findings stored (P12)."""
         self._comparison.compare()
+        marks, differing = self._store.marks, []
+        for found in self._comparison.compared():
+            disk = found.voter, found.incarnation
+            differs = disk in marks.differing
+            if disk in self._heard:
+                _, theirs = self._heard[disk]
+                marks, differs = judge(
+                    self._incarnation, marks, theirs, found, self._replica.applied
+                )
+            if differs:
+                differing.append(disk)
+        self._store.use_marks(msgspec.structs.replace(marks, differing=tuple(differing)))
 
     def each_period(self, era: Era, state_bytes: int) -> Hashes:
         """Compare, and return the message for the other voters."""
         comparison, applied = self._comparison, self._replica.applied
-        comparison.use_voters(era.disks)
-        comparison.compare()
+        self._disks = tuple(era.disks)
+        self._heard = {disk: each for disk, each in self._heard.items() if disk in self._disks}
+        comparison.use_voters(self._disks)
+        self._compare()
         is_quiet, self._applied = applied == self._applied, applied
         self._periods += 1
-        if not self.differs_from:
+        # A voter that has missed the finding hashes too, to learn which side it is on.
+        if not (self.differs_from or any(marks.differing for _, marks in self._heard.values())):
             self.hash_slots, self._pause_periods = 0, 1
         else:
             slots = max(CHAIN_CHECK_SLOTS - 1, state_bytes // STATE_BYTES_PER_SLOT)
@@ -62,7 +98,7 @@ class Comparing:
                 self._periods = 0
                 self._pause_periods = min(2 * self._pause_periods, QUIET_PERIODS_MAX)
                 self.hash_state()
-        return Hashes(comparison.fingerprints(), comparison.compared())
+        return Hashes(comparison.fingerprints(), comparison.compared(), self._store.marks)
 
     def hash_state(self) -> None:
         """Hash the machine's state now."""

@@ -23,6 +23,7 @@ from trex_paxos.core.engine.commands import Commands
 from trex_paxos.core.engine.comparing import Comparing
 from trex_paxos.core.engine.leading import Leading
 from trex_paxos.core.engine.log import EncodedSnapshot
+from trex_paxos.core.engine.marks import Mark
 from trex_paxos.core.engine.messages import (
     FOUNDED,
     RETRY_TICKS,
@@ -137,7 +138,7 @@ class Node:
         )
         self._gate = VoteGate(config, state, unsynced_bytes_max=None)  # see `pauses_voter`
         self._patience = Patience(self._gate)
-        self.store: Final = Store(me, stored.founding, self._gate, log)
+        self.store: Final = Store(me, stored, self._gate, log)
         self.requests: Final = Requests()
         self._outbox = Outbox(me)
         self._peers = Peers(config, stored.founding)
@@ -157,7 +158,7 @@ class Node:
         )
         self._changes: dict[int, VoterChange | LeaderChange] = {}
         self._leading: Leading | None = None
-        self._comparing = Comparing(self._instance_id, self._replica)
+        self._comparing = Comparing(self._instance_id, self._replica, self.store)
         self._warnings = [NO_LEVELS] if isinstance(machine, Leveled) else []
         # P10: the replay gave other results than the stored ones, as after a deploy of new code.
         if log.changed:
@@ -316,12 +317,12 @@ class Node:
             if message.asker == self._instance_id:  # P3: else it is for an earlier instance
                 self._on_reply(sender, message)
         elif isinstance(message, AskLog):
-            self._outbox.send(sender[0], self.store.serve(sender[0], message))
+            self._on_ask_log(sender, message)
         elif isinstance(message, Entries):
             self._on_entries(sender, message)
         elif isinstance(message, SnapshotPart):
             if snapshot := self._catching_up.on_part(state, sender[0], message):
-                self._install(sender, snapshot)
+                self._install(sender, snapshot, message.marks)
         elif isinstance(message, Probe):
             self._on_probe(sender, message)
         else:
@@ -355,6 +356,10 @@ class Node:
             return False
         self._catching_up.lacks_first_state = True
         return True
+
+    def _on_ask_log(self, sender: InstanceId, asked: AskLog) -> None:
+        if reply := self.store.serve(sender[0], asked):
+            self._outbox.send(sender[0], reply)
 
     def _on_entries(self, sender: InstanceId, entries: Entries) -> None:
         state = self._gate.state
@@ -439,7 +444,9 @@ class Node:
     def _note_raised(self, _method: str, slot: int, error: Exception) -> None:
         self._raised = {slot: error}
 
-    def _install(self, sender: InstanceId, encoded: EncodedSnapshot) -> None:
+    def _install(
+        self, sender: InstanceId, encoded: EncodedSnapshot, marks: tuple[Mark, ...]
+    ) -> None:
         snapshot, state = decode_snapshot(b"".join(encoded.parts)), self._gate.state
         # The state before the first slot is the one snapshot that is needed without being ahead.
         is_first_state = (snapshot.slot, snapshot.chain) == (state.fixed, state.chain)
@@ -452,7 +459,7 @@ class Node:
         self._catching_up.lacks_first_state, self._has_copied_state = False, True
         # The machine and the log come before the step, which may commit and apply later slots.
         self._replica.restore(snapshot)
-        self.store.install(encoded, snapshot)
+        self.store.install(encoded, snapshot, marks)
         self._commands.use_sessions(snapshot.sessions)
         self._step(Install(snapshot.slot, snapshot.chain, snapshot.formed, snapshot.eras))
         # A voter that fell so far behind probably has a slow link, and would be a poor leader.

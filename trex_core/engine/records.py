@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from trex_paxos.core.engine.marks import NO_MARKS, Marks
 from trex_paxos.core.engine.messages import MESSAGE_BYTES_MAX, Position
 from trex_paxos.core.engine.results import CheckedFixed, CheckedLearned
 from trex_paxos.core.engine.values import EngineStorageError
@@ -58,6 +59,12 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     records: int
 
 
+class MarkedHead(Head, frozen=True):
+    """The head after a divergence (P12). 0.10.0 and older ignore the ``marks``."""
+
+    marks: Marks = NO_MARKS
+
+
 class Halt(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """The last record of an engine that the algorithm has stopped permanently (P7)."""
 
@@ -74,9 +81,10 @@ class Stored(msgspec.Struct, frozen=True):
     position: Position
     halted: str
     """Why the storage must never start again, or ""."""
+    marks: Marks
 
 
-_head: Final = msgspec.msgpack.Decoder(Head)
+_head: Final = msgspec.msgpack.Decoder(MarkedHead)
 _batch: Final = msgspec.msgpack.Decoder(
     tuple[PromiseRecord | AcceptRecord | CheckedFixed | CheckedLearned | InstallRecord | Halt, ...]
 )
@@ -112,9 +120,12 @@ def initial_records(
     return framed(me, 0, 0, replacement(founding, parts, ()))
 
 
-def replacement(founding: Founding, parts: Sequence[bytes], rest: Sequence[bytes]) -> list[bytes]:
+def replacement(
+    founding: Founding, parts: Sequence[bytes], rest: Sequence[bytes], marks: Marks = NO_MARKS
+) -> list[bytes]:
     """The bodies that replace all records: a head, the snapshot's ``parts`` and the ``rest``."""
-    head = Head(founding, len(parts), 1 + len(parts) + len(rest))
+    fields = founding, len(parts), 1 + len(parts) + len(rest)
+    head = Head(*fields) if marks == NO_MARKS else MarkedHead(*fields, marks)
     return [encode_body(head), *parts, *rest]
 
 
@@ -166,6 +177,7 @@ def read_records(records: Sequence[bytes]) -> Stored:
         [record for record in contents if not isinstance(record, Halt)],
         (first.boot, first.salt, len(frames)),
         next((record.reason for record in contents if isinstance(record, Halt)), ""),
+        head.marks,
     )
 
 

@@ -68,7 +68,8 @@ class EngineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The number of requests without an answer."""
     differs_from: tuple[int, ...]
     """The voters whose machines gave other results: ``apply`` is not deterministic, or a snapshot
-    loses a part of the state. A voter stays here until its state is found equal."""
+    loses a part of the state. A voter stays here until its state is found equal, also through
+    restarts. A copy of its state differs too."""
     snapshot_error: str
     """What the machine's last ``snapshot`` raised, or "". The storage grows until one succeeds."""
     dropped: dict[str, int]
