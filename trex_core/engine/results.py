@@ -56,5 +56,7 @@ def replay_differs(slots: Collection[int]) -> str:
         named += f" and {len(slots) - SLOTS_NAMED:,} more up to {max(slots)}"
     return (
         f"{REPLAY_DIFFERS}, in {'slot' if len(slots) == 1 else 'slots'} {named}. Either the code "
-        "has changed what a command does, or apply is not deterministic, or restore is incomplete"
+        "has changed what a command does, or apply is not deterministic, or restore is incomplete. "
+        "Results from pickle are not deterministic, since equal values can have different bytes. "
+        "trex_paxos.testing.check_machine finds such mistakes"
     )
