@@ -52,7 +52,8 @@ def test_three_processes_count_with_only_the_engine_installed(tmp_path, monkeypa
     assert "ERROR" not in run_block(again, tmp_path)
 
     python = tmp_path / "small" / "bin" / "python"
-    names = "from trex_paxos.engine import *; from trex_paxos.testing import check_storage"
+    checks = "check_machine, check_storage"
+    names = f"from trex_paxos.engine import *; from trex_paxos.testing import {checks}"
     run_block(f"{python} -c '{names}'", tmp_path)
     environment = {"CLUSTER_ID": str(uuid4()), "CLUSTER_KEY": secrets.token_hex(32)}
     program = (ROOT / "examples" / "engine" / "counter.py").read_text()

@@ -3,8 +3,8 @@
 :func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
 ``plugin`` offers such a cluster to pytest as a fixture. :func:`open_shards` runs the groups of a
 sharded service. :func:`set_current` is for unit tests of a service, and :func:`check_deterministic`
-checks that the service's replicas stay equal. :func:`check_storage` tries the storage of an engine.
-Start reading with ``cluster.py``.
+checks that the service's replicas stay equal. :func:`check_storage` tries the storage of an engine,
+and :func:`check_machine` a state machine. Start reading with ``cluster.py``.
 """
 
 from typing import TYPE_CHECKING
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from trex_paxos.service.testing.moment import set_current
     from trex_paxos.testing.blocking import BlockingCluster, open_cluster_blocking
     from trex_paxos.testing.cluster import InProcessCluster, NotRestorable, open_cluster
+    from trex_paxos.testing.machine import WrongMachine, check_machine
     from trex_paxos.testing.storage import WrongStorage, check_storage
 
 __all__ = [
@@ -25,8 +26,10 @@ __all__ = [
     "InProcessCluster",
     "NotDeterministic",
     "NotRestorable",
+    "WrongMachine",
     "WrongStorage",
     "check_deterministic",
+    "check_machine",
     "check_storage",
     "open_cluster",
     "open_cluster_blocking",
@@ -39,8 +42,8 @@ if not TYPE_CHECKING:  # else a type checker would take any name for one of this
     __getattr__ = lazily(
         __name__,
         __all__,
-        # The first one must load where only the engine is installed.
-        ("testing.storage", "testing.cluster", "testing.blocking"),
+        # The first two must load where only the engine is installed.
+        ("testing.storage", "testing.machine", "testing.cluster", "testing.blocking"),
         add_ons={
             "service.testing.blocking": ["open_shards_blocking"],
             "service.testing.cluster": ["open_shards"],

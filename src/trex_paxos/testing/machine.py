@@ -1,0 +1,177 @@
+"""The check of a state machine that a user has written."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.machine import GuardedMachine, Machine, QueryFailed
+
+CLOCK_STEP_S: Final = 1.0
+"""The pause after the first run, so that a clock of whole seconds has moved on."""
+STARTS_MAX: Final = 32
+"""About so many copies run all commands that follow one snapshot."""
+SHOWN_BYTES: Final = 80
+PASSED: Final = (
+    "The machine has passed, as far as these commands and queries show. The check runs in one "
+    "process, within moments. So it cannot find what depends on the host, on the date, or on the "
+    "order of a set."
+)
+_NOT_DETERMINISTIC: Final = (
+    "The usual causes are a clock, random numbers, a state that all machines of the class share, "
+    "and results from pickle, whose bytes differ between equal values"
+)
+_NOT_RESTORED: Final = (
+    "The usual causes are a stub for snapshot or restore, a field that they forget, and results "
+    "from pickle, whose bytes differ between equal values"
+)
+_NOT_REPLACED: Final = "The usual cause is a restore that keeps a part of the earlier state"
+
+
+class WrongMachine(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of TRex
+    """Copies of a :class:`Machine` would differ. The message names the first command that shows
+    it, and the usual causes."""
+
+
+def check_machine(
+    factory: Callable[[], Machine], commands: Iterable[bytes], queries: Iterable[bytes] = ()
+) -> str:
+    """Run ``commands`` on a new machine from ``factory``, and again on copies that are restored
+    from snapshots in between. Raises :class:`WrongMachine` for the first result that differs.
+    Returns a text that says what the check cannot show.
+
+    The commands get the slots 1, 2, 3 and so on. All ``queries`` are compared after each command.
+    An exception counts as a result, by its class. The bytes of snapshots are not compared. The
+    check takes at least one second.
+    """
+    trial = _Trial(factory, _listed("commands", commands), _listed("queries", queries))
+    time.sleep(CLOCK_STEP_S)
+    # A used machine also differs if snapshots are incomplete, and would suggest the wrong cause.
+    if found := list(trial.at_new_machines()) or list(trial.at_a_used_machine()):
+        raise WrongMachine(min(found, key=lambda each: each.slot).text)
+    return PASSED
+
+
+def _listed(name: str, given: Iterable[bytes]) -> list[bytes]:
+    items = list(given)
+    if not all(isinstance(item, bytes) for item in items):
+        raise TypeError(f'{name} must be a list of bytes, such as [b"first", b"second"]')
+    return items
+
+
+class _Difference(NamedTuple):
+    slot: int
+    text: str
+
+
+class _Trial:
+    """The first run of the ``commands``, with which all others are compared. An *outcome* is a
+    result, or the name of an exception's class."""
+
+    def __init__(
+        self, factory: Callable[[], Machine], commands: list[bytes], queries: list[bytes]
+    ) -> None:
+        if not commands:
+            raise ValueError("Give at least one command, and best some of each kind")
+        self._factory = factory
+        self._commands = dict(enumerate(commands, 1))
+        self._queries = queries
+        self._expected: dict[int, list[bytes | str]] = {}
+        """By slot: the outcome of the command, and those of the queries."""
+        self._snapshots: dict[int, bytes] = {}
+        """By the slot that follows them."""
+        machine = self._new()
+        for slot in self._commands:
+            if (slot - 1) % (1 + len(commands) // STARTS_MAX) == 0:
+                self._snapshots[slot] = _snapshot(machine)
+            self._expected[slot] = [self._apply(machine, slot), *self._ask(machine)]
+        if all(isinstance(outcomes[0], str) for outcomes in self._expected.values()):
+            raise WrongMachine(
+                f"Each command has failed, the first with {self._expected[1][0]}. So nothing was "
+                "checked. apply must take the slot and the command, and return bytes"
+            )
+
+    def at_new_machines(self) -> Iterator[_Difference]:
+        """The first difference of each further run. Runs with fewer possible causes come first."""
+        yield from self._run(self._new(), 1, "a second new machine", _NOT_DETERMINISTIC)
+        which = "a copy that was restored after each command"
+        yield from self._run(self._new(), 1, which, _NOT_RESTORED, is_copied=True)
+        for slot, snapshot in self._snapshots.items():
+            which = f"a copy that was restored before command {slot}"
+            yield from self._run(_restored(self._new(), snapshot), slot, which, _NOT_RESTORED)
+
+    def at_a_used_machine(self) -> Iterator[_Difference]:
+        """The same for a machine that has a state already, as before a catch-up or an undo."""
+        used = self._new()
+        for slot in self._commands:
+            self._apply(used, slot)
+        for slot, snapshot in self._snapshots.items():
+            which = f"a used machine that was restored before command {slot}"
+            yield from self._run(_restored(used, snapshot), slot, which, _NOT_REPLACED)
+
+    def _run(
+        self, machine: GuardedMachine, first: int, which: str, why: str, *, is_copied: bool = False
+    ) -> Iterator[_Difference]:
+        for slot in range(first, len(self._commands) + 1):
+            outcome = self._apply(machine, slot)
+            if is_copied:
+                machine = _restored(self._new(), _snapshot(machine))
+            outcomes = [outcome, *self._ask(machine)]
+            command = f"command {slot}, {_shown(self._commands[slot])},"
+            names = [command, *(f"query {_shown(each)}, after {command}" for each in self._queries)]
+            for name, got, expected in zip(names, outcomes, self._expected[slot], strict=True):
+                if got != expected:
+                    results = f"{_shown(expected)} at a new machine, but {_shown(got)} at {which}"
+                    yield _Difference(slot, f"The {name} gives {results}. {why}")
+                    return
+
+    def _new(self) -> GuardedMachine:
+        machine = self._factory()
+        with _must_work("snapshot"):  # the guard takes one, to undo a command that raises
+            return GuardedMachine(machine, undo=getattr(machine, "undo", True) is not False)
+
+    def _apply(self, machine: GuardedMachine, slot: int) -> bytes | str:
+        has_failed, body = machine.apply(slot, self._commands[slot])
+        return body.decode().partition("\n")[0] if has_failed else body
+
+    def _ask(self, machine: GuardedMachine) -> Iterator[bytes | str]:
+        for query in self._queries:
+            try:
+                result = machine.query(query)
+            except QueryFailed as error:
+                yield str(error)
+            else:
+                yield bytes(memoryview(result))  # a copy, since it may be the machine's own buffer
+
+
+def _snapshot(machine: GuardedMachine) -> bytes:
+    with _must_work("snapshot"):
+        return b"".join(machine.snapshot())
+
+
+def _restored(machine: GuardedMachine, snapshot: bytes) -> GuardedMachine:
+    with _must_work("restore"):
+        machine.restore(snapshot)
+    return machine
+
+
+@contextmanager
+def _must_work(method: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise WrongMachine(
+            f"{method} has failed with {error!r}. snapshot must return chunks of bytes, such as "
+            "[data], and restore must take them joined"
+        ) from error
+
+
+def _shown(outcome: bytes | str) -> str:
+    if isinstance(outcome, str):
+        return f"the exception {outcome}"
+    if len(outcome) <= SHOWN_BYTES:
+        return repr(outcome)
+    return f"{outcome[:SHOWN_BYTES]!r}... ({len(outcome)} bytes)"
