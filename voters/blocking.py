@@ -109,7 +109,7 @@ class BlockingVoter(Closable):
 
     def status(self) -> Status:
         """This voter's status. Raises ``VoterFailedError`` if the voter has stopped itself, and
-        ``RuntimeError`` if the voter is closed. A forked child asks as a client, and gets a
+        ``Unavailable`` if the voter is closed. A forked child asks as a client, and gets a
         client's errors.
         """
 

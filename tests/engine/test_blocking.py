@@ -6,6 +6,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -22,6 +23,7 @@ from trex_paxos.engine import (
     MemoryNetwork,
     NoQuorum,
     OutcomeUnknown,
+    Unavailable,
     format_storage,
     open_engine_blocking,
 )
@@ -156,8 +158,10 @@ def test_a_close_ends_the_calls_of_other_threads():
         assert voter.wait(0) is False
     assert isinstance(request.exception(), OutcomeUnknown)
     assert waiting.result() is True
-    with pytest.raises(RuntimeError, match="engine is closed"):
-        voter.submit(b"b")
+    for call in (partial(voter.submit, b"b"), partial(voter.wait_changed, 0), voter.status):
+        with pytest.raises(Unavailable, match="engine is closed") as raised:
+            call()
+        assert isinstance(raised.value, RuntimeError), "as up to 0.10.0"
 
 
 def test_a_call_and_a_close_end_although_the_thread_hangs(monkeypatch):

@@ -1,7 +1,9 @@
 """The close of a running voter, and the start after a crash."""
 
 import asyncio
+import contextlib
 import signal
+import sys
 import threading
 from contextlib import AsyncExitStack, suppress
 
@@ -10,9 +12,9 @@ import pytest
 from tests.core.engine.group import CLUSTER, Tape, replayed, serving
 from tests.core.engine.test_deploys import Changed, reports, with_commands
 from tests.engine import test_blocking
-from tests.engine.test_guide import run, snippet
+from tests.engine.test_guide import snippet
 from tests.engine.test_open_engine import TICK_S, Network, Storage, alone, assert_in_use
-from tests.waiting import SOON_S, until_async
+from tests.waiting import SOON_S, until, until_async
 from trex_paxos.engine import (
     EngineFailedError,
     EngineStorageError,
@@ -36,19 +38,18 @@ async def state_of(storage):
         return await voter.query(b"", SOON_S)
 
 
-@pytest.mark.parametrize("end", ["return", "exception", "SIGTERM", "end of the loop"])
+@pytest.mark.parametrize("end", ["return", "exception", "cancellation", "end of the loop"])
 def test_each_end_of_the_block_leaves_nothing_to_replay(end):
     storage, submitted = crashed(), asyncio.Event()
 
     async def serve():
-        await run(snippet("add_signal_handler"), asyncio=asyncio, signal=signal)
         async with alone(storage) as voter:
             await voter.submit(b"a", SOON_S)
             submitted.set()
             if end == "exception":
                 raise LookupError
-            if end == "SIGTERM":
-                signal.raise_signal(signal.SIGTERM)
+            if end == "cancellation":
+                asyncio.current_task().cancel()
             if end != "return":
                 await asyncio.Event().wait()
 
@@ -56,14 +57,88 @@ def test_each_end_of_the_block_leaves_nothing_to_replay(end):
         task = asyncio.create_task(serve())
         await (submitted.wait() if end == "end of the loop" else task)
 
+    with suppress(LookupError, asyncio.CancelledError):
+        asyncio.run(main())
+    assert replayed(storage.records) == []
+    assert asyncio.run(state_of(storage)) == b"ba"
+
+
+def test_the_guides_program_for_asyncio_closes_at_sigterm_and_raises_nothing():
+    storage = crashed()
+
+    async def serve():
+        async with alone(storage) as voter:
+            await voter.submit(b"a", SOON_S)
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.Event().wait()
+
     before = signal.getsignal(signal.SIGTERM)
     try:
-        with suppress(LookupError, asyncio.CancelledError):
-            asyncio.run(main())
+        names = {"asyncio": asyncio, "contextlib": contextlib, "signal": signal, "serve": serve}
+        exec(snippet("add_signal_handler"), names)
     finally:
         signal.signal(signal.SIGTERM, before)
     assert replayed(storage.records) == []
-    assert asyncio.run(state_of(storage)) == b"ba"
+
+
+class SlowSnapshot(Storage):
+    """Once ``on_snapshot`` is set, a replacement calls it, and waits for ``goes_on``."""
+
+    on_snapshot = None
+
+    def replace(self, records):
+        if self.on_snapshot:
+            self.on_snapshot()
+            assert self.goes_on.wait(SOON_S)
+        super().replace(records)
+
+
+def interruptions(caplog):
+    return [each for each in caplog.messages if each.startswith("engine.close.interrupted")]
+
+
+def test_a_second_signal_during_a_blocking_close_is_logged(caplog):
+    storage, main = SlowSnapshot(), threading.get_ident()
+    storage.goes_on = threading.Event()
+    voter = test_blocking.alone(storage)
+    voter.submit(b"a", SOON_S)
+
+    def interrupt():
+        until(lambda: sys._current_frames()[main].f_back.f_code.co_name == "join")
+        signal.pthread_kill(main, signal.SIGTERM)
+
+    storage.on_snapshot = interrupt
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        with pytest.raises(SystemExit):
+            voter.close()
+    finally:
+        signal.signal(signal.SIGTERM, before)
+        storage.goes_on.set()
+    (line,) = interruptions(caplog)
+    assert "no snapshot" in line
+    assert voter.wait(SOON_S)
+
+
+def test_the_end_of_the_loop_during_a_close_is_logged(caplog):
+    storage, is_closing = SlowSnapshot(), threading.Event()
+    storage.goes_on = threading.Event()
+
+    async def serve():
+        async with alone(storage) as voter:
+            await voter.submit(b"a", SOON_S)
+            storage.on_snapshot = is_closing.set
+
+    async def main():
+        task = asyncio.create_task(serve())
+        await until_async(is_closing.is_set)
+        for each in asyncio.all_tasks() - {asyncio.current_task()}:
+            each.cancel()  # as asyncio.run does after a second Ctrl-C
+        storage.goes_on.set()
+        await asyncio.wait([task])
+
+    asyncio.run(main())
+    assert len(interruptions(caplog)) == 1
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

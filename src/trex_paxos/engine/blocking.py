@@ -11,7 +11,7 @@ from trex_paxos.core.machine import Machine
 from trex_paxos.core.request_errors import OutcomeUnknown
 from trex_paxos.engine.network import EngineNetwork
 from trex_paxos.engine.storage import EngineStorage
-from trex_paxos.engine.voter import EngineVoter, check_deadline, open_engine
+from trex_paxos.engine.voter import EngineVoter, check_deadline, log_interrupted, open_engine
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import Closable, LoopStuckError, LoopThread
 
@@ -24,7 +24,10 @@ _T = TypeVar("_T")
 
 class BlockingEngineVoter(Closable):
     """A running engine, from :func:`open_engine_blocking`. Any thread may call the methods, which
-    are those of :class:`EngineVoter`. After a fatal error they raise :class:`EngineFailedError`."""
+    are those of :class:`EngineVoter`. After a fatal error they raise :class:`EngineFailedError`.
+
+    After a close they raise :class:`Unavailable`. A request that the close cuts short raises
+    :class:`OutcomeUnknown`."""
 
     def __init__(self, thread: LoopThread[EngineVoter]) -> None:
         self._thread = thread
@@ -121,4 +124,5 @@ def open_engine_blocking(
         append_in_loop=append_in_loop,
         strict_replay=strict_replay,
     )
-    return BlockingEngineVoter(LoopThread("engine", partial(options, machine, storage, network)))
+    opener = partial(options, machine, storage, network)
+    return BlockingEngineVoter(LoopThread("engine", opener, on_interrupt=log_interrupted))

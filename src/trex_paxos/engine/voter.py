@@ -53,6 +53,14 @@ _UNDECIDED: Final = (
     "Slots from before this start are undecided, and may hold answered commands. Before you change "
     "`apply`, run this code while a majority of the voters runs"
 )
+_INTERRUPTED: Final = (
+    "The close was interrupted, so it may have stored no snapshot. The next start then replays the "
+    "log. Before you change `apply`, start this code once more, and let its close finish"
+)
+_DIVERGED: Final = (
+    "The voters have given different results. Follow 'Repair voters that differ' in the engine's "
+    "guide, docs/guides/engine.md. A storage replaced in another way may copy a wrong state"
+)
 
 _in_use: Final[dict[int, object]] = {}
 """The ids of the storages that serve an engine. A storage's own lock cannot see that one object is
@@ -69,6 +77,11 @@ def check_deadline(deadline_s: float) -> None:
         ) from None
     if not is_valid:
         raise ValueError(f"deadline_s must be 0 or more, not {deadline_s!r}")
+
+
+def log_interrupted() -> None:
+    """Log that a close was cut short."""
+    log_event(LOG, logging.ERROR, "engine.close.interrupted", {"why": _INTERRUPTED})
 
 
 class _Waiter(msgspec.Struct):
@@ -243,7 +256,7 @@ class _Runner:
         self._reported = now
         if now.differs_from and now.differs_from != before.differs_from:
             fields: dict[str, object] = {"voter": now.voter, "differs_from": now.differs_from}
-            log_event(LOG, logging.ERROR, "engine.divergence.found", fields)
+            log_event(LOG, logging.ERROR, "engine.divergence.found", fields | {"advice": _DIVERGED})
         if now.snapshot_error and not before.snapshot_error:
             fields = {"voter": now.voter, "why": now.snapshot_error}
             log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
@@ -531,5 +544,8 @@ async def _thread_for(storage: EngineStorage) -> AsyncIterator[tuple[Workers, As
             # A block that was cancelled, as by SIGTERM, raises only its cancellation.
             log_event(LOG, logging.ERROR, "engine.close.failed", {"why": why})
             raise EngineFailedError(why) from None
+        except BaseException:  # such as a second Ctrl-C, which no shield holds off
+            log_interrupted()
+            raise
         finally:
             thread.close()

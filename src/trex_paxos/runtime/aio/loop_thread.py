@@ -23,6 +23,7 @@ from typing import Any, Final, Generic, TypeVar
 import anyio
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
 from trex_paxos.runtime.failures import raised_again
@@ -55,6 +56,21 @@ class LoopEndedError(RuntimeError, BaseTrexError):
         self.begun = begun
 
 
+class _ClosedError(Unavailable, LoopEndedError):
+    """The object was closed before this call, or belongs to another process."""
+
+
+class _BrokenOffError(OutcomeUnknown, LoopEndedError):
+    """The object was closed during this call."""
+
+
+def _request_error(message: str, *, begun: bool = False) -> LoopEndedError:
+    """The error for a caller. Its public base class says whether the call may have run."""
+    error = _BrokenOffError(message, None) if begun else _ClosedError(message)
+    error.begun = begun
+    return error
+
+
 class LoopStuckError(BaseTrexError):
     """A call has not ended in the time that its caller allowed."""
 
@@ -80,7 +96,8 @@ class LoopThread(Generic[T_co]):
     ``value`` is the result of entering the context manager; the constructor raises if entering
     fails. Any thread may use this object. ``what`` names the resource in messages. ``loop`` is a
     new event loop to use. ``ended`` makes the :class:`LoopEndedError` that callers get, from the
-    same arguments.
+    same arguments. By default that is also an ``Unavailable``, or an ``OutcomeUnknown`` if the call
+    had begun. ``on_interrupt`` is called if the wait of :meth:`close` is interrupted.
 
     No caller is left waiting for a loop that has ended, although there is no lock. A caller adds
     its future to ``_calls``, and then reads ``_ended``. The ending thread sets ``_ended``, and then
@@ -101,10 +118,12 @@ class LoopThread(Generic[T_co]):
         what: str,
         opener: Callable[[], AbstractAsyncContextManager[T_co]],
         loop: asyncio.AbstractEventLoop | None = None,
-        ended: Callable[..., LoopEndedError] = LoopEndedError,
+        ended: Callable[..., LoopEndedError] = _request_error,
+        on_interrupt: Callable[[], None] = lambda: None,
     ) -> None:
         self._what = what
         self._error = ended
+        self._on_interrupt = on_interrupt
         self._process = os.getpid()
         self._stop = asyncio.Event()
         self._ended = self._closed = False
@@ -144,6 +163,11 @@ class LoopThread(Generic[T_co]):
     def running(self) -> bool:
         """True if the loop's thread is alive."""
         return self._thread.is_alive()
+
+    @property
+    def is_closing(self) -> bool:
+        """True from the beginning of a close in this process on, unless the loop has failed."""
+        return self._ended and self._failure is None and not self.inherited
 
     def check(self) -> None:
         """Raise :class:`LoopEndedError` if called in a forked child."""
@@ -267,7 +291,12 @@ class LoopThread(Generic[T_co]):
         # A thread cannot join itself. The loop will end after the caller has returned to it.
         if threading.current_thread() is self._thread:
             return
-        self._thread.join(CLOSE_S)
+        try:
+            self._thread.join(CLOSE_S)
+        except BaseException:  # such as Ctrl-C, or a second SIGTERM
+            if not self._over.is_set():
+                self._on_interrupt()
+            raise
         self._closed = True
         if self._failure is not None:
             raise self._failure
