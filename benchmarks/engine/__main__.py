@@ -3,6 +3,7 @@
     just bench-engine [--seconds 2] [--rounds 3]     # all systems in turns, and their ratios
     just bench-engine --only engine --callers 64     # one system at one load
     just bench-engine --only default 0.9.0 blocking 0.9.0-blocking    # the default settings
+    just bench-engine --only default 0.10.0          # beside the last release
     just bench-engine --only waiters 0.9.0 blocking-waiters 0.9.0-blocking    # with 100 waiters
     just bench-engine --settings 1ms                 # do not look for PySyncObj's best setting
     just bench-engine --only arrivals                # independent callers, at half of the capacity
@@ -31,7 +32,7 @@ from benchmarks.engine import size, syncobj, voter
 from benchmarks.engine.group import Program
 from benchmarks.engine.speed import Figures, turn_of_arrivals, turn_of_library
 from benchmarks.engine.work import CALLERS
-from tests.releases import EIGHTH, NINTH, TENTH, check_out
+from tests.releases import EIGHTH, ELEVENTH, NINTH, TENTH, check_out
 
 ENGINES = ("engine", "default", "0.7.0")
 SYSTEMS = (*ENGINES, "pysyncobj")
@@ -42,6 +43,7 @@ RELEASES = {
     "0.8.0-blocking": NINTH,
     "0.9.0": TENTH,
     "0.9.0-blocking": TENTH,
+    "0.10.0": ELEVENTH,
 }
 BEFORE = {
     "default": "0.9.0",

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from tests.core.engine.simulation import loaded
 from tests.core.engine.simulation import world as engines
 from tests.core.engine.simulation.careless import MISTAKES
+from tests.core.engine.simulation.diverged import DivergedWorld
 from tests.core.engine.simulation.mixed import MixedWorld
 from tests.node.simulation import events as nodes
 from tests.partitions.simulation import scenes as partitions
@@ -100,6 +101,10 @@ def _members(seed, *, trace=False) -> Played:
 
 def _engines(seed) -> Played:
     return Played(engines.simulate(seed, MixedWorld if seed % 3 == 2 else engines.World).seen)
+
+
+def _diverged(seed) -> Played:
+    return Played(engines.simulate(seed, DivergedWorld).seen)
 
 
 def _careless(seed, only=None) -> Played:
@@ -227,6 +232,12 @@ SIMULATORS = {
         short_seeds=4,
         night_seeds=30,
         options=("only",),
+    ),
+    "engines-diverged": Simulator(
+        "engines with a planted divergence, through restarts and changes of the voters",
+        _diverged,
+        short_seeds=15,
+        night_seeds=2_000,
     ),
     "engines-overload": Simulator(
         "as overload, with engines",

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.core.engine.simulation.diverged import DivergedWorld
 from tests.core.engine.simulation.mixed import MixedWorld
 from tests.core.engine.simulation.world import simulate
 
@@ -12,6 +13,16 @@ pytestmark = pytest.mark.computes
 SEEDS = range(100)
 """One range for all mutants, because any change of the engine changes what a single seed does."""
 MIXED_SEEDS = range(110, 122)
+DIVERGED_SEEDS = range(16)
+DIVERGENCES = (
+    "lawful",
+    "divergence lasts, with equal bytes",
+    "divergence lasts, with unequal bytes",
+    "divergence has ended, with equal bytes",
+    "divergence has ended, with unequal bytes",
+    "start with marks",
+    "disk replaced",
+)
 FAULTS = (
     "crash",
     "crash of all",
@@ -88,6 +99,13 @@ def test_engines_keep_their_promises():
 def test_engines_of_the_first_release_and_of_today_work_together():
     seen = sum((simulate(seed, MixedWorld).seen for seed in MIXED_SEEDS), Counter())
     assert [name for name in MIXTURES if not seen[name]] == []
+
+
+@pytest.mark.full
+def test_a_planted_divergence_is_reported_exactly_as_long_as_it_lasts():
+    seen = sum((simulate(seed, DivergedWorld).seen for seed in DIVERGED_SEEDS), Counter())
+    if missing := [name for name in DIVERGENCES if not seen[name]]:
+        raise LookupError(f"no seed has shown {missing}")
 
 
 def test_a_seed_always_gives_the_same_run():
