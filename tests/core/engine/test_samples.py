@@ -13,6 +13,7 @@ import pytest
 from tests.core.engine.group import Group, Tape, founded_from, opened
 from tests.core.engine.test_deploys import Changed
 from trex_paxos.core.engine.messages import Message
+from trex_paxos.core.engine.records import read_records
 from trex_paxos.engine import Engine, EngineStorageError
 
 SAMPLES = Path(__file__).with_name("samples")
@@ -43,6 +44,13 @@ def test_stored_checksums_keep_their_meaning():
     assert machine.data == b"ab"
     with pytest.raises(EngineStorageError, match="other results"):
         Engine(Changed(), records("checked"), strict_replay=True)
+
+
+def test_stored_marks_keep_their_meaning():
+    """Voter 1 has found that it differs from voter 3."""
+    assert Engine(Tape(), records("marked")).status().differs_from == (3,)
+    held = read_records(records("marked")).marks.held
+    assert {(mark.differs, mark.own, mark.other) for mark in held} == {(True, 1, 3)}
 
 
 def test_a_stored_joining_voter_does_not_vote():

@@ -32,8 +32,8 @@ MUTANTS = (
         "engine-first-write-appends",
         "P1: the first write of a start replaces all records",
         STORE,
-        "rest), replaces=True)",
-        "rest), replaces=self._me.boot == 1)",
+        "contents, replaces=True)",
+        "contents, replaces=self._me.boot == 1)",
         "core/engine/test_work.py::test_a_start_replaces_all_records_and_is_silent_until_then",
     ),
     one(
