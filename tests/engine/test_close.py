@@ -5,6 +5,7 @@ import contextlib
 import signal
 import sys
 import threading
+import traceback
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -103,8 +104,12 @@ def test_a_second_signal_during_a_blocking_close_is_logged(caplog):
     voter = test_blocking.alone(storage)
     voter.submit(b"a", SOON_S)
 
+    def is_joining():
+        frames = traceback.walk_stack(sys._current_frames()[main])
+        return any(frame.f_code is threading.Thread.join.__code__ for frame, _ in frames)
+
     def interrupt():
-        until(lambda: sys._current_frames()[main].f_back.f_code.co_name == "join")
+        until(is_joining)
         signal.pthread_kill(main, signal.SIGTERM)
 
     storage.on_snapshot = interrupt

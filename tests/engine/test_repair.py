@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.core.engine.group import CLUSTER, founded_from
-from tests.core.engine.test_marks import Noisy
+from tests.core.engine.test_marks import Noisy, diverged
 from tests.engine.test_guide import GUIDE
 from tests.engine.test_open_engine import Storage
 from tests.waiting import SOON_S, until
@@ -19,6 +19,13 @@ HEADING = "Repair voters that differ"
 def calls_of_the_guide():
     section = GUIDE.read_text().partition(f"## {HEADING}\n")[2].partition("\n## ")[0]
     return [code for code in re.findall("`(.+?)`", section) if "voter." in code]
+
+
+def test_each_start_logs_the_divergence_again_and_names_the_repair(caplog):
+    storage = Storage()
+    storage.records = diverged(Noisy).disks[3]
+    with open_engine_blocking(Noisy(), storage, MemoryNetwork().endpoint(3), tick_s=0.003):
+        until(lambda: re.search(f"engine.divergence.found.*{HEADING}", caplog.text))
 
 
 @pytest.mark.parametrize("right", ALL)

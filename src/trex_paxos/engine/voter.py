@@ -127,7 +127,8 @@ class _Runner:
         self._written = 0
         """The number of the newest durable write."""
         self._is_end_logged = False
-        self._reported = msgspec.structs.replace(engine.status(), warnings=())
+        self._reported = msgspec.structs.replace(engine.status(), differs_from=(), warnings=())
+        """What was logged last. Each start logs the faults that it has loaded."""
         self._is_checking_lock = False
 
     @property
