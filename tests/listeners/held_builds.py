@@ -6,13 +6,15 @@ from trex_paxos.core.metadata import queries
 from trex_paxos.core.metadata.members import tokens
 from trex_paxos.listeners.following import built_rings
 
+BUILDERS = (tokens, "_built"), (built_rings, "_built"), (queries, "building")
+
 
 class HeldBuilds:
     """From now on, each build of a whole ring takes empty steps until ``may_end`` is set."""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, builders=BUILDERS):
         self.may_end, self.count = threading.Event(), 0
-        for module, name in ((tokens, "_built"), (built_rings, "_built"), (queries, "building")):
+        for module, name in builders:
             monkeypatch.setattr(module, name, self._held(getattr(module, name)))
 
     def _held(self, build):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from functools import partial
 from ipaddress import ip_address
@@ -18,11 +18,13 @@ from trex_paxos.dashboard.agent.dns.labels import DEFAULT, rings_by_label
 from trex_paxos.dashboard.agent.dns.records import Records, Server, server_at
 from trex_paxos.dashboard.agent.dns.wire import Labels
 from trex_paxos.dashboard.agent.settings import DnsTable
-from trex_paxos.listeners.view import ListenerView, routing_steps, version_of
+from trex_paxos.listeners.view import ListenerView, StepsLeft, routing_steps, version_of
 
 RECORDS_CACHED: Final = 50_000
 NAME_COST: Final = 20
 """A cached name takes about as much memory as this many of its records."""
+ENCODED_AT_ONCE: Final = 64
+"""The records of more new members than this are encoded in steps."""
 _ADDRESS: Final = re.compile(rb"[0-9a-f]{8}|[0-9a-f]{32}")
 
 
@@ -38,10 +40,11 @@ class NoMembers(Enum):
 
 
 class UnbuiltRingError(Exception):
-    """The answer needs the tokens of the ring ``name``, which may take long to compute."""
+    """The answer needs slow ``steps`` of work on the ring ``name`` first."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, steps: StepsLeft) -> None:
         self.name: Final = name
+        self.steps: Final = steps
 
 
 def _tags_of(member: Member) -> bytes:
@@ -59,6 +62,7 @@ class _Ring:
         self._version: object = None
         self._encode = encode
         self._servers: dict[tuple[str | None, int], Server | None] = {}
+        self._unencoded: set[tuple[str | None, int]] = set()
         self.members: tuple[Member, ...] = ()
         self._tags: list[bytes] = []
         self._all_tags = b""
@@ -78,12 +82,32 @@ class _Ring:
             self.forget()
             self.members = serving
             keys = {(each.address, each.weight) for each in serving}
-            self._servers = {key: self._servers.get(key) or self._encode(*key) for key in keys}
+            self._servers = {key: self._servers[key] for key in self._servers.keys() & keys}
+            self._unencoded = keys - self._servers.keys()
             self._tags = list(map(_tags_of, serving))
             self._all_tags = b"".join(set(self._tags))
 
+    def encoding_steps(self, view: ListenerView, name: str) -> Iterator[None] | None:
+        """The slow part of listing the servers; None if there is none."""
+        if name and name not in view.state.rings:
+            return None
+        self.follow(view)
+        return self._encoding() if len(self._unencoded) > ENCODED_AT_ONCE else None
+
+    def _encoding(self) -> Iterator[None]:
+        while self._unencoded:
+            self._server(*self._unencoded.pop())
+            yield
+
+    def _server(self, address: str | None, weight: int) -> Server | None:
+        key = address, weight
+        if key not in self._servers:
+            self._servers[key] = self._encode(address, weight)
+            self._unencoded.discard(key)
+        return self._servers[key]
+
     def servers(self, members: Iterable[Member]) -> list[Server]:
-        return [server for each in members if (server := self._servers[each.address, each.weight])]
+        return [server for each in members if (server := self._server(each.address, each.weight))]
 
     def tagged(self, labels: Labels) -> tuple[Member, ...] | NoMembers:
         if not labels:
@@ -115,24 +139,25 @@ class Names:
         self, labels: Labels, kind: int, view: ListenerView, *, may_build: bool
     ) -> Records | NoMembers:
         """The records of the type ``kind``, which is A, AAAA or SRV. ``labels`` lack the domain.
-        Without ``may_build``, a name with a key may raise :class:`UnbuiltRingError`."""
+        Without ``may_build``, slow work is left undone, and :class:`UnbuiltRingError` is raised."""
         self._follow(view.state)
         if labels and labels[-1].startswith(b"_"):
             labels += (b"service",)
+        serving = partial(self._serving, kind=kind, view=view, may_build=may_build)
         match labels:
             case [] | [b"service" | b"near" | b"pick" | b"addr"]:
                 return NoMembers.PARENT
             case [*_, b"service" | b"near" as form]:
-                return self._service(labels[:-1], kind, view, is_near=form == b"near")
+                return self._service(labels[:-1], partial(serving, is_near=form == b"near"), kind)
             case [ring, b"pick"]:
-                found = self._serving(ring, (), kind, view, is_near=False)
+                found = serving(ring, (), is_near=False)
                 if isinstance(found, Records) and found.servers:
                     return found.one(self._random)
                 return found
             case [*key, ring, b"pick"] if ring in self._rings:
                 name = self._rings[ring].name
                 if not may_build and routing_steps(view, name):
-                    raise UnbuiltRingError(name)
+                    raise UnbuiltRingError(name, routing_steps)
                 if (pick := view.pick(b".".join(key), name)) is None:
                     return NoMembers.IDLE
                 return Records(self._ring(ring, view).servers([view.state.members[pick.id]]), kind)
@@ -142,23 +167,30 @@ class Names:
         return NoMembers.UNKNOWN
 
     def _service(
-        self, labels: Labels, kind: int, view: ListenerView, *, is_near: bool
+        self, labels: Labels, serving: Callable[[bytes, Labels], Records | NoMembers], kind: int
     ) -> Records | NoMembers:
         if not labels[-1].startswith(b"_"):  # no ring's name begins so
-            return self._serving(labels[-1], labels[:-1], kind, view, is_near=is_near)
+            return serving(labels[-1], labels[:-1])
         if len(labels) == 1:
             return NoMembers.PARENT
         if len(labels) > 2 or not labels[0].startswith(b"_"):
             return NoMembers.UNKNOWN
         ring, tag = labels[0][1:], labels[1][1:]
-        found = self._serving(ring, () if tag == b"tcp" else (tag,), kind, view, is_near=is_near)
+        found = serving(ring, () if tag == b"tcp" else (tag,))
         if isinstance(found, Records) and found.is_alias:
             # A resolver may ask for A first. It would follow the alias, and find no SRV there.
             return Records([], kind)
         return found
 
     def _serving(
-        self, label: bytes, tag: Labels, kind: int, view: ListenerView, *, is_near: bool
+        self,
+        label: bytes,
+        tag: Labels,
+        kind: int,
+        view: ListenerView,
+        *,
+        is_near: bool,
+        may_build: bool,
     ) -> Records | NoMembers:
         if label not in self._rings:
             return NoMembers.UNKNOWN
@@ -167,6 +199,8 @@ class Names:
             return records
         if isinstance(members := ring.tagged(tag), NoMembers):
             return members
+        if not may_build and ring.encoding_steps(view, ring.name):
+            raise UnbuiltRingError(ring.name, ring.encoding_steps)
         if is_near:
             near = tuple(each for each in members if each.zone == self._zone)
             # While a ring fails open, the members of a zone that is really lost serve too.

@@ -17,7 +17,7 @@ from trex_paxos.dashboard.agent.dns.answers import Answers
 from trex_paxos.dashboard.agent.dns.names import UnbuiltRingError
 from trex_paxos.dashboard.agent.dns.wire import QUERY_BYTES_MAX
 from trex_paxos.dashboard.agent.settings import DnsTable
-from trex_paxos.listeners.view import ListenerView, build_in_turns, routing_steps
+from trex_paxos.listeners.view import ListenerView, build_in_turns
 from trex_paxos.runtime.net.acceptor import ACCEPT_AGAIN_S
 
 HOLD_S: Final = 5.0
@@ -113,7 +113,7 @@ class DnsPort:
                 message, view, is_tcp=is_tcp, is_allowed=is_allowed, may_build=False
             )
         except UnbuiltRingError as unbuilt:
-            ring = unbuilt.name
+            ring, steps = unbuilt.name, unbuilt.steps
         assert view is not None
         waiting = self._waiting.setdefault(ring, set())
         if len(waiting) >= WAITING_MAX:
@@ -123,7 +123,7 @@ class DnsPort:
             return self.view() or view  # the listener may end meanwhile
 
         async def answer_later() -> None:
-            await build_in_turns(routing_steps, newest, ring)
+            await build_in_turns(steps, newest, ring)
             later(self.answers.answer(message, newest(), is_tcp=is_tcp, is_allowed=is_allowed))
 
         task = self.loop.create_task(answer_later())

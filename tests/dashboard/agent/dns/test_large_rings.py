@@ -103,3 +103,16 @@ def test_a_change_in_one_ring_looks_at_no_member_of_another(world, monkeypatch):
     ):
         world.apply(command)
         assert world.get("key.web.pick") == world.get("web.service") == FOUND
+
+
+@pytest.mark.parametrize("name", ["web.service", "web.near", "web.pick"])
+def test_encoding_many_members_holds_up_no_other_lookup(world, monkeypatch, name):
+    monkeypatch.setattr(names, "ENCODED_AT_ONCE", 1)
+    world.join("127.1.0.0:81")
+    builds = HeldBuilds(monkeypatch, [(names._Ring, "_encoding")])
+    with serving(world.view) as (_, number), connected(number, socket.SOCK_DGRAM) as sock:
+        sock.send(query(name).to_wire())
+        until(lambda: builds.count)
+        assert lookup(number, "idle.service") == OTHER
+        builds.may_end.set()
+        assert outcome(parsed(sock.recv(512))) == FOUND
