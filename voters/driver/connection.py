@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import mmap
 import os
 import ssl
@@ -128,6 +129,8 @@ class _Link(asyncio.BufferedProtocol):
         """True if a follower carries this connection."""
         self.round_trip_s = 0.0
         """The time that the voter needs to answer, as measured when the connection was made."""
+        self.heard_at = -math.inf
+        """When the voter's last bytes have arrived."""
         self.ended_watches: Final[list[int]] = []
         """The ids of watches that the voter may still keep for this connection, but nobody needs.
         They outlast one use of the connection, so that the next use ends them."""
@@ -167,7 +170,7 @@ class _Link(asyncio.BufferedProtocol):
         self.data_received(self._read[:nbytes].tobytes())
 
     def data_received(self, data: bytes) -> None:
-        self._why_mute = ""
+        self._why_mute, self.heard_at = "", self.now()
         try:
             replies = [decode_reply(each.body) for each in self._buffer.feed(data)]
         except FrameError as error:
@@ -176,7 +179,7 @@ class _Link(asyncio.BufferedProtocol):
             self.wake()
             return
         if self._on_replies is not None:
-            self._on_replies(replies, self.now())
+            self._on_replies(replies, self.heard_at)
         else:
             self._replies += replies
             self.wake()

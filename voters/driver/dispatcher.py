@@ -204,7 +204,8 @@ class Dispatcher:
         """A connection to the voter at ``place``, and the voter's status. Reuses the connection
         that is open already, if there is one."""
         if (link := await self._spares.take(place)) is not None:
-            with suppress(_LinkLost):  # the voter may have been restarted
+            self._spares.close_if_dead(place, link)
+            with suppress(_LinkLost):  # the voter may have been restarted, or the spare is dead
                 began = loop_time()
                 status = await self._status_on(link, place, began)
                 link.round_trip_s = min(link.round_trip_s, loop_time() - began)
@@ -242,19 +243,19 @@ class Dispatcher:
     def _is_in_line(self, dialer: Dialer, voter: int) -> bool:
         """True in a fleet, if a request or a connection of this client waits at the machine of
         ``voter`` (FL4). Another connection or a relay would only add to that voter's work."""
-        if not self._contact.fleet.is_large:
+        fleet = self._contact.fleet
+        if not fleet.is_large:
             return False
-        oldest = loop_time() - BUSY_S_MAX
         for link, (asked, since) in self._asked.items():
             # On a relayed link, the acknowledgements are the follower's and prove nothing.
-            if asked == voter and since > oldest and not link.is_relayed:
+            if asked == voter and fleet.explains_silence(since) and not link.is_relayed:
                 link.outflow.look()
                 # The voter's kernel has acknowledged the whole request, so the network works.
                 if link.outflow.is_reported and not link.outflow.waiting_bytes:
                     return True
         # A handshake is taken to wait in the voter's queue if the port has answered a knock since
         # the attempt began. An earlier knock may be from before a cut.
-        began = dialer.dialing_since(voter)
+        began, oldest = dialer.dialing_since(voter), loop_time() - BUSY_S_MAX
         return began is not None and oldest < began <= self._reached_at.get(voter, -math.inf)
 
     async def _greet_through(self, follower: VoterEntry, place: VoterEntry) -> tuple[_Link, Status]:

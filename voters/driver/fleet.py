@@ -6,11 +6,13 @@ voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
 
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
   the only rule that applies outside a fleet.
-- FL2. A client that renews leases keeps a connection to every voter (``spares``).
+- FL2. A client that renews leases keeps a connection to every voter (``spares``). It closes one
+  that leads nowhere, so that a new connection takes its place.
 - FL3. Patience with a silent leader grows with the fleet. It ends early if the client reaches a
   follower, but not the leader's machine.
 - FL4. A busy leader is not a lost one. The client stays while the leader's machine acknowledges
-  its bytes, or has it in its queue, and a follower still names that leader.
+  its bytes, or has it in its queue, and a follower still names that leader. A proxy acknowledges
+  bytes too, so the stay is short in a small fleet, and ends if few other clients wait.
 - FL5. When a leader has gone, clients that only watch let the others go first.
 
 The voter's rules are in ``voters.net.crowds``.
@@ -34,7 +36,7 @@ DEADLINE_SHARE: Final = 0.6
 LEASE_SHARE: Final = DEADLINE_SHARE / 2
 """The same for a lease: a renewal has half of the time to live, before the lease lapses."""
 BUSY_S_MAX: Final = 20.0
-"""The longest stay by FL4. A proxy acknowledges bytes too, even if it has lost the leader."""
+"""The longest stay by FL4, in a fleet that has the longest patience."""
 LINGER_S: Final = 60.0
 """How long a fleet's rules outlast their reason. Spares are costly to open, so a client must not
 drop them between two locks, or because a new leader has met few clients so far."""
@@ -54,6 +56,8 @@ class Fleet:
         self.crowded_at = -math.inf
         """When a voter last showed that it runs, but has too many clients to serve this one."""
         self._clients = 0
+        self._few_wait_at = -math.inf
+        """When the latest status of a follower came, if it said that few clients ask for one."""
         self._large_until = -math.inf
         self._shortest_lease_s = math.inf
         self._leases_until = -math.inf
@@ -74,6 +78,8 @@ class Fleet:
             self._large_until = min(self._large_until, now + LINGER_S)
         if status.is_crowded:
             self.crowded_at = now
+        if not leads:
+            self._few_wait_at = now if status.has_few_askers else -math.inf
 
     def note_leases(self, shortest_s: float) -> None:
         """Take the shortest time to live of the lease keeper's leases; infinity if it has none."""
@@ -113,6 +119,15 @@ class Fleet:
             LEASE_SHARE * self._shortest_lease_s,
             DEADLINE_SHARE * deadline_s,
         )
+
+    def explains_silence(self, since: float) -> bool:
+        """True if the other clients may have kept a voter silent ``since`` that time (FL4)."""
+        # Each client of a busy leader asks a follower. If few do, this client's connection
+        # probably leads nowhere. And if it does lead to the voter, so few handshakes do no harm.
+        if not self.is_large or self._few_wait_at > since:
+            return False
+        share = min(1.0, self._clients * CLIENT_S / PATIENCE_S_MAX)
+        return loop_time() - since < share * BUSY_S_MAX
 
     def hold_back_s(self) -> float:
         """How long a client that only watches may put off its search (FL5). A watch fails if its

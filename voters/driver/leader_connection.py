@@ -38,7 +38,6 @@ from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters.driver.connection import ROUND_TRIPS, _Link, _LinkLost
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import OneShot, Pacing, Span
-from trex_paxos.voters.driver.fleet import BUSY_S_MAX
 from trex_paxos.voters.driver.own_certificate import status_request
 from trex_paxos.voters.driver.pipeline import FINAL, Pipeline
 from trex_paxos.voters.driver.send_window import SendWindow
@@ -259,9 +258,11 @@ class LeaderConnection:
         # On a relayed connection, the acknowledgements are the follower's.
         can_tell = link.outflow.is_reported and not link.is_relayed
         # If a whole fleet left a busy leader, its search and return would make that one busier.
-        if fleet.is_large and can_tell and silent_s < BUSY_S_MAX:
+        if can_tell and fleet.explains_silence(self.silent_since):
             named = await ask_follower()
-            if named == self._voter and await self._has_all_arrived():
+            # Again, since the follower has also said whether other clients wait.
+            is_explained = fleet.explains_silence(self.silent_since)
+            if named == self._voter and is_explained and await self._has_all_arrived():
                 self._excused_at = fleet.crowded_at = link.now()
                 return
             if not self._pinged:

@@ -2,6 +2,8 @@
 
 Any driver keeps them while it searches for the leader. In a fleet, a client that renews leases
 keeps one to every voter all the time, so that a new leader needs no handshake for it (FL2).
+A firewall may forget such a connection, and a proxy may lose its other half. So a spare that gets a
+request is watched until its voter answers.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from anyio.abc import TaskGroup
 
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.runtime.credentials import Credentials
+from trex_paxos.runtime.net.progress import Outflow
 from trex_paxos.runtime.net.reachability import is_cut_off
 from trex_paxos.voters.driver.connection import NotTrusted, VoterFull, _Link, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.deadlines import loop_time
@@ -31,6 +34,10 @@ REFUSED_S_MAX: Final = 128.0
 """The longest pause after a voter has refused a spare. Each refusal has cost it a handshake."""
 KNOCK_AFTER_S: Final = 5.0
 """When to check whether a spare that is still not open waits in the voter's queue."""
+ACKNOWLEDGED_S: Final = 0.3
+"""The time in which a kernel acknowledges a request, even if its voter is busy."""
+ANSWERED_S: Final = 1.0
+"""The time in which a voter answers, unless other clients keep it busy."""
 
 
 @dataclass(slots=True)
@@ -86,6 +93,32 @@ class Spares:
                 return link
             link.close()
         return None
+
+    def close_if_dead(self, place: VoterEntry, link: _Link) -> None:
+        """Watch ``link``, which is about to carry a request, until its voter answers (FL2). That
+        goes on if the user gives up and returns the link, so that the next need not begin again."""
+        if self._fleet.is_large:
+            self.group.start_soon(self._watch, place, link, loop_time())
+
+    async def _watch(self, place: VoterEntry, link: _Link, since: float) -> None:
+        is_reached = False
+        await anyio.sleep(ACKNOWLEDGED_S)
+        while link.heard_at < since and not link.has_ended:
+            # Not `link.outflow`: each look at that one ends a measurement of its other users.
+            if not Outflow(link.transport).waiting_bytes:
+                # A busy voter's kernel has the request, or else a proxy.
+                is_late = loop_time() - since > link.silence_s(ANSWERED_S)
+                if is_late and not self._fleet.explains_silence(since):
+                    link.close()
+                await anyio.sleep(ACKNOWLEDGED_S)
+            elif is_reached:
+                link.close()
+                return
+            else:
+                is_reached = not await is_cut_off(place.host, place.client_port)
+                # A break may have just ended, and must not cost a fleet its spares. So wait until
+                # TCP has repeated the request, which it does after twice the time so far.
+                await anyio.sleep(loop_time() - since + ACKNOWLEDGED_S)
 
     def put(self, place: VoterEntry, link: _Link) -> None:
         """Keep ``link`` at least until the search ends, or close it if it is of no use."""

@@ -22,7 +22,7 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -189,6 +189,11 @@ class Inbox(Generic[R]):
     def holders(self) -> int:
         """The number of certificates with queued requests."""
         return len(self._queues)
+
+    @property
+    def senders(self) -> int:
+        """At least so many connections have queued requests. To look at all would take long."""
+        return max(self.holders, len({client for client, _ in islice(self, FLEET)}))
 
     def waiting(self, client: ClientConnection) -> int:
         """The number of queued requests under the certificate of ``client``."""
@@ -451,7 +456,7 @@ class ClientServer(FrameServer):
         files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         connections_max, self._waiting_max = connection_limits(files_max)
         # With few files, the rest of a fleet waits in the kernel, where it cannot be counted.
-        self.crowds: Final = Crowds(min(FLEET, self._waiting_max))
+        self.crowds: Final = Crowds(min(FLEET, self._waiting_max), lambda: self.clients >= FLEET)
         self.gate: Final = Gate(credentials)
         super().__init__(
             "client",

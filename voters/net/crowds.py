@@ -1,13 +1,16 @@
-"""Crowds at a voter's client port: connections that wait for their TLS handshake.
+"""Crowds at a voter's client port: clients that wait for their TLS handshake, or come back late.
 
 The holder of a lease may be among them, and cannot renew while it waits. The module is pure:
 callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's are in
 ``voters.driver.fleet``):
 
 - FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
-- FL7. No lease ends while a fleet waits to connect.
-- FL8. Meanwhile the status says ``is_crowded``, and `trex status` lets no voter stop.
-- FL9. Renewals wait behind no status request, and a turn's time for both grows with the fleet.
+- FL7. No lease ends while a fleet waits to connect, or while its late holders are still coming
+  back. A lease gains at most a minute.
+- FL8. While a fleet waits to connect, the status says ``is_crowded``, and `trex status` lets no
+  voter stop.
+- FL9. Renewals wait behind no status request, and a turn's time for both grows with the fleet. The
+  time for any other queue grows with the clients that wait in it.
 
 Anybody can open connections, without a certificate. So FL7 and FL8 each have a time limit.
 """
@@ -15,6 +18,7 @@ Anybody can open connections, without a certificate. So FL7 and FL8 each have a 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 from trex_paxos.runtime.net.acceptor import CROWD
@@ -32,6 +36,30 @@ REPORT_S_MAX: Final = 120.0
 REPORT_LAG_S: Final = 1.0
 """The report outlasts FL7 by this time, in which the leader ends the overdue leases. A join that
 asked in between would take a dead holder's lease for a living one."""
+LATE_LEASES: Final = 16
+"""So many late renewals within CROWDED_S show that further holders are probably on their way."""
+ASKERS: Final = 32
+ASKERS_S: Final = 5.0
+"""Clients are few unless ASKERS of them have asked for a status in ASKERS_S. That is longer than
+the patience, after which each client of a silent leader asks again (FL4)."""
+
+
+class _Witnesses:
+    """Whether ``count`` different witnesses were seen within ``span_s``."""
+
+    def __init__(self, count: int, span_s: float) -> None:
+        self._count = count
+        self._span_s = span_s
+        self._seen_s: dict[int, float] = {}
+        """When each of the latest witnesses was last seen, oldest first."""
+
+    def suffice_with(self, witness: int, now_s: float) -> bool:
+        """Record ``witness``. True if there are enough now."""
+        self._seen_s.pop(witness, None)
+        self._seen_s[witness] = now_s
+        if len(self._seen_s) < self._count:
+            return False
+        return now_s < self._seen_s.pop(next(iter(self._seen_s))) + self._span_s
 
 
 class Crowds:
@@ -41,9 +69,13 @@ class Crowds:
     the election, so a steady flood cannot keep a dead holder's lease for ever.
     """
 
-    def __init__(self, fleet: int) -> None:
+    def __init__(self, fleet: int, has_fleet: Callable[[], bool]) -> None:
+        """``has_fleet`` says whether the voter's clients, waiting or not, are a fleet."""
         self._fleet = fleet
-        self._crowd_until_s = -math.inf
+        self._has_fleet = has_fleet
+        self._late_leases = _Witnesses(LATE_LEASES, CROWDED_S)
+        self._askers = _Witnesses(ASKERS, ASKERS_S)
+        self._crowd_until_s = self._late_until_s = -math.inf
         self._fleet_since_s = self._fleet_until_s = -math.inf
         """The latest period in which a fleet has waited, with gaps of less than CROWDED_S plus
         REPORT_LAG_S."""
@@ -59,11 +91,28 @@ class Crowds:
                 self._fleet_since_s = now_s
             self._fleet_until_s = now_s + CROWDED_S
 
+    def note_late(self, lease: int, now_s: float) -> None:
+        """Record that ``lease`` was renewed late. Leases count, and not their holders, because a
+        fleet may share one certificate, or a few connections."""
+        if self._has_fleet() and self._late_leases.suffice_with(lease, now_s):
+            self._late_until_s = now_s + CROWDED_S
+
+    def has_late_holders(self, now_s: float) -> bool:
+        """True if late holders are still coming back (FL7). The others may wait where this voter
+        cannot see them, such as at a follower."""
+        return now_s < self._late_until_s
+
+    def is_one_of_few(self, asker: int, now_s: float) -> bool:
+        """Record that the connection ``asker`` asks for a status. True if few others have (FL4)."""
+        return not self._askers.suffice_with(asker, now_s)
+
     def keeps_leases(self, now_s: float, leads_since_s: float) -> bool:
         """True if the holders of expired leases may be waiting (FL7).
 
         All clients must come to a new leader, so there a small crowd counts. Later it does not:
         twenty workers that start together would delay the end of every dead holder's lock."""
+        if self.has_late_holders(now_s):
+            return True
         if now_s < min(self._crowd_until_s, leads_since_s + RECONNECT_S_MAX):
             return True
         return now_s < min(self._fleet_until_s, self._fleet_since_s + RECONNECT_S_MAX)

@@ -186,6 +186,8 @@ class Leadership:
         self._lease_round = 0
         """The acknowledged heartbeat round at which the lease clock last advanced."""
         self._began_s = clock()
+        self._late_leases: list[int] = []
+        """Those that were renewed late since the last call of :meth:`expired_leases`."""
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
         self._holders: dict[int, weakref.ref[Caller]] = {}
@@ -358,6 +360,8 @@ class Leadership:
                 detail = "this state machine has no leases"
                 self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
                 return
+            if self.leases is not None:
+                self._late_leases += self.leases.newly_late(request.leases, self._now_ms())
             # Renew even if the request is refused as busy: that is not the holder's fault.
             self._holders.update(dict.fromkeys(self._renew(request), weakref.ref(caller)))
         if isinstance(request, Await) and not self._replica.has_rows:
@@ -541,7 +545,7 @@ class Leadership:
 
         ``inbox`` has the requests that were read, but not yet taken. ``unread`` returns the callers
         whose requests from before the given time may not all have been read. ``crowds`` knows
-        whether many clients wait to connect.
+        whether many clients wait to connect, and learns here of late renewals.
         """
         if role.beat_acked != self._lease_round:
             self._advance_leases(role)
@@ -549,8 +553,12 @@ class Leadership:
             return ()
         # LC5: what had arrived by the oldest of these ticks has been read (READ_TICKS).
         due_ms = read_ms = self._ticks_ms[0]
+        while self._late_leases:
+            lease = self._late_leases.pop()
+            if crowds is not None:
+                crowds.note_late(lease, self._clock())
         if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
-            # FL7: a live holder cannot renew while it waits in a crowd of connecting clients. A
+            # FL7: a live holder cannot renew while it waits in a crowd, here or on its way here. A
             # lease gains at most RECONNECT_S_MAX, or one crowd after another would keep a dead
             # holder's lease for ever.
             due_ms -= int(RECONNECT_S_MAX * 1000)

@@ -40,6 +40,9 @@ LATE_MS: Final = 1000
 """A lease counts as late after lasting LATE_FACTOR times the time to live, plus this, without a
 renewal.
 """
+LATE_RENEWAL_SHARE: Final = 2 / 3
+"""A renewal is late after this part of the time to live, in which its holder should have renewed
+twice."""
 QUEUE_SLACK: Final = 1024
 """The queue may hold this many entries of ended leases, plus one for each live lease, before being
 rebuilt. Otherwise an ended lease would stay queued for the whole time to live.
@@ -84,6 +87,8 @@ class LeaseClock:
         self._terms: dict[int, _Term] = {}
         self._queue: list[tuple[int, int]] = []  # (end or earlier, lease)
         self._expiring: set[int] = set()
+        self._renewed_late: set[int] = set()
+        """The leases whose last renewal was late."""
         self.reconcile(leases, now_ms)
 
     def reconcile(
@@ -98,6 +103,7 @@ class LeaseClock:
             if lease not in leases:
                 self._terms.pop(lease, None)
                 self._expiring.discard(lease)
+                self._renewed_late.discard(lease)
             # Only a new lease gets its full time. For a known one, that would be a renewal.
             elif lease not in self._terms:
                 self._set(lease, leases[lease], now_ms)
@@ -159,6 +165,21 @@ class LeaseClock:
                 self._set(lease, time_ms, now_ms)
                 alive.append(lease)
         return tuple(alive)
+
+    def newly_late(self, leases: Iterable[int], now_ms: int) -> list[int]:
+        """Note that a renewal of ``leases`` arrives, before :meth:`renew`. Returns those for which
+        it is late, although the one before was not. A program that is always late thus shows no
+        trouble of the fleet (FL7)."""
+        late = []
+        for lease in leases:
+            if (term := self._terms.get(lease)) is None:
+                continue
+            if now_ms - term.renewed_ms <= LATE_RENEWAL_SHARE * term.time_ms:
+                self._renewed_late.discard(lease)
+            elif lease not in self._renewed_late:
+                self._renewed_late.add(lease)
+                late.append(lease)
+        return late
 
     def expire(self, count_max: int, read_ms: int) -> tuple[int, ...]:
         """Return up to ``count_max`` leases that have run out and were not returned before,

@@ -58,21 +58,61 @@ ANSWERS_BYTES_PER_TURN: Final = 4 << 20
 are in memory at the same time.
 """
 STRETCH_MAX: Final = 10
-"""In a large fleet, urgent answers get up to this many times ANSWERS_S_PER_TURN. Three such times
-must stay far below an election timeout, since no heartbeat leaves meanwhile."""
+"""In a large fleet, a queue gets up to this many times ANSWERS_S_PER_TURN."""
+SHARED_STRETCH: Final = 18
+"""How many times ANSWERS_S_PER_TURN all queues that are not urgent may gain in one turn. With the
+three urgent ones, a turn's answers then take at most 0.27 s. That must stay far below an election
+timeout, since no heartbeat leaves meanwhile."""
+WAITING_PER_STRETCH: Final = 24
+"""Such a queue gains ANSWERS_S_PER_TURN for every so many clients that wait in it."""
 
 
-def answer_budget(clients: ClientServer, *, is_urgent: bool = False) -> Callable[[], bool]:
-    """Start a budget of time and bytes for replies. Call the returned function after each reply:
-    the function returns True once the budget is used up.
-    """
-    # FL9. Between two turns, the event loop serves all sockets and handshakes that are ready. A
-    # crowd thus leaves a few turns a second, and the usual time would answer fewer renewals than
-    # arrive. Their clients would ask and connect again, and so keep the turns rare for good.
-    stretch = min(max(1, clients.clients // FLEET), STRETCH_MAX) if is_urgent else 1
-    until_s = time.monotonic() + stretch * ANSWERS_S_PER_TURN
-    bytes_max = clients.reply_bytes + ANSWERS_BYTES_PER_TURN
-    return lambda: time.monotonic() >= until_s or clients.reply_bytes >= bytes_max
+class Budgets:
+    """The time and bytes for each queue's replies in one turn (FL9).
+
+    Between two turns, the event loop serves all sockets and handshakes that are ready. A crowd thus
+    leaves a few turns a second, and the usual time would answer fewer requests than arrive. Their
+    clients would ask and connect again, and so keep the turns rare for good.
+
+    A budget is a function. Call it after each reply: it returns True once the budget is used up."""
+
+    def __init__(self, clients: ClientServer) -> None:
+        self._clients = clients
+        self._shared_s = 0.0
+        """What is left of SHARED_STRETCH in this turn."""
+
+    def begin_turn(self) -> None:
+        """Call this before the first budget of each turn."""
+        self._shared_s = SHARED_STRETCH * ANSWERS_S_PER_TURN
+
+    def urgent(self) -> Callable[[], bool]:
+        """Start a budget for renewals or statuses."""
+        return self._lasting(self._stretch() * ANSWERS_S_PER_TURN)
+
+    def usual(self, waiting: Callable[[], int]) -> Callable[[], bool]:
+        """Start a budget for any other queue, in which ``waiting()`` clients wait. Clients count,
+        and not requests, so that a few which flood the voter with reads delay no commit."""
+        if (stretch := self._stretch()) == 1:
+            return self._lasting(ANSWERS_S_PER_TURN)
+        gain_s = min(stretch - 1, waiting() // WAITING_PER_STRETCH) * ANSWERS_S_PER_TURN
+        # At most half of what is left, so that the later queues of this turn gain too.
+        has_lasted = self._lasting(ANSWERS_S_PER_TURN + min(gain_s, self._shared_s / 2))
+        shared_until_s = time.monotonic() + self._shared_s
+
+        def is_used_up() -> bool:
+            self._shared_s = max(0.0, shared_until_s - time.monotonic())
+            return has_lasted()
+
+        return is_used_up
+
+    def _stretch(self) -> int:
+        return min(max(1, self._clients.clients // FLEET), STRETCH_MAX)
+
+    def _lasting(self, time_s: float) -> Callable[[], bool]:
+        clients = self._clients
+        until_s = time.monotonic() + time_s
+        bytes_max = clients.reply_bytes + ANSWERS_BYTES_PER_TURN
+        return lambda: time.monotonic() >= until_s or clients.reply_bytes >= bytes_max
 
 
 class RequestDispatcher:
@@ -100,6 +140,7 @@ class RequestDispatcher:
         committed.
         """
         self.ring_reads: Final = RingReads(replica, refuse)
+        self.budgets: Final = Budgets(clients)
         self._clients = clients
         self._snapshots_due: tuple[int, int] | None = None
         """How many of ``snapshot_requests`` wait for which slot to be applied."""
@@ -122,8 +163,10 @@ class RequestDispatcher:
         """Handle the requests in ``inbox``. Returns True if the inbox's budget for this turn was
         used up, so that another turn is needed.
         """
-        clients = self._clients
-        used_up = answer_budget(clients, is_urgent=inbox in (clients.renewals, clients.urgent))
+        if inbox in (self._clients.renewals, self._clients.urgent):
+            used_up = self.budgets.urgent()
+        else:
+            used_up = self.budgets.usual(lambda: inbox.senders)
         while inbox:
             client, request = inbox.take()
             if not client.open:
@@ -183,7 +226,7 @@ class RequestDispatcher:
         """Handle ``deferred_reads`` again, after the election has ended. Returns True if this
         turn's budget was used up, so that another turn is needed.
         """
-        used_up = answer_budget(self._clients)
+        used_up = self.budgets.usual(lambda: len(self.deferred_reads))
         for _ in range(len(self.deferred_reads)):
             self._take_read(state, leadership, *self.deferred_reads.popleft())
             if used_up():

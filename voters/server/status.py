@@ -290,6 +290,9 @@ class StatusReporter:
     def _is_crowded(self, now_s: float) -> bool:
         return self.port is not None and self.port.crowds.is_reported(now_s)
 
+    def _has_late_holders(self, now_s: float) -> bool:
+        return self.port is not None and self.port.crowds.has_late_holders(now_s)
+
     def status(self, state: State, now_s: float, request_id: int) -> Status:
         """This voter's view of itself and the cluster, as shown by ``trex status``."""
         config, journal, role = self._config, self._journal, state.role
@@ -376,6 +379,7 @@ class StatusReporter:
             relayed_clients=self.relays.clients if self.relays else 0,
             clients=self.port.clients if self.port else 0,
             is_crowded=self._is_crowded(now_s),
+            has_late_holders=self._has_late_holders(now_s),
             overflow=self.overflow,
             has_rules=True,
             voter_epochs=keys.voter.epochs if keys.voter else (),
@@ -460,6 +464,7 @@ class StatusReporter:
                 for each in self._replica.member_watch.report().troubles[:TROUBLES_PER_TIP]
             ),
             is_crowded=self._is_crowded(now_s),
+            has_late_holders=self._has_late_holders(now_s),
             has_room=state.has_room,
             snapshot_slot=self.snapshot_slot,
             fsync_p50_us=sync_us[0],

@@ -121,7 +121,7 @@ from trex_paxos.voters.server.loop.waiters import TurnWaiters
 from trex_paxos.voters.server.missed_rights import MissedRights
 from trex_paxos.voters.server.publisher import Publisher, StreamScheduler
 from trex_paxos.voters.server.replica import Replica
-from trex_paxos.voters.server.requests import RequestDispatcher, answer_budget
+from trex_paxos.voters.server.requests import RequestDispatcher
 from trex_paxos.voters.server.snapshot_writer import LATE
 from trex_paxos.voters.server.status import StatusReporter, wall_ms
 from trex_paxos.voters.storage.journal import Journal, JournalFailedError
@@ -717,6 +717,7 @@ class Voter(OwnClients):
         """Handle the requests other than commands. If they are too many, schedule another turn."""
         requests = self._requests
         self._turn_status = None
+        requests.budgets.begin_turn()
         # Reads that have waited for an election are taken or refused once its result is known.
         retries = requests.deferred_reads and not isinstance(self.state.role, Candidate)
         if retries and requests.retry_reads(self.state, self._leadership):
@@ -745,8 +746,10 @@ class Voter(OwnClients):
         self._answer_reads()
         # These reads have waited for a hash ring to be built. True means that their time in this
         # turn has run out.
-        if requests.ring_reads.waiting and requests.ring_reads.answer(answer_budget(self._clients)):
-            self._turns.schedule()
+        if waiting := requests.ring_reads.waiting:
+            used_up = requests.budgets.usual(lambda: len(waiting))
+            if requests.ring_reads.answer(used_up):
+                self._turns.schedule()
         # The backlog for which `_ask_catchup` has put off this catch-up is applied now.
         if self._catchup_due is not None and not applying.applier.runs:
             self._ask_catchup(*self._catchup_due)
@@ -1053,14 +1056,14 @@ class Voter(OwnClients):
         role, leadership = self.state.role, self._leadership
         if leadership is None or not isinstance(role, Leader):
             return
+        budgets = self._requests.budgets
         # Renewals first, and with a budget of their own, so that a flood of reads ends no lease.
-        if leadership.renewals:
-            used_up = answer_budget(self._clients, is_urgent=True)
-            if leadership.answer_renewals(role, used_up):
-                self._turns.schedule()
-        waiting = leadership.reads or leadership.awaits.woken
-        if waiting and leadership.answer_reads(role, answer_budget(self._clients)):
+        if leadership.renewals and leadership.answer_renewals(role, budgets.urgent()):
             self._turns.schedule()
+        if leadership.reads or leadership.awaits.woken:
+            used_up = budgets.usual(lambda: leadership.reads.ready_callers)
+            if leadership.answer_reads(role, used_up):
+                self._turns.schedule()
 
     # --- administration ---------------------------------------------------------------------
 
@@ -1116,7 +1119,10 @@ class Voter(OwnClients):
             self._enforce_rights()
             self._turn_status = None  # an admin sees what its earlier requests have done
         self._turn_status = self._turn_status or self.status()
-        status = msgspec.structs.replace(self._turn_status, id=request.id)
+        is_one_of_few = self._clients.crowds.is_one_of_few(id(client), self._loop.time())
+        status = msgspec.structs.replace(
+            self._turn_status, id=request.id, has_few_askers=is_one_of_few
+        )
         if by := client.relayed_by:
             # The asking client is left out: `relayed_by` already reports its own relay.
             others = status.relayed_clients - 1

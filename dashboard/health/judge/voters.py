@@ -267,8 +267,17 @@ def leases(evidence: Evidence) -> Iterator[Finding]:
 
 def crowds(evidence: Evidence) -> Iterator[Finding]:
     """Report each voter to which a fleet is connecting. At a follower, that is a part of every
-    restart, and delays nothing."""
+    restart, and delays nothing. Also report a leader that waits for late holders."""
     for voter, status in evidence.reports.items():
+        if status.has_late_holders and status.role == "leader":
+            yield Finding(
+                "leases", "warn", f"voter {voter}",
+                "keeps expired leases while late holders come back, so a dead holder's lease or "
+                "lock may end up to 60 s late",
+                "That is usual after a break of the network, and ends by itself. If it recurs, "
+                "check the leader's CPU load and the holders' network, or take longer leases.",
+                "holders_late", "late holders",
+            )  # fmt: skip
         if not status.is_crowded:
             continue
         words, leads = "has hundreds of clients that wait to connect", status.role == "leader"

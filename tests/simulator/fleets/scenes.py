@@ -1,7 +1,14 @@
 """What happens to a simulated fleet, and what it may cost. Each scene names the rules it needs."""
 
 from tests.simulator.fleets.tcp import SECOND_US
-from tests.simulator.fleets.world import FLEET, HOLDERS, WRITERS, FleetWorld
+from tests.simulator.fleets.world import (
+    FEW_MACHINES,
+    FLEET,
+    HANDSHAKE_US,
+    HOLDERS,
+    WRITERS,
+    FleetWorld,
+)
 from trex_paxos.core.paxos.state import StartHandOver
 
 
@@ -24,10 +31,32 @@ def _lapsed(world):
     return sum(each.lapses or each.clock_s() >= each.lease.sure_until_s for each in world.tenants)
 
 
-def _loses_nothing(world):
-    world.wait(14)
+def _connections(holders, voters):
+    return [each for holder in holders for each in holder.connections if each.voter in voters]
+
+
+def _followers(world):
+    return [each for each in world.voters.values() if each is not world.leader()]
+
+
+def _forget(connections):
+    for each in connections:
+        each.is_forgotten = True
+
+
+def _swallow(connections):
+    for each in connections:
+        each.is_swallowed = True
+
+
+def _keeps_leases(world, seconds=14):
+    world.wait(seconds)
     world.expect("lapsed", _lapsed(world), 0)
     world.expect("ended", world.counts["leases_expired"], 0)
+
+
+def _loses_nothing(world):
+    _keeps_leases(world)
     world.expect("failed calls", sum(each.failed_calls for each in world.tenants), 0)
 
 
@@ -86,10 +115,11 @@ def deposed(world):
 
 
 def short_break(world):
-    """FL3."""
+    """FL3. A few handshakes are the price of closing dead spares: one that is asked twice, in the
+    break and just after it, can look dead while TCP still pauses."""
     _cut(world, world.tenants, world.voters.values(), 2.9)
     _loses_nothing(world)
-    world.expect("connections", world.counts["connections"], 0)
+    world.expect("connections", world.counts["connections"], 2)
 
 
 def busy(world):
@@ -111,13 +141,63 @@ def reset(world):
 
 
 def proxy(world):
-    """The limit of FL4: a proxy acknowledges the bytes of one client, but has lost the leader."""
-    writer = world.tenants[0]
-    for connection in writer.connections:
-        connection.is_swallowed = connection.voter is world.leader()
-    world.wait(1)
-    before = writer.answered
-    world.expect("still waiting", not world.wait(30, lambda: writer.answered > before), 0)
+    """FL4: a proxy has lost the leader for one client of a large fleet, and no other waits."""
+    world.handshake_us = HANDSHAKE_US
+    _swallow(_connections(world.tenants[-1:], [world.leader()]))
+    _keeps_leases(world)
+
+
+def proxy_of_all(world):
+    """FL4: the same for all clients of the smallest fleet."""
+    _swallow(_connections(world.tenants, [world.leader()]))
+    _keeps_leases(world)
+
+
+def proxy_of_thousands(world):
+    """The limit of FL4: the same for all of a large fleet, whose leases are the manual's."""
+    _swallow(_connections(world.tenants, [world.leader()]))
+    _keeps_leases(world, 70)
+
+
+def proxied_spares(world):
+    """FL2: a proxy has lost the spares, and then the leader changes."""
+    _swallow(_connections(world.tenants, _followers(world)))
+    world.leader().crash()
+    _keeps_leases(world)
+
+
+def forgotten_spares(world):
+    """FL2: a firewall has forgotten the spares, and then the leader changes."""
+    _forget(_connections(world.tenants, _followers(world)))
+    world.leader().crash()
+    _keeps_leases(world)
+
+
+def firewall_restart(world):
+    """FL2: the firewall of one client passes nothing for a second, and then knows no connection.
+    Its lease may lapse, since the large fleet's patience comes on top."""
+    holders = world.tenants[-1:]
+    _forget(_connections(holders, world.voters.values()))
+    _cut(world, holders, world.voters.values(), 1)
+    world.wait(14)
+    world.expect("ended", world.counts["leases_expired"], 0)
+
+
+def stragglers(world):
+    """FL7: after a cut, holders come back one after the other, most of them after their time."""
+    for number, holder in enumerate(world.tenants):
+        _cut(world, [holder], world.voters.values(), 4 + 0.6 * number)
+    world.wait(30)
+    world.expect("ended", world.counts["leases_expired"], 0)
+
+
+def dead_rack(world):
+    """FL7: holders that never come back delay nothing."""
+    dead = world.tenants[-6:]
+    for holder in dead:
+        holder.kill()
+    world.wait(10.5)
+    world.expect("kept", len(dead) - world.counts["leases_expired"], 0)
 
 
 def flood(world):
@@ -190,12 +270,24 @@ def small_storm(world):
 
 SCENES = (
     rest, kill, hand_over, cable, freeze, deposed, short_break, busy, reset, proxy, flood,
-    rolling_restart, small_cluster, storm, small_storm, cut,
+    rolling_restart, small_cluster, storm, small_storm, cut, proxy_of_all, proxy_of_thousands,
+    proxied_spares, forgotten_spares, firewall_restart, stragglers, dead_rack,
 )  # fmt: skip
+SETTINGS = {
+    small_cluster: {"fleet": 1000},
+    small_storm: {"fleet": 1000},
+    storm: {"askers": 2},
+    proxy: {"askers": 2},  # its holder is a single machine, as is the next one
+    firewall_restart: {"askers": 2},
+    proxy_of_all: {"machines": FEW_MACHINES},
+    proxy_of_thousands: {"ttl_ms": 60_000},
+    stragglers: {"machines": FEW_MACHINES},
+    proxied_spares: {"machines": FEW_MACHINES},
+    forgotten_spares: {"machines": FEW_MACHINES},
+}
 
 
 def play(seed):
     """The world of ``seed``, after its run."""
     scene = SCENES[seed % len(SCENES)]
-    is_small = scene in (small_cluster, small_storm)
-    return FleetWorld(seed, scene, 1000 if is_small else FLEET).run()
+    return FleetWorld(seed, scene, **SETTINGS.get(scene, {})).run()

@@ -2,6 +2,10 @@
 
 A kernel works on while its process is frozen or busy. Bytes that a cut has lost are sent again
 after 0.2 s, and then after twice the time before, as on Linux.
+
+Two things may stand between a client and its voter, and new connections work with both. A firewall
+that has forgotten a connection drops its packets. A proxy that has lost its own connection to the
+voter still acknowledges the client's bytes.
 """
 
 from __future__ import annotations
@@ -38,6 +42,8 @@ class Direction:
 
     def on_arrival(self, pause_us, _):
         connection = self.connection
+        if connection.is_forgotten:
+            return
         if is_cut(connection.world, connection.process, connection.voter):
             connection.world.push(pause_us, None, self.on_arrival, 2 * pause_us, None)
             return
@@ -64,8 +70,10 @@ class Connection(asyncio.Transport):
         self.back = Direction(self, self._at_client)
         self.open = True
         """To the voter."""
+        self.is_forgotten = False
+        """True if a firewall drops all its packets."""
         self.is_swallowed = False
-        """True if a proxy acknowledges the client's bytes, and passes none on."""
+        """True if a proxy acknowledges the client's bytes, and passes nothing on either way."""
         self.protocol = None
         self.greeted = self.loop.create_future()
         self.ids = set()
@@ -117,7 +125,7 @@ class Connection(asyncio.Transport):
         self.there.send(None)
 
     def _at_client(self, data):
-        if self not in self.process.connections:
+        if self not in self.process.connections or self.is_swallowed:
             return
         if data is None:
             self.abort()
@@ -147,7 +155,7 @@ class Connection(asyncio.Transport):
             role = self.voter.state.role
             if (role.ballot, role.beat_acked) <= began:
                 raise Violation(f"{self.voter} answers a renewal before a later round")
-        if self.open and not self.is_swallowed:
+        if self.open:
             self.back.send(frame(self.voter.identity, Channel.CLIENT, encode_body(message)))
 
     def reset(self):

@@ -1,7 +1,8 @@
 """A fleet of holders on the shipped client, at voters whose handshakes and requests take time.
 
 ``just simulate fleets --seeds 100`` plays the scenes in turn. Times are the product's. Each holder
-stands for 300 machines: it costs its voter that much, and four of them count as a fleet.
+stands for 300 machines: it costs its voter that much, and four of them count as a fleet. Where a
+scene needs the smallest fleet, each stands for 17.
 
 Every run checks that no lease ends while its holder is sure of it, that commands are applied once
 and in order, and that each answer belongs to its request. ``scenes`` adds what must not suffer.
@@ -36,13 +37,14 @@ from trex_paxos.voters.client.leases import LeaseKeeper
 from trex_paxos.voters.driver import connection, dispatcher, fleet, spares
 from trex_paxos.voters.driver.driver import contact_of
 from trex_paxos.voters.driver.relayed import NoRelay
-from trex_paxos.voters.net.crowds import Crowds
+from trex_paxos.voters.net import crowds
 from trex_paxos.voters.server import leadership
 
 HOLDERS, WRITERS, FLEET = 16, 2, 4
-CLIENT_S = 0.3
-HANDSHAKE_US = 900_000
-REQUEST_US = 15_000
+LATE_LEASES = 2
+MACHINES, FEW_MACHINES = 300, 17
+HANDSHAKE_US, REQUEST_US = 3_000, 50
+"""What one machine costs its voter."""
 TICK_US = 50_000
 TTL_MS = 10_000
 
@@ -52,7 +54,9 @@ class QueueingVoter(Voter):
 
     def _forget(self):
         super()._forget()
-        self.crowds = Crowds(self.world.fleet)
+        fleet = self.world.fleet
+        with patch.multiple(crowds, LATE_LEASES=LATE_LEASES, ASKERS=self.world.askers):
+            self.crowds = crowds.Crowds(fleet, lambda: len(self.connections) >= fleet)
         self.queue, self.inbox = deque(), deque()
         self.busy_until = 0
         """Until then it serves no client, but still leads or follows."""
@@ -69,6 +73,7 @@ class QueueingVoter(Voter):
 
     def enqueue(self, caller):
         self.world.counts["connections"] += 1
+        caller.number = next(self.world.numbers)
         self.connections.append(caller)
         self.queue.append(caller)
         if len(self.queue) == 1:
@@ -88,7 +93,7 @@ class QueueingVoter(Voter):
         self.world.counts[type(request).__name__] += 1
         self.inbox.append((caller, request))
         if len(self.inbox) == 1:
-            self.world.push(REQUEST_US, self, self.on_request, self.life, None)
+            self.world.push(self.world.request_us, self, self.on_request, self.life, None)
 
     def on_request(self, life, _):
         if life != self.life or not self.up:
@@ -96,7 +101,7 @@ class QueueingVoter(Voter):
         if self.world.now >= self.busy_until:
             self._serve(*self.inbox.popleft())
         if self.inbox:
-            self.world.push(REQUEST_US, self, self.on_request, life, None)
+            self.world.push(self.world.request_us, self, self.on_request, life, None)
 
     def _serve(self, caller, request):
         role = self.state.role
@@ -106,6 +111,7 @@ class QueueingVoter(Voter):
             self._submit([(caller, request)])
         elif type(request) is StatusRequest:
             crowd = {"clients": len(self.connections), "is_crowded": self.is_crowded}
+            crowd["has_few_askers"] = self.crowds.is_one_of_few(caller.number, self._clock_s())
             caller.reply(replace(self._status(request.id), offers_relay=True, **crowd))
         else:
             if type(request) is Renew and isinstance(role, Leader):
@@ -141,10 +147,11 @@ class Holder(tenant.Tenant):
         keeper = LeaseKeeper(driver, contact_of(driver).fleet)
         async with driver.opened(keeper.run), anyio.create_task_group() as calls:
             client = Client(driver, keeper)
-            await anyio.sleep(self.world.random() * TTL_MS / 3000)
+            ttl_ms = self.world.ttl_ms
+            await anyio.sleep(self.world.random() * ttl_ms / 3000)
             sent_s = anyio.current_time()
-            lease = (await client.grant(TTL_MS, deadline_s=120)).slot
-            async with keeper.keep(lease, TTL_MS, sent_s, on_revival=self._count_lapse) as held:
+            lease = (await client.grant(ttl_ms, deadline_s=120)).slot
+            async with keeper.keep(lease, ttl_ms, sent_s, on_revival=self._count_lapse) as held:
                 self.lease = held
                 calls.start_soon(driver.changed, "config", "never written", 0, math.inf)
                 for turn in itertools.count():
@@ -194,13 +201,17 @@ async def _no_relay(*_):
 
 
 class FleetWorld(World):
-    """Plays ``scene`` once the holders have settled. ``fleet`` clients count as a fleet."""
+    """Plays ``scene`` once the holders have settled. ``fleet`` clients count as a fleet, and
+    each holder stands for ``machines``. Fewer than ``askers`` holders are few (FL4)."""
 
-    def __init__(self, seed, scene, fleet=FLEET):
-        self.scene, self.fleet = scene, fleet
+    def __init__(self, seed, scene, fleet=FLEET, *, machines=MACHINES, ttl_ms=TTL_MS, askers=0):
+        self.scene, self.fleet, self.machines, self.ttl_ms = scene, fleet, machines, ttl_ms
+        self.askers = askers or math.ceil(crowds.ASKERS / machines)
+        self.request_us = machines * REQUEST_US
         self.handshake_us = 1_000
         """Cheap until the scene begins, so that the start takes little time."""
         self.missed = {}
+        self.numbers = itertools.count()
         options = Options(
             voters=Random(f"fleets {seed}").choice((3, 3, 5)),
             listeners=0,
@@ -232,15 +243,15 @@ class FleetWorld(World):
                 (spares, "is_cut_off", _is_cut_off),
                 (dispatcher, "link_through", _no_relay),
                 (fleet, "FLEET", self.fleet),
-                (fleet, "CLIENT_S", CLIENT_S),
+                (fleet, "CLIENT_S", self.machines * fleet.CLIENT_S),
                 (leadership, "FLEET", self.fleet),
             ):
                 stack.enter_context(patch.object(owner, name, ours))
             return super().run()
 
     def run_safety(self):
-        self.wait(20 + 4 * self.random())
-        self.handshake_us = HANDSHAKE_US
+        self.wait(2 * self.ttl_ms / 1000 + 4 * self.random())
+        self.handshake_us = self.machines * HANDSHAKE_US
         self.counts.clear()
         self.scene(self)
         self.handshake_us = 1_000

@@ -14,14 +14,16 @@ from trex_paxos.core.wire.messages import StatusRequest
 from trex_paxos.testing import open_cluster
 from trex_paxos.voters.client import crowd_waits
 from trex_paxos.voters.client.holding import holder, plain
+from trex_paxos.voters.net.crowds import Crowds
 
 pytestmark = pytest.mark.anyio
 
 
-class Crowd:
+class Crowd(Crowds):
     """Stands for the queue of ``port``."""
 
     def __init__(self, cluster):
+        super().__init__(256, lambda: False)
         self.cluster, self.waits = cluster, True
         self.port = cluster._group.running[1]._clients
         self.port.crowds = self

@@ -33,8 +33,8 @@ def clock(monkeypatch):
     return clock
 
 
-def hear(view, clients, role="leader"):
-    view.hear(SimpleNamespace(clients=clients, role=role, is_crowded=False))
+def hear(view, clients, role="leader", *, few=False):
+    view.hear(SimpleNamespace(clients=clients, role=role, is_crowded=False, has_few_askers=few))
     return view
 
 
@@ -61,6 +61,29 @@ def test_patience_is_limited_by_the_fleet_the_leases_and_the_calls():
     assert view.patience_s() == 1.5
     view.calls = lambda: [Span(-1, 1), Span()]
     assert (view.patience_s(), view.hold_back_s()) == (1.2, 0.6)
+
+
+@pytest.mark.parametrize(("clients", "most_s"), [(255, 0), (270, 1.8), (3000, 20), (9000, 20)])
+def test_a_larger_fleet_explains_a_longer_silence(clock, clients, most_s):
+    view = hear(fleet.Fleet(), clients)
+    assert not view.explains_silence(clock.now_s - most_s - 0.01)
+    assert view.explains_silence(clock.now_s - most_s + 0.01) == (most_s > 0)
+
+
+def test_a_fleet_explains_no_silence_during_which_few_have_asked_a_follower(clock):
+    view = hear(fleet.Fleet(), 5000)
+    clock.now_s = 3
+    assert hear(view, 5000, few=True).explains_silence(0), "a leader's askers show nothing"
+    assert not hear(view, 5000, "follower", few=True).explains_silence(0)
+    assert view.explains_silence(3.5), "the report is older than this silence"
+    assert hear(view, 5000, "follower").explains_silence(0)
+
+
+def test_askers_are_few_unless_32_connections_have_asked_in_5_s():
+    crowds = Crowds(256, lambda: True)
+    assert all(crowds.is_one_of_few(asker, 0) for asker in [*range(31)] * 2)
+    assert not any(crowds.is_one_of_few(asker, 4.9) for asker in range(31, 40))
+    assert crowds.is_one_of_few(40, 5)
 
 
 def test_spares_are_wanted_from_the_second_renewal_until_a_minute_after_the_last_lease(clock):
@@ -99,6 +122,7 @@ def holding(trio, monkeypatch):
     """Opens a client whose lease is renewed often, and waits for its spares."""
     monkeypatch.setattr(fleet, "FLEET", 1)
     monkeypatch.setattr(spares, "TEND_S", 0.01)
+    monkeypatch.setattr(spares, "ANSWERED_S", 1000)  # this machine may be slow
     monkeypatch.setattr(leases, "RENEW_AT", 1 / 600)
 
     @asynccontextmanager
@@ -138,6 +162,44 @@ async def test_a_holder_that_is_cut_from_the_leader_is_relayed_on_a_spare(trio, 
         assert any(each.relayed_to for each in before)
         await until_async(lambda: len(holder.spares._links) == 2)
         assert holder.held.held
+
+
+@pytest.mark.full
+async def test_a_spare_that_is_acknowledged_but_never_answered_is_replaced(
+    trio, holding, monkeypatch
+):
+    async with holding() as holder:
+        monkeypatch.setattr(spares, "ANSWERED_S", 0)
+        (dead,) = connections(trio.follower)
+        dead.reply = lambda _reply: None
+        await trio.client.driver.hand_over(trio.follower_id)
+        await holder.client.put("a", "1")
+        await until_async(lambda: not dead.open)
+        assert holder.held.held
+
+
+async def test_a_follower_says_whether_few_clients_ask_it(trio):
+    assert (await trio.client.status(trio.follower_id)).has_few_askers
+    for asker in range(32):
+        trio.follower._clients.crowds.is_one_of_few(asker, math.inf)
+    assert not (await trio.client.status(trio.follower_id)).has_few_askers
+
+
+async def test_the_doctor_says_that_the_leader_waits_for_late_holders(trio, monkeypatch):
+    async def findings():
+        found = evidence_of(trio.config, await trio.client.driver.statuses())
+        return [each for each in apply_rules(found) if each.code == "holders_late"]
+
+    monkeypatch.setattr("trex_paxos.voters.net.crowds.CROWDED_S", 100)
+    monkeypatch.setattr("trex_paxos.voters.server.lease_clock.LATE_RENEWAL_SHARE", -1)
+    for fleet_size, count in ((256, 0), (1, 1)):
+        monkeypatch.setattr("trex_paxos.voters.net.clients.FLEET", fleet_size)
+        granted = [(await trio.client.grant(120_000)).slot for _ in range(16)]
+        await until_async(lambda: trio.leader._leadership.leases)
+        await trio.client.driver.renew(tuple(granted))
+        assert len(found := await findings()) == count
+    assert (found[0].level, found[0].subject) == ("warn", f"voter {trio.leader_id}")
+    assert "up to 60 s late" in found[0].words
 
 
 async def test_a_new_certificate_replaces_the_spares(trio, holding):
@@ -199,7 +261,7 @@ async def test_no_voter_may_stop_while_a_fleet_connects(trio, who, level, monkey
 
 @pytest.mark.parametrize("every_s", [1, 10.5])
 def test_a_flood_is_reported_for_two_minutes_in_a_row_at_most(every_s):
-    crowds = Crowds(256)
+    crowds = Crowds(256, lambda: True)
     for step in range(200):
         crowds.note(256, now_s := step * every_s)
         assert crowds.is_reported(now_s) == (now_s < 120)

@@ -70,7 +70,8 @@ class Timekeeper:
         self.replica = Replica(MetadataMachine(), bytes(32))
         self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
         self.refused = []
-        self.crowds, self.waiting = Crowds(256), lambda: 0
+        self.crowds, self.waiting = Crowds(256, lambda: self.is_fleet), lambda: 0
+        self.is_fleet = True
         self.leadership = Leadership(
             None, self.role, 80, self.replica, self.refuse, lambda: self.now_s
         )
@@ -97,6 +98,16 @@ class Timekeeper:
     def renew(self, lease):
         self.role.beat = self.role.beat_acked
         self.leadership.take_read(SimpleNamespace(fixed=0), self.role, self, Renew(1, (lease,)))
+
+    def renew_and_answer(self, *leases):
+        for lease in leases:
+            self.renew(lease)
+        expired = self.beat()
+        self.leadership.answer_renewals(self.role, lambda: False)
+        return expired
+
+    def grant(self, count, ttl_ms=9000):
+        return [self.apply(LeaseGrant(ttl_ms)) for _ in range(count)]
 
     def beat(self, rounds=1):
         expired = []
@@ -199,6 +210,51 @@ def test_one_crowd_after_another_delays_no_lease_by_more_than_a_minute():
     keeper.waiting = lambda: 16 if keeper.now_s < 55 else 256
     assert keeper.beat(607) == []
     assert keeper.beat(6) == [lease]
+
+
+@pytest.mark.parametrize(
+    ("count", "after_s", "is_fleet", "ends_s"),
+    [(16, 7, True, 17), (15, 7, True, 9), (16, 5.9, True, 9), (16, 7, False, 9)],
+    ids=["late", "too few", "on time", "no fleet"],
+)
+def test_no_lease_ends_while_late_holders_come_back(count, after_s, is_fleet, ends_s):
+    """All renew over one connection, and so with one certificate."""
+    keeper = Timekeeper(0)
+    keeper.is_fleet = is_fleet
+    silent, *others = keeper.grant(1 + count)
+    keeper.beat(round(10 * after_s))
+    keeper.renew_and_answer(*others)
+    assert keeper.crowds.has_late_holders(keeper.now_s) == (ends_s > 9)
+    while silent not in keeper.beat():
+        pass
+    assert keeper.now_s == pytest.approx(ends_s, abs=0.35)
+    assert not keeper.crowds.has_late_holders(keeper.now_s)
+
+
+def test_late_renewals_that_are_far_apart_keep_no_lease():
+    crowds = Crowds(256, lambda: True)
+    for lease in range(100):
+        crowds.note_late(lease, now_s := 0.7 * lease)
+        assert not crowds.has_late_holders(now_s)
+
+
+def test_a_lease_counts_as_late_again_only_after_a_renewal_on_time():
+    keeper = Timekeeper(0)
+    leases, kept = keeper.grant(16, 18_000), []
+    for pause_s in (13, 13, 13, 1, 13):
+        keeper.beat(10 * pause_s)
+        keeper.renew_and_answer(*leases)
+        kept.append(keeper.crowds.has_late_holders(keeper.now_s))
+    assert kept == [True, False, False, False, True]
+
+
+def test_late_holders_delay_no_lease_by_more_than_a_minute():
+    keeper = Timekeeper(0)
+    dead, *others = keeper.grant(17, 3000)
+    expired = []
+    while not expired and keeper.now_s < 100:
+        expired = keeper.beat(22) + keeper.renew_and_answer(*others, *others)
+    assert expired == [dead] and 63 <= keeper.now_s < 66
 
 
 @pytest.mark.parametrize(

@@ -104,6 +104,49 @@ async def test_a_turn_answers_more_renewals_in_a_fleet_but_no_more_reads(
     assert await most_in_a_turn(lambda number: Query(number, b"", True)) == 1
 
 
+def turn_times_ms(monkeypatch, clients, waiting):
+    """The time that each queue gets in a turn, in their order, if all have endless work."""
+    clock = SimpleNamespace(now_s=0.0)
+    monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    budgets, times_ms = requests.Budgets(SimpleNamespace(clients=clients, reply_bytes=0)), {}
+    budgets.begin_turn()
+    for queue, count in waiting.items():
+        began_s = clock.now_s
+        used_up = budgets.urgent() if count is None else budgets.usual(lambda count=count: count)
+        while not used_up():
+            clock.now_s += 0.0001
+        times_ms[queue] = round(1000 * (clock.now_s - began_s))
+    return times_ms
+
+
+@pytest.mark.parametrize(
+    ("clients", "waiting", "time_ms"),
+    [(FLEET, FLEET, 5), (5000, 8, 5), (5000, 100, 25), (5000, 5000, 50), (4 * FLEET, 1000, 20)],
+)
+def test_reads_get_more_time_only_if_many_clients_wait(monkeypatch, clients, waiting, time_ms):
+    assert turn_times_ms(monkeypatch, clients, {"reads": waiting}) == {"reads": time_ms}
+
+
+def test_a_turn_stays_short_and_starves_no_queue_if_all_are_flooded(monkeypatch):
+    urgent = dict.fromkeys(("renewals", "statuses", "renewals' answers"))
+    others = dict.fromkeys(("deferred", "others", "local reads", "reads", "ring reads"), 16_000)
+    times_ms = turn_times_ms(monkeypatch, 16_000, urgent | others)
+    assert sum(times_ms.values()) <= 270 and min(times_ms.values()) >= 5
+
+
+async def test_a_turn_answers_more_reads_if_many_clients_wait(alone, monkeypatch):
+    leader, client = alone
+    await client.get("a")
+    monkeypatch.setattr(ClientServer, "clients", 60 * FLEET)
+    monkeypatch.setattr(requests, "WAITING_PER_STRETCH", 0.01)  # one connection stands for many
+    monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 1)
+    for is_linearizable in (False, True):
+        batch = [Query(number, b"", is_linearizable) for number in IDS]
+        replies = await serve(leader, monkeypatch, batch)
+        assert max(Counter(turn for turn, _ in replies).values()) > 1
+
+
 async def test_clients_share_the_status_of_one_turn_but_admins_get_their_own(alone, monkeypatch):
     leader, admin = alone
     cluster = admin.driver.cluster
