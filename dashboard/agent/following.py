@@ -69,6 +69,19 @@ def load_modules(settings: Settings) -> None:
             import_module(f"trex_paxos.{module}")
 
 
+def _why_it_polls(listener: Listener) -> str:
+    """Why the listener has had no stream for a while; "" if it has one, or needs none."""
+    from trex_paxos.listeners.listener import replica_of
+
+    network = replica_of(listener).network
+    if not network.only_polls:
+        return ""
+    return (
+        f"{network.way}. So changes arrive late, and the voters get no report of this agent. "
+        "Run `trex doctor` on this machine"
+    )
+
+
 class Problems:
     """Measures how long each task from ``undone`` has been unfinished. The durations are saved in
     ``folder``, or an agent that reloads or restarts twice a minute would never report a problem."""
@@ -223,6 +236,7 @@ class ListenerThread:
             return {"slot": None, "age_s": None, "error": self._why_not_ready()}
         status = listener.status
         trouble = status.trouble if status.ready else self._why_not_ready()
+        trouble = trouble or _why_it_polls(listener)
         error = "\n".join(filter(None, (trouble, status.store_error)))
         if not status.ready:
             return {"slot": None, "age_s": None, "error": error}

@@ -115,11 +115,33 @@ async def test_a_listener_without_a_relay_follows_in_the_overflow_until_there_is
         await listener.wait_applied(await put(driver, "key", "moved"), DEADLINE_S)
 
 
+def allow_sixty_in_the_overflow(cluster):
+    resource.prlimit(cluster.voter(1).pid, resource.RLIMIT_NOFILE, (240, 240))
+    os.kill(archive_of(cluster, 1), signal.SIGKILL)  # its successor inherits the limit
+
+
+@pytest.mark.full
+async def test_an_agent_that_only_polls_says_so_until_it_has_a_place(cluster, tmp_path):
+    allow_sixty_in_the_overflow(cluster)
+    (file := tmp_path / "agent.toml").write_text('name = "far"\n')
+    folder = "--run-dir", str(tmp_path / "run")
+
+    def status():
+        return trex("agent", "status", "--fail-on-warning", *folder)
+
+    async with taken(cluster, FOLLOWERS_MAX + 60, is_last_resort=True) as feeds:
+        words = "trex_paxos.dashboard.cli", "agent", "run", file, *folder
+        cluster.start("agent", *words, extra={"TREX_CREDENTIALS": str(cluster.credentials())})
+        await run_sync(until, lambda: "error: catch-up only: voter 1" in status().stdout)
+        assert (await run_sync(status)).returncode == 1
+        feeds[-1].leave()
+        await run_sync(until, lambda: status().returncode == 0, DEADLINE_S)
+
+
 async def test_a_full_overflow_is_reported_and_more_open_files_cure_it(cluster, monkeypatch):
     monkeypatch.setattr(unicast, "POLLING_S", 0)
     monkeypatch.setattr(upstream, "PAUSE_S_MAX", 1.0)
-    resource.prlimit(cluster.voter(1).pid, resource.RLIMIT_NOFILE, (240, 240))
-    os.kill(archive_of(cluster, 1), signal.SIGKILL)  # its successor inherits the limit
+    allow_sixty_in_the_overflow(cluster)
     async with (
         taken(cluster, FOLLOWERS_MAX + 60, is_last_resort=True),
         listening(cluster, "too-many") as listener,
