@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import threading
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr;
 events {}
 http {
-    access_log off; proxy_next_upstream off;
+    access_log off;
     client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .;
     uwsgi_temp_path .; scgi_temp_path .;
     %s
@@ -30,13 +31,26 @@ global
     maxconn 100
 defaults
     mode http
-    retries 0
     timeout connect 5s
     timeout client 30s
     timeout server 30s
 %s
 """
-"""Neither proxy retries, since that would hide a wrong answer."""
+(NGINX_RECIPE,) = blocks("nginx", PAGE)
+HAPROXY_RECIPE, FOR_A_PRIMARY = blocks("haproxy", PAGE)
+PRIMARY_RECIPE = re.sub(
+    "default-server .*",
+    "default-server on-marked-down shutdown-sessions\nmode tcp",
+    f"{HAPROXY_RECIPE}\n{FOR_A_PRIMARY}",
+)
+WITHOUT_RETRIES = {
+    "nginx": NGINX_RECIPE.replace("upstream error timeout;", "upstream off;"),
+    "haproxy": re.sub(
+        r"retries \d+\n.*redispatch.*\n.*default-server.*", "retries 0", HAPROXY_RECIPE
+    ),
+}
+"""A retry would hide a wrong answer."""
+assert "upstream off" in WITHOUT_RETRIES["nginx"] and "retries 0" in WITHOUT_RETRIES["haproxy"]
 
 
 class _SaysItsHost(BaseHTTPRequestHandler):
@@ -91,10 +105,15 @@ def running(folder: Path, name: str, *words: str | Path) -> Iterator[Child]:
 def proxy(
     folder: Path, name: str, port: int, dns_port: int, web_port: int
 ) -> AbstractContextManager[Child]:
-    """Nginx or haproxy."""
-    (text,) = blocks(name, PAGE)
+    """Nginx or haproxy, without retries and at other ports."""
+    text = WITHOUT_RETRIES[name]
     for old, new in ((8080, port), (8600, dns_port), (8000, web_port)):
         text = text.replace(f":{old}", f":{new}")
+    return proxy_with(folder, name, text)
+
+
+def proxy_with(folder: Path, name: str, text: str) -> AbstractContextManager[Child]:
+    """Nginx or haproxy with the recipe ``text``."""
     file = folder / f"{name}.conf"
     if name == "nginx":
         file.write_text(NGINX % text)
