@@ -120,12 +120,12 @@ class Machines:
 
 
 @contextmanager
-def open_machines(place: Path) -> Iterator[Machines]:
+def open_machines(place: Path, servers: tuple[str, ...] = SERVERS) -> Iterator[Machines]:
     """Run the machines, with their files in ``place``. Their processes end with the block."""
     machines = Machines(place)
-    with hosts.Hosts([*SERVERS, OWN]) as network, ExitStack() as running:
+    with hosts.Hosts([*servers, OWN]) as network, ExitStack() as running:
         machines.prepare(network.address)
-        for name in (*SERVERS, OWN):
+        for name in (*servers, OWN):
             # ssh must see the processes of the others, so "own" shares those of the real machine.
             processes = [] if name == OWN else ["--pid", "--fork", "--kill-child"]
             with network.inside(name):

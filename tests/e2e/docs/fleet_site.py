@@ -1,6 +1,6 @@
-"""The blocks of the guide to machines that come and go, and a real Vault on which to type them.
+"""The blocks of the guides to a fleet and to Vault, and a real Vault on which to type them.
 
-Only the guide's paths, its addresses, the user and the life of a certificate are replaced. The
+Only the guides' paths, its addresses, the user and the life of a certificate are replaced. The
 commands of the units are started without systemd.
 """
 
@@ -29,11 +29,16 @@ from tests.waiting import until
 from trex_paxos.dashboard.local import Child
 
 GUIDE = README.parent / "docs" / "guides" / "fleet.md"
-_BLOCKS = blocks("sh", GUIDE)
-AUTHORITY, BIND, TRUST, SECOND_RULE, IMAGE, BOOT, DEPLOY = _BLOCKS[:7]
-RENEW, REPLACE, ADD_ROOT, USE_ROOT, REMOVE_ROOT = _BLOCKS[7:12]
-SHARED, STOLEN, ROTATE, DRAIN, FIND_LEASES, REVOKE_LEASES = _BLOCKS[12:]
-VAULT_UNIT, SERVER_UNIT = blocks("ini", GUIDE)
+VAULT_GUIDE = GUIDE.with_name("vault.md")
+*STEPS, DEPLOY = blocks("sh", GUIDE)
+_BLOCKS = blocks("sh", VAULT_GUIDE)
+AUTHORITY, BIND, TRUST, SECOND_RULE, IMAGE, BOOT = _BLOCKS[:6]
+RENEW, REPLACE, ADD_ROOT, USE_ROOT, REMOVE_ROOT = _BLOCKS[6:11]
+STOLEN, ROTATE, DRAIN, FIND_LEASES, REVOKE_LEASES = _BLOCKS[11:]
+(VAULT_UNIT,) = blocks("ini", VAULT_GUIDE)
+MEMBER_FILE, DNS_FILE, SERVER_UNIT = re.findall(
+    r"<<'END'\n(.*?)^END", "\n".join(STEPS), re.DOTALL | re.MULTILINE
+)
 AGENT_UNIT = (README.parent / "deploy" / "trex-agent.service").read_text()
 MEMBER = "web/web-7/app"
 LIFE_S = 60
@@ -112,7 +117,7 @@ class Site:
         """Start Vault's agent on ``machine``, whose /etc/trex is ``etc``."""
         etc, service = etc or self.home / "etc", machine.partition("-")[0]
         (etc / "token").write_bytes(token_of(self._platform, machine))
-        (settings,) = blocks("hcl", GUIDE)
+        (settings,) = blocks("hcl", VAULT_GUIDE)
         settings = re.sub("/etc/trex|/run/platform", str(etc), settings.replace("web", service))
         (etc / "vault.hcl").write_text(self._here(settings) + "\n")
         command = command_of(VAULT_UNIT, "ExecStart").replace("/etc/trex", str(etc))
@@ -120,9 +125,8 @@ class Site:
 
     def boot(self):
         """Start TRex's agent with the guide's file, and with the variables of its unit."""
-        (file,) = blocks("toml", GUIDE)
         (self.home / "etc" / "agent.d").mkdir()
-        (self.home / "etc" / "agent.d" / "web.toml").write_text(self._here(file))
+        (self.home / "etc" / "agent.d" / "web.toml").write_text(self._here(MEMBER_FILE))
         shutil.copy(self.cluster.credentials("listener") / "ca.pem", self.home)
         self.type(f"PRIVATE_IP=127.0.0.1\n{BOOT}")
         variables = re.findall(r"^Environment=(.*)", AGENT_UNIT, re.MULTILINE)

@@ -18,6 +18,7 @@ def prose(text: str) -> str:
 
 @cache
 def anchors(text: str) -> set[str]:
-    """The anchors that GitHub makes of the headings in ``text``."""
+    """The anchors that GitHub makes of the headings in ``text``, and those that it sets itself."""
     headings = re.findall(r"^#+ (.*)", prose(text), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    made = {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+    return made | set(re.findall(r'<a id="([\w-]+)">', prose(text)))

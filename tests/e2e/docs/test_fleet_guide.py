@@ -1,4 +1,4 @@
-"""The guide to machines that come and go: a machine's life, and one that takes too much."""
+"""The guides to a fleet and to Vault: a machine's life, and one that takes too much."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import time
+import tomllib
 from contextlib import ExitStack
 
 import pytest
@@ -18,15 +19,17 @@ from tests.e2e.docs.fleet_site import (
     AUTHORITY,
     BIND,
     DEPLOY,
+    DNS_FILE,
     DRAIN,
     FIND_LEASES,
+    GUIDE,
     IMAGE,
     LIFE_S,
     MEMBER,
     REVOKE_LEASES,
     ROTATE,
     SERVER_UNIT,
-    SHARED,
+    STEPS,
     STOLEN,
     TRUST,
     Site,
@@ -89,8 +92,7 @@ def test_a_machine_with_the_shared_folder_is_deployed_and_reloaded(tmp_path):
     with cluster_in(tmp_path, "multicast") as cluster, ExitStack() as stack:
         cluster.start_voters()
         site = Site(cluster, stack)
-        site.type(TRUST.splitlines()[0])
-        site.type(SHARED)
+        site.type(STEPS[0])
         shutil.copytree(cluster.credentials("web"), site.folder)
         agent = site.boot()
         site.wait_for_pick(MEMBER)
@@ -103,6 +105,10 @@ def test_a_machine_with_the_shared_folder_is_deployed_and_reloaded(tmp_path):
         site.type(command_of(AGENT_UNIT, "ExecReload"))
         agent.wait_for_line(r"agent\.reload\.started", DEADLINE_S)
         site.wait_for_pick(MEMBER)
+
+
+def test_the_guide_to_dns_has_the_same_file():
+    assert tomllib.loads(DNS_FILE) == tomllib.loads(blocks("toml", GUIDE.with_name("dns.md"))[0])
 
 
 def test_the_file_for_a_service_of_consul_has_no_fault(tmp_path, monkeypatch):
