@@ -1,7 +1,7 @@
 """Operator actions of the dashboard: handing over leadership and taking snapshots.
 
-These are the only requests that the dashboard sends to voters, and only on the operator's command.
-Everything else comes from the stream. An action returns a message, or raises the driver's errors.
+Apart from those of ``voter_probe``, these are the only requests that the dashboard sends to voters,
+and only on the operator's command. An action returns a message, or raises the driver's errors.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -30,6 +31,7 @@ from trex_paxos.core.wire.messages import (
     decode_value,
 )
 from trex_paxos.dashboard.health.evidence.heard import (
+    Answered,
     Clock,
     Followed,
     Opened,
@@ -52,6 +54,7 @@ from trex_paxos.dashboard.tui.recording import (
 )
 from trex_paxos.dashboard.tui.state.past import PastAwaited
 from trex_paxos.dashboard.tui.state.view import SLOTS_MAX, Event, Fixed, Jumped, SlotSeen
+from trex_paxos.dashboard.tui.voter_probe import VoterProbe
 from trex_paxos.listeners.listener import Listener, open_listener, replica_of, state_to_replay
 from trex_paxos.listeners.options import ListenerOptions
 from trex_paxos.listeners.source.key_fetcher import why_no_key
@@ -123,6 +126,7 @@ class EventInbox:
         self._slots = self._bytes = 0
         self.members: Final = MemberWatch()
         self._troubles: dict[str, str] = {}
+        self._led_ms: int | None = None
 
     def add(self, event: Event) -> None:
         """Queue ``event``. Above PENDING_MAX queued events, about every second event is dropped or
@@ -139,7 +143,18 @@ class EventInbox:
 
     def heard(self, voter: int, message: StreamTip) -> None:
         """Queue a voter's heartbeat."""
-        self.add(Tipped(self._now_ms(), voter, message))
+        now_ms = self._now_ms()
+        if message.leading:
+            self._led_ms = now_ms
+        self.add(Tipped(now_ms, voter, message))
+
+    def unled_s(self) -> float:
+        """The age of a leader's last heartbeat; 0 before the first one."""
+        return 0 if self._led_ms is None else (self._now_ms() - self._led_ms) / 1000
+
+    def answered(self, voter: int) -> None:
+        """Queue a voter's direct answer."""
+        self.add(Answered(self._now_ms(), voter))
 
     def reported(self, report: ListenerReport) -> None:
         """Queue a listener's report."""
@@ -440,6 +455,10 @@ class _Live:
         self._note(msgspec.structs.replace(past, at_ms=clock.now_ms()))
 
 
+def _is_relayed(listener: Listener) -> bool:
+    return listener.status.stream.startswith("unicast")
+
+
 def _followed(now_ms: int, listener: Listener) -> Followed:
     status = listener.status
     return Followed(
@@ -500,6 +519,8 @@ async def open_feed(
         feed = _Live(cluster, listener, inbox, clock, recorder)
         tasks.start_soon(feed.load_past)
         tasks.start_soon(clock.pulse)
+        probe = VoterProbe(cluster, credentials, inbox.answered)
+        tasks.start_soon(probe.run, inbox.unled_s, partial(_is_relayed, listener))
         try:
             yield feed
         finally:

@@ -13,6 +13,7 @@ from trex_paxos.dashboard.health.evidence.heard import (
     HERE_SILENT_MS,
     Heard,
     behind_slots,
+    has_answered,
     is_hidden_by_gap,
     last_heard_ms,
 )
@@ -220,6 +221,15 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
 
 
 def _on_doubt(view: Heard, late: Collection[int]) -> Finding:
+    working = [each.voter for each in view.voters if has_answered(view, each)]
+    if missed := [each for each in late if each in working]:
+        return Finding(
+            "multicast stream", "warn", "here",
+            f"this machine's stream lacks {listed(missed)}, which a majority still hears",
+            "The voter that feeds it may be cut off from the others. If this lasts, check that "
+            "the voters reach each other's archive_port. `trex status` asks them directly.",
+            "in_doubt",
+        )  # fmt: skip
     advice = "The heartbeats of the other voters settle that within two seconds."
     if is_hidden_by_gap(view, HERE_SILENT_MS):
         words = f"the stream is back after a gap, but has brought nothing of {listed(late)} yet"

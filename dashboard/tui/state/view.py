@@ -14,6 +14,7 @@ from trex_paxos.core.metadata.rings.specs import RingSpec
 from trex_paxos.core.wire.messages import Ballot, MemberTrouble, VoterDigest
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.health.evidence.heard import (
+    Answered,
     Clock,
     Followed,
     Heard,
@@ -173,7 +174,7 @@ def reduce(view: View, event: Event) -> View:
             return _count(_logged(hear(view, event)), view.now_ms // 1_000, 0)
         case Fixed():
             return _fixed(view, event)
-        case Reported() | Followed() | Opened() | PastLed() | Paused() | Trouble():
+        case Reported() | Followed() | Opened() | PastLed() | Paused() | Answered() | Trouble():
             return _logged(hear(view, event))
         case Jumped():
             about = f"{fmt.count(event.from_slot + 1)} to {fmt.count(event.to_slot)}"

@@ -10,6 +10,7 @@ from trex_paxos.core.wire.messages import ListenerDigest, ListenerSeen
 from trex_paxos.dashboard.health.evidence.heard import (
     HERE_SILENT_MS,
     LEADER_SILENT_MS,
+    Answered,
     Clock,
     Reported,
     replaced_listeners,
@@ -50,6 +51,19 @@ def test_a_gap_is_unknown_and_blames_nobody(phase_ms, gap_ms):
     is_long = gap_ms > HERE_SILENT_MS
     assert [line[:15] for line in logged(world, began_ms)] == ["dashboard hears"] * 2 * is_long
     assert roles(world, 3) == ["leader", *["unknown", "leader"] * is_long]
+
+
+def test_voters_that_answer_directly_are_unknown_until_they_stop_answering():
+    world = healthy_world(3)
+    began_ms, world.lost = world.now_ms, {1, 3}
+    world.poll(2)
+    for _ in range(20):
+        assert not [each for each in verdicts(world, 400) if "silent" in each.words]
+        world.tell(Answered(world.now_ms, 1))
+        world.tell(Answered(world.now_ms, 3))
+    assert verdict(world.view).words.startswith("unknown: this machine's stream lacks voters 1 and")
+    assert roles(world, 3) == ["leader", "unknown"] and "silent" not in str(logged(world, began_ms))
+    assert verdict(world.run(2_300)).state == "no quorum"
 
 
 def test_a_cluster_that_has_gone_is_a_failure_as_soon_as_its_leader_is_overdue():
