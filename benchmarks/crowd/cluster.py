@@ -7,6 +7,8 @@ import json
 import os
 import signal
 import subprocess
+import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -33,6 +35,8 @@ CUT = """table bridge cut {{
 """
 """The switch drops the packets, so that their sender gets no error. The kernel ends the cut, since
 a command would be late on a busy machine."""
+SLICE_S = 0.04
+"""A slowed voter runs for a part of each such time, which is far below an election timeout."""
 
 
 def _log(voter: int) -> Path:
@@ -112,6 +116,7 @@ class Cluster:
             isinstance(status, Status)
             and status.leader == self.leader
             and not getattr(status, "is_crowded", False)
+            and not getattr(status, "has_late_holders", False)
             for status in asyncio.run(_statuses())
         )
 
@@ -143,6 +148,25 @@ class Cluster:
     def led_s(self) -> float:
         """The time since the last election."""
         return (datetime.now(UTC) - self._wins()[-1][0]).total_seconds()
+
+    @contextmanager
+    def slowed(self, voter: int, cores: float) -> Iterator[None]:
+        """Let a voter run for only that share of the time, as a container's limit does."""
+        process, ended = self.processes[voter], threading.Event()
+
+        def throttle() -> None:
+            while cores < 1 and not ended.wait(cores * SLICE_S):
+                process.send_signal(signal.SIGSTOP)
+                time.sleep((1 - cores) * SLICE_S)
+                process.send_signal(signal.SIGCONT)
+
+        thread = threading.Thread(target=throttle, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            ended.set()
+            thread.join()
 
     @contextmanager
     def cut(

@@ -4,6 +4,7 @@ An order is a line of a process's input. The process answers with a :class:`Repo
 
     ramp VOTER   start the holders a few at a time, at that leader
     start        start all holders at once
+    read COUNT   so many lean holders of each process read without a pause, for 10 s
     look         only report
     expect       count only renewals that are asked for from now on
     take         report, and then count losses and events from zero
@@ -42,6 +43,8 @@ ANY_MEMBER, ANY_LEASE = "m00000", 2_000_000_000
 """A lean holder replaces these in the encoded commands."""
 KNOWS_FLEETS = "clients" in Status.__struct_fields__
 """False if this process runs the client of 0.9.0. The lean holders then behave as that."""
+DOUBTS_CONNECTIONS = "has_few_askers" in Status.__struct_fields__
+"""The same for the client of 0.10.0."""
 
 
 class Report(msgspec.Struct):
@@ -73,6 +76,11 @@ class Holders:
             for program in programs
         ]
         self.order("look")  # waits until they are loaded
+
+    @property
+    def program(self) -> str:
+        """The file that the processes run."""
+        return self._programs[0][0]
 
     def order(self, words: str) -> Report:
         """Give all processes an order, and add up their reports."""
@@ -109,15 +117,28 @@ def real_holders(count: int) -> Holders:
     return Holders(count, [[sys.executable, "-m", "benchmarks.crowd.real", str(count)]])
 
 
-def lean_holders(count: int, cluster: ClusterConfig, program: str) -> Holders:
+def member_names(count: int, prefix: str) -> list[str]:
+    """The ids of lean holders' members."""
+    return [f"{prefix}{number:05}" for number in range(count)]
+
+
+def lean_holders(
+    count: int,
+    cluster: ClusterConfig,
+    program: str,
+    *,
+    prefix: str = "m",
+    shares_certificate: bool = False,
+) -> Holders:
     """Imitations of clients. ``program`` was built from ``lean/``."""
-    key = Ed25519PrivateKey.generate()
-    machines = _machines(count, key, cluster)
+    names, key = member_names(count, prefix), Ed25519PrivateKey.generate()
+    machines = _machines(names, key, cluster, shares_certificate=shares_certificate)
     plan = {
         "Cluster": cluster.cluster_id_bytes,
         "Voters": [f"{each.host}:{each.client_port}" for each in cluster.voters],
         "TTL": TTL_S,
         "KnowsFleets": KNOWS_FLEETS,
+        "DoubtsConnections": DOUBTS_CONNECTIONS,
         "Key": key.private_bytes_raw(),
         "Texts": _texts(),
         "AnyMember": ANY_MEMBER,
@@ -125,7 +146,7 @@ def lean_holders(count: int, cluster: ClusterConfig, program: str) -> Holders:
         "StatusFields": {name: at for at, name in enumerate(Status.__struct_fields__, 1)},
     }
     parts = math.ceil(count / IN_ONE_PROCESS)
-    files = [Path(f"plan-{part}.json") for part in range(parts)]
+    files = [Path(f"plan-{prefix}{part}.json") for part in range(parts)]
     for part, file in enumerate(files):
         file.write_bytes(msgspec.json.encode(plan | {"Machines": machines[part::parts]}))
     return Holders(count, [[program, str(file)] for file in files])
@@ -146,7 +167,13 @@ def _texts() -> dict[str, bytes]:
     }
 
 
-def _machines(count: int, key: Ed25519PrivateKey, cluster: ClusterConfig) -> list[object]:
+def _machines(
+    names: Sequence[str],
+    key: Ed25519PrivateKey,
+    cluster: ClusterConfig,
+    *,
+    shares_certificate: bool,
+) -> list[object]:
     """A name, an address and a certificate for each holder. `trex cert issue` would take long."""
     folder = FOLDER / AUTHORITY_FOLDER
     authority = x509.load_pem_x509_certificate((folder / AUTHORITY_FILE).read_bytes())
@@ -170,8 +197,8 @@ def _machines(count: int, key: Ed25519PrivateKey, cluster: ClusterConfig) -> lis
             .public_bytes(Encoding.DER)
         )
 
-    names = (f"m{number:05}" for number in range(count))
+    shared = certificate("fleet") if shares_certificate else None
     return [
-        {"Name": name, "Address": address, "Certificate": certificate(name)}
+        {"Name": name, "Address": address, "Certificate": shared or certificate(name)}
         for name, address in zip(names, itertools.cycle(LEAN_ADDRESSES))
     ]

@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
+import statistics
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 from benchmarks.crowd.cluster import LEAN_ADDRESSES, REAL_ADDRESS
-from benchmarks.crowd.holders import TTL_S
+from benchmarks.crowd.holders import TTL_S, lean_holders, member_names
 from benchmarks.crowd.programs import Program, start_programs
 from benchmarks.crowd.stage import Stage
 from benchmarks.fleet.machines import unplugged
 from benchmarks.processes import resident_mib
+from trex_paxos import connect
 
 NEW_LEADER_S = 60
 """For so long, a new leader spares leases more readily."""
 STATUS_PAUSE_S = 2
 """Each `trex status` is a new process, which takes its CPU time from the voters."""
+HEADROOM = 1.5
+"""A leader that is short of CPU gets this many times what it needs at rest."""
+CORES_MIN = 0.2
+"""With less, it could not keep its leadership."""
+DEAD_SHARE = 30
+FEW_READERS = 4
 
 
 def ramp(stage: Stage) -> Iterator[None]:
@@ -109,6 +118,69 @@ def cut(stage: Stage) -> Iterator[None]:
         yield
 
 
+def slow_cut(stage: Stage) -> Iterator[None]:
+    """The same, while the leader gets only 1.5 times the CPU time that it needs at rest."""
+    leader = stage.cluster.leader
+    time.sleep(TTL_S / 2)
+    at_rest = stage.cores(stage.cluster.processes[leader].pid)
+    stage.figures["allowed_cores"] = allowed = max(HEADROOM * at_rest, CORES_MIN)
+    stage.begin()
+    with stage.cluster.slowed(leader, allowed):
+        yield from cut(stage)
+
+
+def deaths(stage: Stage) -> Iterator[None]:
+    """Further holders, one for every 30, join and are killed. `down_s` is until all are down."""
+    count, prefix = max(1, stage.lean.count // DEAD_SHARE), f"d{time.time():.0f}-"
+    doomed = lean_holders(count, stage.cluster.config, stage.lean.program, prefix=prefix)
+    doomed.order(f"ramp {stage.cluster.leader}")
+    stage.wait("the doomed join", lambda: doomed.have_all("joined"))
+    # A new leader spares leases for a while after a small crowd, such as these.
+    time.sleep(TTL_S + 1)
+    doomed.order("expect")
+    stage.wait("the doomed renew", lambda: doomed.have_all("renewed"), pause_s=0.02)
+    doomed.kill()
+    stage.begin()
+    asyncio.run(_until_down(member_names(count, prefix), stage.wait_s))
+    stage.figures["down_s"] = stage.seconds
+    yield
+
+
+async def _until_down(names: list[str], wait_s: float) -> None:
+    async with connect(deadline_s=wait_s) as client, asyncio.timeout(wait_s):
+        for name in names:
+            while (await client.member(name)).state != "down":
+                await asyncio.sleep(0.05)
+
+
+def flood(stage: Stage) -> Iterator[None]:
+    """For 10 s, all lean holders read without a pause, and one client commits."""
+    return _flood(stage, stage.lean.count)
+
+
+def flood_of_few(stage: Stage) -> Iterator[None]:
+    """The same, but only four holders of each process read, each with 64 reads in flight."""
+    return _flood(stage, FEW_READERS)
+
+
+def _flood(stage: Stage, readers: int) -> Iterator[None]:
+    async def commit_times_ms() -> list[float]:
+        async with connect(deadline_s=stage.wait_s) as client:
+            await client.put("flood", "begins")
+            stage.lean.order(f"read {readers}")
+            stage.begin()
+            times_ms = []
+            while (began_s := stage.seconds) < TTL_S:
+                await client.put("flood", "lasts")
+                times_ms.append(1000 * (stage.seconds - began_s))
+            return times_ms
+
+    times_ms = asyncio.run(commit_times_ms())
+    stage.figures |= {"commit_ms": statistics.median(times_ms), "commit_ms_max": max(times_ms)}
+    stage.wait_recovered()
+    yield
+
+
 def fleet_restart(stage: Stage) -> Iterator[None]:
     """All holders are killed and start again at once, with an agent and `members join --keep`."""
     return _restart(stage, with_voters=False)
@@ -171,6 +243,10 @@ SCENES: dict[str, Callable[[Stage], Iterator[None]]] = {
     "rolling": rolling,
     "break": short_break,
     "cut": cut,
+    "slow-cut": slow_cut,
+    "deaths": deaths,
+    "flood": flood,
+    "flood-of-few": flood_of_few,
     "fleet-restart": fleet_restart,
     "cold-start": cold_start,
 }

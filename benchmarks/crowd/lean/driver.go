@@ -13,6 +13,8 @@ const (
 
 	commandKind = 1
 	openKind    = 2
+
+	expiredOutcome = 2
 )
 
 func grown(pause, factor float64) float64 {
@@ -102,5 +104,10 @@ func (d *driver) submit(command []byte) reply {
 	d.sequence++
 	late := only(d.requests, func(r *request) bool { return r.tag == submitTag })
 	r := d.add(submitTag, commandKind, opened.slot(), d.sequence, d.sequence-len(late), command)
-	return d.await(r, deadline)
+	got := d.await(r, deadline)
+	if got != nil && got[3].number == expiredOutcome { // one certificate has only 2,500 sessions
+		d.opening, d.sequence = nil, 0
+		return nil
+	}
+	return got
 }

@@ -22,6 +22,7 @@ const (
 type fleet struct {
 	clients    int
 	largeUntil float64
+	fewWaitAt  float64 // when the latest status of a follower came, if it had few askers
 	renewals   int
 }
 
@@ -41,6 +42,18 @@ func (f *fleet) hear(status reply) {
 	} else if status.leads() {
 		f.largeUntil = math.Min(f.largeUntil, now()+linger)
 	}
+	if !status.leads() {
+		f.fewWaitAt = now() * float64(status.told("has_few_askers"))
+	}
+}
+
+// explainsSilence is the limit of FL4.
+func (f *fleet) explainsSilence(since float64) bool {
+	share := 1.0
+	if plan.DoubtsConnections {
+		share = math.Min(1, float64(f.clients)/1000/patienceMax)
+	}
+	return f.isLarge() && f.fewWaitAt <= since && now()-since < share*busyMax
 }
 
 // patience is FL3. No call of a holder has a deadline so short that it would lower the result.
@@ -82,17 +95,18 @@ func (c *leaderConnection) isCut() bool {
 
 // staysIfBusy is FL4 for a leader that has fallen silent.
 func (c *leaderConnection) staysIfBusy() bool {
-	if !c.d.isLarge() || c.link.isRelayed || now() >= c.silentSince+busyMax {
+	if c.link.isRelayed || !c.d.explainsSilence(c.silentSince) {
 		return false
 	}
 	c.d.events["doubts"]++
 	hasArrived := c.link.isAcknowledged()
 	named := c.d.askFollower(c.voter)
-	if named == c.voter && !hasArrived {
+	isBusy := named == c.voter && c.d.explainsSilence(c.silentSince)
+	if isBusy && !hasArrived {
 		c.d.sleep(ackWait)
 		hasArrived = c.link.isAcknowledged()
 	}
-	if named == c.voter && hasArrived {
+	if isBusy && hasArrived {
 		c.excusedAt = now()
 		return true
 	}
@@ -125,7 +139,7 @@ func (d *driver) isInLine(voter int) bool {
 	}
 	oldest := now() - busyMax
 	for l, since := range d.asked {
-		if l.voter == voter && since > oldest && !l.isRelayed && l.isAcknowledged() {
+		if l.voter == voter && d.explainsSilence(since) && !l.isRelayed && l.isAcknowledged() {
 			return true
 		}
 	}

@@ -43,6 +43,7 @@ func (d *driver) statusOn(s *scope, l *link, silentSince float64) (*link, reply)
 func (d *driver) greetAgain(s *scope, voter int) (*link, reply) {
 	if spare := d.takeSpare(s, voter); spare != nil {
 		began := now()
+		d.closeIfDead(spare)
 		if l, status := d.statusOn(s, spare, began); l != nil {
 			if plan.KnowsFleets {
 				l.roundTrip = math.Min(l.roundTrip, now()-began)

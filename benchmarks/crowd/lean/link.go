@@ -29,6 +29,7 @@ type link struct {
 	wasWaiting   bool    // as a spare, it had unacknowledged bytes at the last look
 	replies      []reply // those that nobody has taken yet
 	isMute       bool    // nothing has come since the last ask
+	heardAt      float64
 	roundTrip    float64
 	endedWatches []int // the voter has yet to be told
 }
@@ -95,7 +96,7 @@ func (d *driver) read(l *link, under io.ReadWriter) {
 	for got := readReply(s); got != nil; got = readReply(s) {
 		opensRelay := got.id() == relayID && !got.isRefusal()
 		d.do(func() {
-			l.isMute = false
+			l.isMute, l.heardAt = false, now()
 			if d.leader != nil && d.leader.link == l {
 				d.leader.receive(got)
 			} else {

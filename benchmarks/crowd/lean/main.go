@@ -21,22 +21,26 @@ import (
 // So many holders join at a time in a ramp: enough to keep a leader busy, and too few for a crowd.
 const rampWidth = 32
 
+// A flood has so many reads in flight, or one for each reader if that is more.
+const floodReads = 256
+
 type machine struct {
 	Name, Address string
 	Certificate   []byte
 }
 
 var plan struct {
-	Cluster      []byte
-	Voters       []string // the address of voter v is at v-1
-	TTL          float64
-	KnowsFleets  bool // false for the client of 0.9.0
-	Key          []byte
-	Texts        map[string][]byte // encoded commands and questions, of AnyMember and AnyLease
-	AnyMember    string
-	AnyLease     int
-	StatusFields map[string]int // their places in the message
-	Machines     []machine
+	Cluster           []byte
+	Voters            []string // the address of voter v is at v-1
+	TTL               float64
+	KnowsFleets       bool // false for the client of 0.9.0
+	DoubtsConnections bool // false for the client of 0.10.0, which trusts a spare, and stays 20 s
+	Key               []byte
+	Texts             map[string][]byte // encoded commands and questions, of AnyMember and AnyLease
+	AnyMember         string
+	AnyLease          int
+	StatusFields      map[string]int // their places in the message
+	Machines          []machine
 }
 
 var key ed25519.PrivateKey
@@ -83,6 +87,24 @@ func ramp(holders []*holder, leader int) {
 	}
 }
 
+// flood lets the first `readers` holders read without a pause, for the time of a lease.
+func flood(holders []*holder, readers int) {
+	if readers > len(holders) {
+		readers = len(holders)
+	}
+	ends := now() + plan.TTL
+	for number := 0; number < readers || number < floodReads; number++ {
+		h := holders[number%readers]
+		go h.do(func() {
+			for now() < ends {
+				if h.query("member", 0) != nil {
+					h.events["reads"]++
+				}
+			}
+		})
+	}
+}
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		panic(err)
@@ -106,8 +128,8 @@ func main() {
 
 	expected := 0.0
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		order, leader := "", 0
-		fmt.Sscan(lines.Text(), &order, &leader)
+		order, number := "", 0
+		fmt.Sscan(lines.Text(), &order, &number)
 		found := report{Holders: map[string]int{}, Events: map[string]int{}}
 		for _, h := range holders {
 			h.lock.Lock()
@@ -120,11 +142,13 @@ func main() {
 		fmt.Println(string(must(json.Marshal(found))))
 		switch order {
 		case "ramp":
-			go ramp(holders, leader)
+			go ramp(holders, number)
 		case "start":
 			for _, h := range holders {
 				h.start(1 + rand.Intn(len(plan.Voters)))
 			}
+		case "read":
+			flood(holders, number)
 		case "expect":
 			expected = now()
 		}

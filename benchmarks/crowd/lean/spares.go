@@ -4,8 +4,10 @@
 package main
 
 const (
-	tendEvery  = 4.0
-	knockAfter = 5.0
+	tendEvery      = 4.0
+	knockAfter     = 5.0
+	acknowledgedIn = 0.3
+	answeredIn     = 1.0
 )
 
 type spares struct {
@@ -33,6 +35,30 @@ func (d *driver) takeSpare(s *scope, voter int) *link {
 	}
 	defer delete(d.kept, voter)
 	return d.kept[voter]
+}
+
+// closeIfDead watches a spare that is about to carry a request, until its voter answers (FL2).
+func (d *driver) closeIfDead(l *link) {
+	if !plan.DoubtsConnections || !d.isLarge() {
+		return
+	}
+	since, isReached := now(), false
+	go d.do(func() {
+		for d.sleep(acknowledgedIn); l.heardAt < since && !l.hasEnded; {
+			switch {
+			case l.isAcknowledged():
+				if now()-since > l.silence(answeredIn) && !d.explainsSilence(since) {
+					l.close()
+				}
+				d.sleep(acknowledgedIn)
+			case isReached:
+				l.close()
+			default:
+				isReached = !d.isCutOff(&scope{}, l.voter)
+				d.sleep(now() - since + acknowledgedIn)
+			}
+		}
+	})
 }
 
 // keep leaves a connection open at least until the search ends.
