@@ -64,9 +64,12 @@ SELECTION = (
     "tests/dashboard/agent/dns/test_bad_input.py",
     # duckdb
     "tests/listeners/sql/test_allowed.py",
+    "tests/listeners/sql/test_params.py",
     "tests/listeners/sql/test_sql.py",
     "tests/listeners/store/test_history_size.py",
+    "tests/listeners/store/test_incidents.py",
     "tests/listeners/store/test_nodes.py",
+    "tests/listeners/store/test_saving.py",
     "tests/listeners/store/test_time_travel.py",
     # How much address space DuckDB 1.5 still holds after large queries varies from run to run.
     "--deselect",

@@ -8,7 +8,7 @@ error.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeVar
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -206,6 +206,10 @@ class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a query."""
 
     sql: Annotated[str, Meta(description="One SELECT.")]
+    params: Annotated[
+        list[Any] | dict[str, Any] | None,
+        Meta(description="The values of `?`, as a list, or of `$name`, as an object."),
+    ] = None
 
 
 def asked(request: Request, question: type[_Q]) -> _Q:

@@ -24,6 +24,7 @@ from trex_paxos.listeners.http.parameters import Level, asked, select_of
 from trex_paxos.listeners.http.resources import answer
 from trex_paxos.listeners.http.watch import Watch
 from trex_paxos.listeners.listener import Listener
+from trex_paxos.listeners.sql.params import Params
 from trex_paxos.listeners.sql.queries import (
     QUERIES_MAX,
     SQL_BYTES_MAX,
@@ -35,6 +36,7 @@ from trex_paxos.listeners.sql.queries import (
     SqlRefusedError,
     SqlTooLargeError,
     SqlUnavailableError,
+    checked_params,
 )
 from trex_paxos.listeners.sql.unix_socket import ERRORS, FailureReply, answer_from
 from trex_paxos.listeners.sql.unix_socket import Request as SqlRequest
@@ -105,7 +107,8 @@ class SqlSocketClient:
         select = select_of(await body_of(request, BODY_BYTES_MAX, BODY_S))
         caller = _caller(request)
         try:
-            message = await self._run(select.sql, level, caller)
+            params = checked_params(select.sql, select.params)
+            message = await self._run(select.sql, level, caller, params)
             return self._response(request, message, level, caller)
         except SqlError as error:
             status, reason = _REASONS.get(type(error), (500, "sql_failed"))
@@ -132,7 +135,7 @@ class SqlSocketClient:
             for row in rows
         ]
 
-    async def _run(self, sql: str, level: Level, caller: str = "") -> bytes:
+    async def _run(self, sql: str, level: Level, caller: str = "", params: Params = ()) -> bytes:
         """Run the query, and return the socket's encoded reply. ``caller`` names the HTTP client;
         "" is the service itself. Raises :class:`SqlBusyError` if too many queries wait already, of
         that client or in all, and :class:`SqlDeadlineError` when the wait of ``level`` is over."""
@@ -152,7 +155,7 @@ class SqlSocketClient:
                     left_ms = max(1, int((until_s - anyio.current_time()) * 1000))
                     at_least = level.at_least or None
                     return await answer_from(
-                        self._path, SqlRequest(sql, left_ms, at_least, level.read, caller)
+                        self._path, SqlRequest(sql, left_ms, at_least, level.read, caller, params)
                     )
         finally:
             self._waiting -= Counter({caller: 1})  # subtraction drops a caller at 0

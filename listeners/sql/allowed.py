@@ -37,7 +37,7 @@ class Unlisted(NamedTuple):
 def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlisted | None:
     """The first part of a parsed query that is not allowed, at any depth; None if all parts are
     allowed. ``functions`` are the names of the allowed functions."""
-    nodes = list(_nodes(tree))
+    nodes = list(nodes_of(tree))
     after_from = {id(node["function"]) for node in nodes if node.get("type") == "TABLE_FUNCTION"}
     own = {each["key"].lower() for node in nodes for each in node.get("cte_map", {}).get("map", ())}
     for node in nodes:
@@ -70,7 +70,7 @@ def first_unlisted(tree: object, functions: frozenset[str] = FUNCTIONS) -> Unlis
 def distances_in(tree: object) -> frozenset[str]:
     """The names of the functions for the distance between texts (DISTANCES) that a parsed query
     calls."""
-    return DISTANCES & {node.get("function_name", "").lower() for node in _nodes(tree)}
+    return DISTANCES & {node.get("function_name", "").lower() for node in nodes_of(tree)}
 
 
 def depth_of(tree: object) -> int:
@@ -91,7 +91,7 @@ def could_be_file(name: str) -> bool:
     return any(mark in name for mark in "./:")
 
 
-def _nodes(tree: object) -> Iterator[dict[str, Any]]:
+def nodes_of(tree: object) -> Iterator[dict[str, Any]]:
     """Every object in ``tree``, parents before their children. No field is left out, so a clause
     that a later DuckDB adds is searched too."""
     pending = [tree]

@@ -6,6 +6,7 @@ All SQL from users runs through this module. Each of these threats has a defence
 a function with an effect,  the parsed query may only use the clauses, functions and tables that
 a file named as a table     are listed: see ``allowed``
 a disguised write           the same list, and ``BEGIN TRANSACTION READ ONLY``
+SQL in a user's text        DuckDB binds parameters, which are plain values: see ``params``
 text that is slow to parse  length and open brackets are limited before the engine sees the text
 any other statement         only a single statement of type SELECT is passed to the engine
 files, network, extensions  ``enable_external_access=false``, no autoload; set by the store
@@ -63,10 +64,13 @@ from trex_paxos.listeners.sql.allowed import (
 )
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
+from trex_paxos.listeners.sql.offsets import dropped_zone
+from trex_paxos.listeners.sql.params import Params, params_bytes, plain_params, without_params
 
 SQL_BYTES_MAX: Final = 1 << 16
-"""Maximum length of a query, in bytes of UTF-8. DuckDB holds the GIL while parsing, which blocks
-the event loop and cannot be interrupted. For some texts the time is quadratic in their length."""
+"""Maximum length of a query with its parameters, in bytes of UTF-8. DuckDB holds the GIL while
+parsing, which blocks the event loop and cannot be interrupted. For some texts the time is quadratic
+in their length."""
 BRACKETS_MAX: Final = 64
 """Maximum number of brackets, ``( [ {``, that are open at once in a query. DuckDB's parser needs
 cubic time for them: seconds for a thousand unclosed parentheses, a minute for four thousand.
@@ -188,13 +192,31 @@ class QueryResult(msgspec.Struct, frozen=True):
     lag: int
 
 
+_Select: TypeAlias = Callable[["duckdb.DuckDBPyConnection"], QueryResult]
+
+
 # --- one query ------------------------------------------------------------------------------
+
+
+def checked_params(sql: str, params: Params | None) -> Params:
+    """A copy of ``params`` for the query ``sql``. Raises :class:`SqlError` if they are no plain
+    values, or if both together are too long."""
+    try:
+        plain = plain_params(() if params is None else params)
+        size_bytes = len(sql.encode()) + params_bytes(plain)
+    except ValueError as error:
+        raise SqlInvalidError(str(error)) from error
+    if size_bytes > SQL_BYTES_MAX:
+        what = "the query with its parameters" if plain else "the query"
+        raise SqlTooLargeError(f"{what} is longer than {SQL_BYTES_MAX} bytes")
+    return plain
 
 
 def run_select(
     connection: duckdb.DuckDBPyConnection,
     sql: str,
     *,
+    params: Params | None = None,
     rows_max: int = ROWS_MAX,
     bytes_max: int = RESULT_BYTES_MAX,
 ) -> QueryResult:
@@ -208,12 +230,11 @@ def run_select(
     """
     import duckdb
 
+    params = checked_params(sql, params)
     try:
-        if len(sql.encode()) > SQL_BYTES_MAX:
-            raise SqlTooLargeError(f"the query is longer than {SQL_BYTES_MAX} bytes")
         if _brackets(sql) > BRACKETS_MAX:
             raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
-        _check_allowed(connection, sql)
+        _check_allowed(connection, sql, params)
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
         here = connection.execute(
@@ -221,8 +242,8 @@ def run_select(
         ).fetchone()
         assert here is not None
         if here[2] >= FILLING_FORMAT:
-            _check_filled(connection, sql)
-        connection.execute(sql)
+            _check_filled(connection, sql, params)
+        connection.execute(sql, params)
         described = connection.description or []
         for column, kind, *_ in described:
             if "WITH TIME ZONE" in str(kind):  # DuckDB would need another package for this
@@ -247,7 +268,7 @@ def run_select(
     return QueryResult(columns, types, tuple(rows), int(here[0]), int(here[1]))
 
 
-def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
+def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str, params: Params) -> None:
     """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. No part
     of the query is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
     import duckdb
@@ -271,6 +292,11 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
     unlisted = first_unlisted(statements, functions)
     if unlisted is not None:
         raise _refusal(connection, unlisted)
+    if text := dropped_zone(statements, params):
+        raise SqlInvalidError(
+            f"DuckDB would ignore the zone of {text!r:.80}, and take it for UTC. Give the time in "
+            "UTC, or cast it to TIMESTAMPTZ"
+        )
     for name in distances_in(statements):
         connection.execute(_limited_distance(name))
 
@@ -319,23 +345,25 @@ def _refusal(connection: duckdb.DuckDBPyConnection, unlisted: Unlisted) -> SqlEr
     return SqlInvalidError(f"the {kind} {name} does not exist{hint}")
 
 
-def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str) -> None:
+def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str, params: Params) -> None:
     """Raise :class:`HistoryError` if the answer to ``sql`` depends on slots that are still being
     fetched into the tables ``commits`` and ``history``."""
     import duckdb
 
     try:
-        names = set(map(str.casefold, connection.get_table_names(sql)))  # through views and macros
-    except duckdb.BinderException:  # get_table_names guesses columns, and fails at some valid joins
+        # This looks through views and macros, but takes no parameters.
+        tables = connection.get_table_names(without_params(sql, duckdb.tokenize(sql)))
+    except (duckdb.BinderException, duckdb.ParserException):  # as at some valid joins
         connection.rollback()  # DuckDB 2 has aborted the transaction
         connection.execute("BEGIN TRANSACTION READ ONLY")
-        connection.execute(f"EXPLAIN {sql}")  # a real error need not wait
+        connection.execute(f"EXPLAIN {sql}", params)  # a real error need not wait
         raise HistoryError(begin=False) from None
+    names = set(map(str.casefold, tables))
     if not _FILLED_LATER.isdisjoint(names):
         raise HistoryError(begin=False)
     if "cursor" in names:  # the view ``listener`` reads this table
         begun = connection.execute("SELECT begun FROM internal.filling").fetchone()
-        plan = connection.execute(f"EXPLAIN (FORMAT json) {sql}").fetchall()
+        plan = connection.execute(f"EXPLAIN (FORMAT json) {sql}", params).fetchall()
         if begun == (False,) and "history_from_slot" in str(plan):
             raise HistoryError(begin=True)
 
@@ -432,6 +460,7 @@ class Queries:
         self,
         sql: str,
         *,
+        params: Params | None = None,
         deadline_ms: int = DEADLINE_MS,
         rows_max: int = ROWS_MAX,
         bytes_max: int = RESULT_BYTES_MAX,
@@ -446,11 +475,14 @@ class Queries:
         """
         self._check_admitted(sql, caller)
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
+        select = functools.partial(
+            run_select, sql=sql, params=params, rows_max=rows_max, bytes_max=bytes_max
+        )
         running: _Running | None = None
         try:
             with anyio.move_on_after(deadline_ms / 1000):
                 await self._places.acquire()
-                running = self._started(sql, caller, rows_max, bytes_max)
+                running = self._started(sql, caller, select)
                 await running.done.wait()
             if running is None:
                 raise SqlBusyError(
@@ -513,7 +545,7 @@ class Queries:
                 "not be interrupted; try again when they have ended"
             )
 
-    def _started(self, sql: str, caller: str, rows_max: int, bytes_max: int) -> _Running:
+    def _started(self, sql: str, caller: str, select: _Select) -> _Running:
         """Start a query in a thread, and return its handle. The caller has acquired the semaphore,
         which is released when the query ends. If the query cannot start, the semaphore is released
         at once and the error is raised."""
@@ -521,7 +553,7 @@ class Queries:
             self._check_admitted(sql, caller)
             if self._running:  # otherwise this query can reuse what the allocators have mapped
                 _check_headroom()
-            running = _Running(self, sql, caller, rows_max, bytes_max)
+            running = _Running(self, sql, caller, select)
             self.runners.submit(running.run)
         except BaseException:
             self._places.release()
@@ -552,18 +584,14 @@ class Queries:
 class _Running:
     """One query, run in one thread and interrupted from another."""
 
-    def __init__(
-        self, queries: Queries, sql: str, caller: str, rows_max: int, bytes_max: int
-    ) -> None:
+    def __init__(self, queries: Queries, sql: str, caller: str, select: _Select) -> None:
         self.shape: Final = _shape(sql)
         self.caller: Final = caller
         self.done = anyio.Event()
         self.result: QueryResult | None = None
         self.error: SqlError | None = None
         self._queries = queries
-        self._select = functools.partial(
-            run_select, sql=sql, rows_max=rows_max, bytes_max=bytes_max
-        )
+        self._select = select
         self._loop = asyncio.get_running_loop()
         self._connection: duckdb.DuckDBPyConnection | None = None
         self._interrupted = threading.Event()

@@ -2,7 +2,7 @@
 
 On the socket a message is 4 bytes length (big-endian), then a MessagePack array: a client sends
 :class:`Request`, the server answers each with one :class:`RowsReply` or
-:class:`FailureReply`, in order.
+:class:`FailureReply`, in order. A :class:`PauseRequest` is the last request of its connection.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ import socket
 import stat
 import struct
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -24,6 +24,7 @@ import anyio
 import anyio.abc
 import msgspec
 
+from trex_paxos.listeners.sql.params import Params
 from trex_paxos.listeners.sql.queries import (
     _TAKEN,
     _TOO_DEEP,
@@ -70,6 +71,7 @@ REQUEST_S: Final = 5.0
 """Seconds allowed for the rest of a request after its first byte, and for the client to read the
 reply."""
 _REQUEST_MARGIN_BYTES: Final = 512
+_NO_REQUEST: Final = "this is not a request"
 _LENGTH: Final = struct.Struct(">I")
 ERRORS: Final[dict[str, type[SqlError]]] = {
     error.__name__: error
@@ -96,6 +98,27 @@ class Request(msgspec.Struct, frozen=True, array_like=True, tag=1):
     at_least_slot: int | None = None
     read: ReadLevel = "local"
     caller: str = ""
+    params: Params | None = None
+
+
+class PauseRequest(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """A request to leave the store's files as they are, so that the client can copy them. The
+    fields are those of :class:`Request`. The listener sends a :class:`PausedReply`, and the client
+    one byte when it is done. The same reply then confirms that the pause has lasted until now."""
+
+    deadline_ms: int = DEADLINE_MS
+    at_least_slot: int | None = None
+    read: ReadLevel = "local"
+
+
+class PausedReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """The store's files are at ``slot``, and are not written."""
+
+    slot: int
+
+
+class NotListeningError(SqlUnavailableError):
+    """No process listens at the socket."""
 
 
 class RowsReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -123,8 +146,16 @@ class FailureReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
 Response: TypeAlias = RowsReply | FailureReply
 RunQuery: TypeAlias = Callable[[Request], Awaitable[QueryResult]]
 """The callback with which :func:`serve_sql` runs a query. The callback raises :class:`SqlError`."""
+PauseStore: TypeAlias = Callable[[PauseRequest, Callable[[int], Awaitable[None]]], Awaitable[None]]
+"""Pauses the store while it awaits its second argument, to which it passes the stored slot. Raises
+:class:`SqlError` if the pause cannot begin, or was cut short."""
 _encoder: Final = msgspec.msgpack.Encoder(decimal_format="string")
-_request: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
+_request: Final[msgspec.msgpack.Decoder[Request | PauseRequest]] = msgspec.msgpack.Decoder(
+    Request | PauseRequest
+)
+_paused: Final[msgspec.msgpack.Decoder[PausedReply | FailureReply]] = msgspec.msgpack.Decoder(
+    PausedReply | FailureReply
+)
 _response: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
@@ -157,12 +188,17 @@ def _encoded_answer(result: QueryResult, read: ReadLevel, age_ms: int | None) ->
         raise SqlMemoryError("the result needs more memory than there is; select less") from error
 
 
+async def _refuse_pause(_request: PauseRequest, _during: object) -> None:
+    raise SqlUnavailableError("this listener keeps no store, so there is nothing to save")
+
+
 async def serve_sql(
     path: Path,
     run_query: RunQuery,
     *,
     counters: Counter[str] | None = None,
     age_ms: Callable[[], int] | None = None,
+    pause: PauseStore = _refuse_pause,
     task_status: anyio.abc.TaskStatus[Path] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve queries on the unix socket ``path`` until cancelled, then remove the socket's file.
@@ -190,7 +226,7 @@ async def serve_sql(
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             allow_anyio_in_callback()
             connection = _Connection(
-                reader, writer, run_query, encoders, counts, connections, age_ms
+                reader, writer, run_query, encoders, counts, connections, age_ms, pause
             )
             tasks.start_soon(connection.serve)
 
@@ -237,7 +273,9 @@ class _Connection:
         counts: Counter[str],
         connections: set[_Connection],
         age_ms: Callable[[], int] | None = None,
+        pause: PauseStore = _refuse_pause,
     ) -> None:
+        self._pause = pause
         self._reader = reader
         self._writer = writer
         self._run_query = run_query
@@ -278,15 +316,35 @@ class _Connection:
             request = await self._next_request()
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
             self._counts["sql_malformed"] += 1
-            await self._answer(FailureReply("SqlInvalidError", f"this is not a request: {error}"))
+            await self._answer(FailureReply("SqlInvalidError", f"{_NO_REQUEST}: {error}"))
             return False
         if request is None:
             return False
         self._counts["sql_requests"] += 1
+        if isinstance(request, PauseRequest):
+            await self._serve_pause(request)
+            return False
         message = await self._message_to(request)
         return message is not None and await self._send(message)
 
-    async def _next_request(self) -> Request | None:
+    async def _serve_pause(self, request: PauseRequest) -> None:
+        paused = b""
+
+        async def while_copied(slot: int) -> None:
+            nonlocal paused
+            paused = _framed(PausedReply(slot))
+            await self._send(paused)
+            await self._reader.read(1)  # this also ends if the client dies
+
+        try:
+            await self._pause(request, while_copied)
+        except SqlError as error:
+            self._counts["sql_failures"] += 1
+            await self._answer(FailureReply(type(error).__name__, str(error)))
+        else:
+            await self._send(paused)
+
+    async def _next_request(self) -> Request | PauseRequest | None:
         """The next request; None if the client disconnected or was too slow. Raises
         ``msgspec.DecodeError`` and similar errors if the request is malformed or too long."""
         head = b""
@@ -388,7 +446,7 @@ def _peer_uid(writer: asyncio.StreamWriter) -> int:
     return peer_uid(writer.get_extra_info("socket"))
 
 
-def _framed(message: Request | Response) -> bytes:
+def _framed(message: msgspec.Struct) -> bytes:
     body = _encoder.encode(message)
     return _LENGTH.pack(len(body)) + body
 
@@ -421,12 +479,53 @@ def _exchange(path: Path, request: Request) -> bytes:
         try:
             client.connect(os.fspath(path))
             client.sendall(_framed(request))
-            (length,) = _LENGTH.unpack(_receive_exactly(client, _LENGTH.size))
-            return _receive_exactly(client, length)
+            return _receive(client)
         except TimeoutError as error:
             raise SqlDeadlineError(f"no answer at {path} within {deadline_ms} ms") from error
         except OSError as error:
             raise _no_listener(path, error) from error
+
+
+@contextmanager
+def paused_store(path: Path, request: PauseRequest) -> Iterator[int]:
+    """A block during which the listener at ``path`` does not write its store. Yields the stored
+    slot. Raises :class:`SqlError` at the start, or at the end if the pause has not lasted."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.settimeout(request.deadline_ms / 1000 + 2)
+        try:
+            path.stat()  # a stopped store may lie in a folder whose path is too long for a socket
+            client.connect(os.fspath(path))
+        except (FileNotFoundError, ConnectionRefusedError) as error:
+            raise NotListeningError(f"no listener answers at {path}") from error
+        except OSError as error:
+            raise _no_listener(path, error) from error
+        yield _paused_slot(client, path, _framed(request))
+        _paused_slot(client, path, b"\0")
+
+
+def _paused_slot(client: socket.socket, path: Path, message: bytes) -> int:
+    """Send ``message``, and return the slot of the :class:`PausedReply` to it."""
+    try:
+        with suppress(ConnectionError):  # a listener that has hung up may have sent its reason
+            client.sendall(message)
+        reply = _paused.decode(_receive(client))
+    except TimeoutError as error:
+        raise SqlDeadlineError(f"no answer at {path}. Try a longer --deadline") from error
+    except OSError as error:
+        raise SqlUnavailableError(f"the listener at {path} has stopped. Try again") from error
+    if isinstance(reply, PausedReply):
+        return reply.slot
+    if reply.message.startswith(_NO_REQUEST):
+        raise SqlUnavailableError(
+            f"the listener at {path} is of an older version, which cannot pause its store. "
+            "Upgrade it, or stop it and save its store then"
+        )
+    raise ERRORS.get(reply.error, SqlError)(reply.message)
+
+
+def _receive(client: socket.socket) -> bytes:
+    (length,) = _LENGTH.unpack(_receive_exactly(client, _LENGTH.size))
+    return _receive_exactly(client, length)
 
 
 def _receive_exactly(client: socket.socket, size: int) -> bytes:

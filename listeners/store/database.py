@@ -55,6 +55,7 @@ from trex_paxos.listeners.store.file import (
     StoreError,
     StoreFile,
     StoreMovedError,
+    definitions,
     format_number,
     format_of,
     level_of_format,
@@ -82,7 +83,6 @@ from trex_paxos.listeners.store.schema import (
     END_VOTERS,
     LEASED,
     LEAVE_VOTERS,
-    MACROS,
     MOVE_CURSOR,
     MOVE_CURSOR_4,
     NEW_MACHINE,
@@ -643,8 +643,7 @@ class Store:
         if self.refusal is not None:
             return
         try:
-            views = (view for step in level_steps(self._file.level) for view in step.views)
-            statements = [Statement(sql, ()) for sql in (*MACROS, *views)]
+            statements = [Statement(sql, ()) for sql in definitions(self._file.level)]
             if self._has_default is not None and not self._is_default:
                 is_small = self._history_bytes is not None and self._history_bytes <= HISTORY_BYTES
                 statements.append(Statement(SET_HAS_DEFAULT, (is_small or not self.keeps_history,)))

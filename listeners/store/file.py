@@ -527,7 +527,7 @@ class _FileLock:
 
     def __init__(self, store: Path) -> None:
         self._store: Final = store
-        self._path: Final = store.with_name(store.name + ".lock")
+        self._path: Final = lock_of(store)
         self._descriptor: int | None = None
         self.is_taken_by_another = False
 
@@ -586,6 +586,16 @@ def format_number(held: int, eras: Eras | None) -> int:
 def level_steps(level: int, above: int = 1) -> Iterator[LevelStep]:
     """The schema steps from feature level ``above`` to ``level``."""
     return (step for at, step in LEVEL_STEPS.items() if above < at <= level)
+
+
+def definitions(level: int) -> list[str]:
+    """The statements that give a file of that feature level this version's views and macros."""
+    return [*MACROS, *(view for step in level_steps(level) for view in step.views)]
+
+
+def lock_of(path: Path) -> Path:
+    """The file that a listener locks while it uses the store at ``path``."""
+    return path.with_name(path.name + ".lock")
 
 
 def _wal_of(path: Path) -> Path:
@@ -692,6 +702,29 @@ def _make(path: Path, cluster_id: bytes, name: str) -> None:
         connection.commit()
         connection.execute("CHECKPOINT")
     move_whole(beside, path)
+
+
+def finish_copy(path: Path, original: Path) -> int:
+    """Replay the log of ``path``, a copy of the store ``original``, into that file, and give it
+    this version's views and macros. Returns its slot. Raises :class:`StoreError`."""
+    try:
+        with _attached(path, memory_for(STATE_BYTES_MAX, _size_of(_wal_of(path))), 1) as copy:
+            copy.execute("USE store")
+            found = copy.execute("SELECT format, slot FROM internal.identity, internal.cursor")
+            ((number, slot),) = found.fetchall()
+            if number % FILLING_FORMAT > FORMAT_MAX:
+                raise StoreError(f"{original} is of a newer version of TRex. Save it with that one")
+            if number >= FILLING_FORMAT:
+                raise StoreError(
+                    f"{original} still fills its history. Start its listener, and try again when "
+                    "the log has listener.history.filled"
+                )
+            copy.execute(";".join(("BEGIN", *definitions(level_of_format(number)), "COMMIT")))
+            copy.execute("CHECKPOINT store")
+    except duckdb.Error as error:
+        why = str(error).partition("\n")[0]
+        raise StoreError(f"DuckDB cannot complete the copy of {original}: {why}") from error
+    return int(slot)
 
 
 # --- errors -----------------------------------------------------------------------------------

@@ -72,13 +72,7 @@ class Space:
         journal = self._journal
         if journal is None or not usage.total:  # some file systems report no size
             return None
-        voter_bytes = (
-            journal.free_bytes_min
-            + journal.retain_bytes
-            + 2 * journal.segment_bytes
-            + (journal.snapshots_kept + 1) * self._file.state_bytes
-        )
-        return Disk(usage.free, min(voter_bytes, usage.total // 2))
+        return Disk(usage.free, _reserve_bytes(journal, usage.total, self._file.state_bytes))
 
     def check_reserve(self, *, is_bounded: bool) -> None:
         """Raise :class:`StoreDiskError` if the store must not grow, because a voter on the same
@@ -103,9 +97,8 @@ class Space:
             )
 
     def _small_reserve_bytes(self, disk: Disk) -> int:
-        """What a small store leaves free: a quarter more than the space at which a voter stops."""
         assert self._journal is not None, "the reserve is known"
-        return min(disk.reserve_bytes, self._journal.free_bytes_min * 5 // 4)
+        return min(disk.reserve_bytes, _least_free_bytes(self._journal))
 
     @property
     def is_frozen(self) -> bool:
@@ -178,6 +171,29 @@ class Space:
                 f"{kept_bytes >> 20} MiB: new rows replace the oldest. Free some space to keep more"
             )
             log_event(_log, logging.WARNING, "listener.history.dropped", {"why": why})
+
+
+def reserve_beside(copy_bytes: int, journal: JournalConfig, disk_bytes: int) -> int:
+    """What a copy of a store must leave free on a disk whose size is ``disk_bytes``."""
+    reserve_bytes = _reserve_bytes(journal, disk_bytes, state_bytes=0)
+    if copy_bytes < SMALL_BYTES:
+        return min(reserve_bytes, _least_free_bytes(journal))
+    return reserve_bytes
+
+
+def _reserve_bytes(journal: JournalConfig, disk_bytes: int, state_bytes: int) -> int:
+    voter_bytes = (
+        journal.free_bytes_min
+        + journal.retain_bytes
+        + 2 * journal.segment_bytes
+        + (journal.snapshots_kept + 1) * state_bytes
+    )
+    return min(voter_bytes, disk_bytes // 2)
+
+
+def _least_free_bytes(journal: JournalConfig) -> int:
+    """What a small store leaves free: a quarter more than the space at which a voter stops."""
+    return journal.free_bytes_min * 5 // 4
 
 
 def _is_short(disk: Disk | None) -> bool:

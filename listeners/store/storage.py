@@ -5,7 +5,7 @@ Importing this module imports DuckDB. A listener without a directory never impor
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from trex_paxos.core.metadata.commands import Change
@@ -20,7 +20,7 @@ from trex_paxos.listeners.store.database import Store, StoreBatch
 from trex_paxos.listeners.store.load import Stored
 from trex_paxos.listeners.store.schema import AppliedSlot
 from trex_paxos.listeners.store.space import Disk
-from trex_paxos.listeners.store.writer import StoreWriter
+from trex_paxos.listeners.store.writer import PAUSE_S_MAX, StoreWriter
 from trex_paxos.runtime.aio.disk_calls import DiskPoll
 
 
@@ -61,6 +61,26 @@ class Storage:
                 f"the store has stopped at slot {self.store.slot} of {slot}: "
                 f"{self.writer.refusal}. To accept an old answer, give --read stale (in a program "
                 "or over HTTP: read=stale)"
+            )
+
+    async def pause(self, during: Callable[[int], Awaitable[None]]) -> None:
+        """Leave the store's files as they are while ``during`` is awaited with the stored slot.
+        Raises :class:`SqlUnavailableError` if they are incomplete, or if the pause was cut short.
+        """
+
+        async def if_complete() -> None:
+            if self.store.filled is not None:
+                raise SqlUnavailableError(
+                    f"the store still fills its history: it has reached slot {self.store.filled} "
+                    f"of {self.store.slot}. Try again when the log has listener.history.filled"
+                )
+            await during(self.store.slot)
+
+        if not await self.writer.pause(if_complete):
+            raise SqlUnavailableError(
+                f"the store could not pause until the copy was complete: {PAUSE_S_MAX:g} s had "
+                "passed, too many writes waited, or the listener was closed. Try again, save to a "
+                "faster disk, or stop the listener and save its store then"
             )
 
     def vitals(self) -> StoreVitals:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -49,6 +50,8 @@ COMMIT_BYTES: Final = 1 << 20
 NOTE_S: Final = 1.0
 """A new tip (the newest committed slot) that came without slots is written after this many
 seconds."""
+PAUSE_S_MAX: Final = 120.0
+"""Seconds for which the writer may pause while the store's files are copied."""
 REST_RATIO: Final = 5.0
 """Pause after a refused transaction, as a multiple of that transaction's duration."""
 
@@ -96,6 +99,9 @@ class StoreWriter:
         self._since_s = 0.0
         """When the oldest of the pending slots arrived or, without any, the pending tip."""
         self._wake = Waker()
+        self._files: Final = asyncio.Lock()
+        """Held while the store's files may be written, and during a pause."""
+        self._pause: anyio.CancelScope | None = None
         self._moved = anyio.Event()
         self._failure: StoreError | None = None
         self.refusal: StoreDiskError | None = None
@@ -150,6 +156,7 @@ class StoreWriter:
             self._pending_bytes += _value_bytes(batch)
         self._tip = max(self._tip, batch.tip)
         self._note = batch
+        self._limit_pause()
         if is_first:
             self._since_s = anyio.current_time()
         if is_first or self._is_urgent:
@@ -162,17 +169,10 @@ class StoreWriter:
         try:
             while True:
                 await self._wait_for_work()
-                began = time.monotonic()
                 try:
-                    if self._is_due():
-                        await self._store_next()
-                    elif self._is_stopped_at_rest:
-                        await self._transact(self._store.resume, SPARE_BYTES)
-                        self._succeeded()
-                    elif self._store.is_untidy:
-                        await self._work(self._store.tidy)
-                    if self._older is not None:
-                        await self._store_older(self._older)
+                    async with self._files:
+                        began = time.monotonic()
+                        await self._do_next()
                 except StoreDiskError as error:
                     # The time of a stall was no work, and must not delay the recovery.
                     took_s = 0 if self.refusal is self._stall else time.monotonic() - began
@@ -188,6 +188,42 @@ class StoreWriter:
                 self._failure = StoreError(f"{self._store.path}: the listener has stopped")
             self._thread.close()
             self._notify()
+
+    async def _do_next(self) -> None:
+        if self._is_due():
+            await self._store_next()
+        elif self._is_stopped_at_rest:
+            await self._transact(self._store.resume, SPARE_BYTES)
+            self._succeeded()
+        elif self._store.is_untidy:
+            await self._work(self._store.tidy)
+        if self._older is not None:
+            await self._store_older(self._older)
+
+    @property
+    def is_paused(self) -> bool:
+        """True during :meth:`pause`."""
+        return self._pause is not None
+
+    async def pause(self, during: Callable[[], Awaitable[None]]) -> bool:
+        """Await ``during`` between two transactions. Returns False if it was cancelled, after
+        PAUSE_S_MAX or because the backlog grew too much, or if the writer has stopped meanwhile."""
+        async with self._files:
+            try:
+                with anyio.move_on_after(PAUSE_S_MAX) as self._pause:
+                    self._limit_pause()
+                    await during()
+                return not self._pause.cancelled_caught and self._failure is None
+            finally:
+                self._pause = None
+
+    def _limit_pause(self) -> None:
+        """End a pause well before the backlog would make the listener wait."""
+        share = max(
+            self._pending_slots / PENDING_SLOTS_MAX, self._pending_bytes / PENDING_BYTES_MAX
+        )
+        if self._pause is not None and share >= 0.5:
+            self._pause.cancel()
 
     async def wait_for_capacity(self) -> bool:
         """Wait until the backlog is below PENDING_SLOTS_MAX and PENDING_BYTES_MAX. Returns False if

@@ -1,10 +1,12 @@
-"""``trex sql``: send one SELECT to a listener on this machine."""
+"""``trex sql``: send one SELECT to a listener on this machine, or save its store."""
 
 from __future__ import annotations
 
 import os
+import signal
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
@@ -12,6 +14,7 @@ from trex_paxos.dashboard.cli.common import (
     NO_QUORUM,
     REFUSED,
     SOCKET,
+    USAGE,
     Call,
     ListenerDirectory,
     ListenerName,
@@ -21,6 +24,10 @@ from trex_paxos.dashboard.cli.common import (
     listener_sockets,
     on_cluster,
 )
+
+if TYPE_CHECKING:
+    from trex_paxos.core.cluster import JournalConfig
+    from trex_paxos.listeners.sql.unix_socket import PauseRequest
 
 app = typer.Typer()
 
@@ -37,8 +44,9 @@ UNIT_DATA whose name is UNIT_PREFIX and then NAME.
 def sql(
     call: Call,
     query: Annotated[
-        str, typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input.")
-    ],
+        str | None,
+        typer.Argument(metavar="SELECT", help="One SELECT; `-`: read it from standard input."),
+    ] = None,
     listener: ListenerName = None,
     directory: ListenerDirectory = None,
     at_least: Annotated[
@@ -56,21 +64,36 @@ def sql(
             "asks a majority of the voters. stale: accept old rows from a store that has stopped.",
         ),
     ] = "local",
+    save: Annotated[
+        Path | None,
+        typer.Option(
+            "--save", metavar="FILE",
+            help="Instead of a SELECT: copy the store of a running or stopped listener to this new "
+            "file, which DuckDB opens without TRex.",
+        ),
+    ] = None,
 ) -> None:  # fmt: skip
     """Send one SELECT to a listener on this machine.
 
-    Tables: members, ring, config, leases, leased, locks, elections, voters, commits, history,
-    ballots, listener; for all rings: rings, ring_members, ring_ranges, ring_shares. The state at an
-    earlier slot: members_at(slot), config_at(slot), ring_members_at(slot), diff(a, b). For nodes of
-    a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
+    Tables: members, member_health, member_events, ring, config, leases, leased, locks, elections,
+    voters, commits, history, ballots, listener; for all rings: rings, ring_members, ring_ranges,
+    ring_shares. The state at an earlier slot: members_at(slot), member_health_at(slot),
+    config_at(slot), ring_members_at(slot), diff(a, b); the slot of a time: slot_at(time). For nodes
+    of a data store: ring_nodes, ring_health, ring_zone_loss, ring_plans. For workers: partitions.
     """
     from trex_paxos.dashboard.cli import tables
     from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlError
-    from trex_paxos.listeners.sql.unix_socket import Request, reply_from
+    from trex_paxos.listeners.sql.unix_socket import PauseRequest, Request, reply_from
 
+    if (query is None) == (save is None):
+        end(USAGE, "give either one SELECT, or --save FILE")
     path = listener_socket(call, listener, directory or _folder_of_unit(call, listener))
-    text, deadline_ms = given_text("SELECT", query) or "", max(1, round(call.deadline_s * 1000))
+    deadline_ms = max(1, round(call.deadline_s * 1000))
     try:
+        if save is not None:
+            _save(call, path, save, PauseRequest(deadline_ms, at_least, read))
+            return
+        text = given_text("SELECT", query) or ""
         result = reply_from(path, Request(text, deadline_ms, at_least, read))
     except SqlDeadlineError as error:
         end(NO_QUORUM, str(error))
@@ -87,6 +110,38 @@ def sql(
     tables.show(rows, call.as_json, f"no rows ({', '.join(columns)})", verbatim=True)
     age_ms = None if read == "linearizable" else result.age_ms  # a majority has just confirmed it
     typer.echo(f"as of slot {result.slot}, {_how_old(result.lag, age_ms)}", err=True)
+
+
+def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None:
+    from trex_paxos.dashboard.cli import tables
+    from trex_paxos.dashboard.cli.edits import progress_bar
+    from trex_paxos.listeners.replica import STORE_FILE
+    from trex_paxos.listeners.store.file import StoreError
+    from trex_paxos.listeners.store.saving import save_store
+
+    store, progress = socket.with_name(STORE_FILE), partial(progress_bar, what="copying")
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)  # to remove a partial copy
+    try:
+        slot = save_store(store, socket, target, request, _journal_of(call, socket), progress)
+    except StoreError as error:
+        end(REFUSED, str(error))
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    row = {"file": str(target), "slot": slot, "bytes": target.stat().st_size}
+    tables.show([row], call.as_json, "", verbatim=True)
+
+
+def _journal_of(call: Call, socket: Path) -> JournalConfig:
+    """The voters' settings, by the cluster file of the listener at ``socket``. ``--dir`` needs no
+    cluster file, and the defaults hold then."""
+    from trex_paxos.core.cluster import ConfigError, JournalConfig
+    from trex_paxos.runtime.cluster_file import read_cluster
+
+    try:
+        is_of_unit = socket.parent.parent == UNIT_DATA
+        return read_cluster(UNIT_CONFIG if is_of_unit else call.config)[0].journal
+    except ConfigError:
+        return JournalConfig()
 
 
 def _how_old(lag: int, age_ms: int | None) -> str:

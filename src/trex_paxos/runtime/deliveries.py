@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias, get_args, get_type_hints
+from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar, get_args, get_type_hints
 
 import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.metadata.commands import Change
+from trex_paxos.core.metadata.commands import Change, Row
 
 KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
 """The kinds of row that can change."""
@@ -51,6 +51,27 @@ class Progress(msgspec.Struct, frozen=True):
 
 Delivery: TypeAlias = SlotChanges | Reset | Lagged | Progress
 """What a subscription or a watch yields."""
+
+if TYPE_CHECKING:  # the deliveries of one kind of row; at run time they have the classes above
+    R_co = TypeVar("R_co", bound=Row, covariant=True)
+
+    class ChangeOf(Change, Generic[R_co], frozen=True):
+        """A :class:`Change` of a known kind."""
+
+        old: R_co | None
+        new: R_co | None
+
+    class SlotChangesOf(SlotChanges, Generic[R_co], frozen=True):
+        """:class:`SlotChanges` of a known kind."""
+
+        changes: tuple[ChangeOf[R_co], ...]
+
+    class ResetOf(Reset, Generic[R_co], frozen=True):
+        """A :class:`Reset` of a known kind."""
+
+        changes: tuple[ChangeOf[R_co], ...]
+
+    DeliveryOf: TypeAlias = SlotChangesOf[R_co] | ResetOf[R_co] | Lagged | Progress
 
 
 class CompactedError(LookupError, BaseTrexError):

@@ -93,6 +93,6 @@ def test_queries_of_the_past_wait_for_a_backfill(tmp_path, level):
             connection.execute("BEGIN TRANSACTION READ ONLY")
             for query in queries:
                 with pytest.raises(HistoryError):
-                    _check_filled(connection, query)
+                    _check_filled(connection, query, ())
             with pytest.raises(duckdb.BinderException, match="absent"):
-                _check_filled(connection, "FROM commits JOIN history USING (absent)")
+                _check_filled(connection, "FROM commits JOIN history USING (absent)", ())

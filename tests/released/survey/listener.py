@@ -15,7 +15,13 @@ from tests.released.survey.session import PATIENT_S, Port, Session, options
 from tests.waiting import until
 
 COLUMNS = "SELECT table_name, column_name FROM information_schema.columns"
-FUNCTIONS = {"members_at": "1", "config_at": "1", "ring_members_at": "1", "diff": "1, 2"}
+FUNCTIONS = {
+    "members_at": "1",
+    "member_health_at": "1",
+    "config_at": "1",
+    "ring_members_at": "1",
+    "diff": "1, 2",
+}
 """The table functions of SQL, with arguments for them."""
 LATE_METRICS = ("trex_ring_zone_loss_share", "trex_partitions_workers", "trex_etcd_ready")
 NODES = ("store-1", "store-2")
