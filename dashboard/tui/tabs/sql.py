@@ -80,6 +80,24 @@ class Question(msgspec.Struct, frozen=True):
 
 QUESTIONS: Final = (
     Question(
+        "who was down at the slot of the slider, and why",
+        "SELECT ring, id, state, why, since, error\n"
+        "FROM member_health_at($slot) WHERE state <> 'up'",
+    ),
+    Question(
+        "what flapped in the last 10,000 slots",
+        "SELECT id, event, why, count(*) AS times, max(time) AS last FROM member_events\n"
+        "WHERE slot BETWEEN $slot - 9999 AND $slot AND event IN ('down', 'left')\n"
+        "GROUP BY ALL ORDER BY times DESC, id",
+    ),
+    Question(
+        "which keys changed just before, and by whom",
+        # Low feature levels lack the column `writer`.
+        "SELECT time, COLUMNS('^(key|writer)$'), old->>'value' AS old, new->>'value' AS new\n"
+        "FROM history JOIN (SELECT slot, time FROM commits) USING (slot) WHERE kind = 'config'\n"
+        "  AND slot BETWEEN $slot - 9999 AND $slot ORDER BY slot DESC LIMIT 20",
+    ),
+    Question(
         "who owns what",
         "SELECT replicas[1] AS owner, count(*) AS ranges,\n"
         "  round(100 * sum(end_token::HUGEINT - start_token + 1) / 2::DOUBLE ** 64, 2) AS percent\n"
@@ -221,9 +239,10 @@ costs them nothing. One SELECT at a time; a query can only read, and is interrup
 - nodes of a store: `ring_nodes`, `ring_health`, `ring_zone_loss`, `ring_plans`
 - groups of workers: `partitions`, and `partition_of(key, count)` for the partition of a key
 - the past: `commits` (every slot one row), `history` (every change, old and new row), `ballots`
-  (who led when)
+  (who led when), `member_events` (who joined, left or went down)
 - `listener`: where this listener is
-- time travel: `members_at(slot)`, `config_at(slot)`, `diff(a, b)`
+- time travel: `members_at(slot)`, `member_health_at(slot)`, `config_at(slot)`, `diff(a, b)`;
+  `slot_at('2027-01-03 14:03')` is the slot of a time
 
 In a query `$slot` is the slot of the slider and `$now` the newest stored one. Moving the slider
 asks a query with `$slot` again.

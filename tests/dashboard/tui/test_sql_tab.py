@@ -22,7 +22,7 @@ from tests.listeners.backbone import QUICK, Backbone, make_cluster
 from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
-from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin
+from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, MemberUpdate
 from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.tui import explanations, sql_text
 from trex_paxos.dashboard.tui.app import DashApp
@@ -223,7 +223,8 @@ async def test_a_query_is_typed_and_answered(tmp_path, size):
 
 
 async def test_each_ready_made_question_is_answered(tmp_path):
-    async with running(tmp_path, *workload(random.Random(3), 200)) as at:
+    outage = engine(MemberJoin("sick")), engine(MemberUpdate("sick", state="down"))
+    async with running(tmp_path, *outage, *workload(random.Random(3), 200)) as at:
         at.slider.focus()
         await at.press("pageup")
         for number, question in enumerate(QUESTIONS):
@@ -240,9 +241,9 @@ async def test_each_ready_made_question_is_answered(tmp_path):
 async def test_who_owns_what_covers_named_rings(tmp_path):
     level, join = engine(LevelRaise(5)), engine(MemberJoin("web-1"))
     async with running(tmp_path, level, put("ring/front/prefix", "web-"), join) as at:
-        await at.press("f2", "enter")
+        await at.press("f2", *["down"] * 3, "enter")
         assert "front" in at.screen and "web-1" in at.screen
-        await at.press("f2", "down", "enter")
+        await at.press("f2", *["down"] * 4, "enter")
         assert "front" in at.screen and "web-1" not in at.screen
 
 
@@ -943,7 +944,7 @@ async def test_in_a_replay_everything_is_asked_as_it_was_then(tmp_path):
             at = Driver(app, pilot)
             await at.settled()
             app.tick()
-            await at.press("f2", *["down"] * 6, "enter")
+            await at.press("f2", *["down"] * 9, "enter")
             assert at.prompt.text.startswith("FROM ballots")
             assert at.rows.row_count >= 2, "who led before and after the failover"
             begins = at.values(at.rows._result.columns.index("first_slot"))[0]
