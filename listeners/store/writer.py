@@ -165,7 +165,7 @@ class StoreWriter:
     async def run(self) -> None:
         """Store until cancelled; a transaction under way is finished first, unless the disk has
         stalled. Raises :class:`StoreError` when a transaction fails for another reason than the
-        disk."""
+        disk, unless the store is optional."""
         try:
             while True:
                 await self._wait_for_work()
@@ -181,6 +181,9 @@ class StoreWriter:
                 except StoreMovedError:
                     continue  # the next batch is chosen by the file's new slot
         except StoreError as error:
+            if self._store.is_optional:
+                self._refused(StoreDiskError(f"{error} `trex agent reload` tries again"))
+                await anyio.sleep_forever()
             self._failure = error
             raise
         finally:

@@ -6,15 +6,18 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
+import anyio
 import pytest
 
 from tests.listeners.feed import CLUSTER_ID, Feed
+from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners.sql.queries import SqlUnavailableError
 from trex_paxos.listeners.store import optional as optional_module
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.listeners.store.file import ForeignStoreError
+from trex_paxos.listeners.store.file import ForeignStoreError, StoreError
 from trex_paxos.listeners.store.optional import OptionalStore
+from trex_paxos.listeners.store.writer import StoreWriter
 
 FILE, OTHER_CLUSTER = "store.duckdb", bytes(reversed(CLUSTER_ID))[:-1] + b"x"
 
@@ -86,3 +89,22 @@ def test_no_earlier_file_is_overwritten_and_a_crash_parts_no_files(path, monkeyp
     optional.find_old(path)
     assert optional.old == [first, second] and first.read_text() == "of the last restore"
     check_is_whole(second)
+
+
+async def test_a_store_that_fails_for_good_holds_up_no_listener(tmp_path, monkeypatch):
+    def fail(_batch):
+        raise StoreError("it is broken")
+
+    feed, optional = Feed(), OptionalStore((), bool)
+    monkeypatch.setattr("trex_paxos.listeners.store.writer.PENDING_SLOTS_MAX", 1)
+    monkeypatch.setattr("trex_paxos.listeners.store.writer.COMMIT_S", 0)
+    with closing(Store.open(tmp_path / FILE, CLUSTER_ID, "one", optional=optional)) as store:
+        monkeypatch.setattr(store, "write", fail)
+        writer = StoreWriter(store)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(writer.run)
+            writer.add(feed.batch(feed.start()))
+            await until_async(lambda: writer.refusal)
+            assert "it is broken" in str(writer.refusal)
+            assert not await writer.wait_for_capacity()
+            tasks.cancel_scope.cancel()
