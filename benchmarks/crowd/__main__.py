@@ -29,7 +29,6 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import os
 import resource
 import subprocess
 import sys
@@ -37,13 +36,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 
+from benchmarks.apart import code_of, lines_from
 from benchmarks.crowd.cluster import Cluster
 from benchmarks.crowd.holders import lean_holders, real_holders
 from benchmarks.crowd.idle import idle
 from benchmarks.crowd.scenes import SCENES, ramp
 from benchmarks.crowd.stage import Figures, Stage
-from benchmarks.links.__main__ import UNSHARE
-from tests.releases import LAST, ROOT, check_out, environment_of
 
 USUAL = (
     "rest break kill hand-over cable freeze rolling cold-start --holders 5000",
@@ -93,38 +91,18 @@ def play(asked: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
         yield line, {"timed_out": str(error)} | stage.take()
 
 
-def code_of(release: str, scratch: Path) -> str:
-    """The folder from which Python imports "this" or the "last" release."""
-    folder = ROOT if release == "this" else scratch / release
-    if not folder.exists():
-        check_out(LAST, folder)
-    return environment_of(folder)["PYTHONPATH"]
-
-
 def play_apart(
     asked: argparse.Namespace, scenes: list[str], release: str, scratch: Path
 ) -> Iterator[Figures]:
     """Run :func:`play` in new namespaces."""
     voters_code, holders_code = (code_of(each, scratch) for each in RELEASES[release])
     inside = {"scenes": scenes, "voters_code": voters_code, "lean": str(scratch / "lean")}
-    # A variable such as TREX_DEADLINE would change what the programs do.
-    environment = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
-    environment |= {
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "PYTHONPATH": f"{holders_code}:{ROOT}",
-        "PYTHONDONTWRITEBYTECODE": "",
-    }
-    program = [sys.executable, "-m", "benchmarks.crowd"]
-    with subprocess.Popen(
-        [*UNSHARE, *program, "--inside", json.dumps(vars(asked) | inside)],
-        cwd=mkdtemp(prefix=f"{release}-{asked.holders}-", dir=asked.logs or scratch),
-        env=environment,
-        stdout=subprocess.PIPE,
-    ) as process:
-        case = {"holders": asked.holders, "voters": asked.voters, "release": release}
-        for line in process.stdout:
-            scene, figures = json.loads(line, parse_float=lambda text: round(float(text), 3))
-            yield {"scene": scene, **case, **figures}
+    folder = mkdtemp(prefix=f"{release}-{asked.holders}-", dir=asked.logs or scratch)
+    case = {"holders": asked.holders, "voters": asked.voters, "release": release}
+    for scene, figures in lines_from(
+        "benchmarks.crowd", vars(asked) | inside, holders_code, folder
+    ):
+        yield {"scene": scene, **case, **figures}
 
 
 def lines_of(asked: argparse.Namespace, release: str, scratch: Path) -> Iterator[Figures]:

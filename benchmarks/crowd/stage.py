@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from benchmarks.apart import Figures
 from benchmarks.crowd.cluster import Cluster
 from benchmarks.crowd.holders import Holders
 from benchmarks.processes import cpu_s
 
-Figures = dict[str, object]
 LOOK_S = 0.25
 
 

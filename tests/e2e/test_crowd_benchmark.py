@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 
-from benchmarks.crowd.__main__ import UNSHARE, ratios
+from benchmarks.crowd.__main__ import ratios
+from benchmarks.links.__main__ import UNSHARE
 from tests.command import run
 
 
