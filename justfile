@@ -138,6 +138,10 @@ bench-links *args:
 bench-crowd *args:
     .venv/bin/python -m benchmarks.crowd {{args}}
 
+# hundreds of real listeners and thousands of lean ones, also behind a firewall. It needs root
+bench-fanout *args:
+    .venv/bin/python -m benchmarks.fanout {{args}}
+
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution

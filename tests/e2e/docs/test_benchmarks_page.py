@@ -11,6 +11,8 @@ FOLDER = README.parent / "benchmarks"
 PAGE = FOLDER / "README.md"
 STARTED_BY_OTHERS = {
     "crowd.real",
+    "fanout.lean",
+    "fanout.real",
     "fleet.plain_server",
     "links.disks",
     "peers.followers",
