@@ -243,7 +243,7 @@ MUTANTS = (
         "silent-relay-is-followed",
         "who brings nothing that voters say is left for another",
         UNICAST,
-        " and self._loop.time() - self._fed_s > UNFED_S:",
+        " and unfed_s > UNFED_S:",
         " and not datagrams:",
         "listeners/source/test_unicast.py::test_who_brings_nothing_that_voters_say_is_left_for_another",
         dies_of="TimeoutError",
