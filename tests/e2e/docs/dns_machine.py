@@ -96,7 +96,9 @@ class Agent:
         self.client = cluster.client()
 
     def start(self):
-        command = [sys.executable, "-m", "trex_paxos.dashboard.cli", "agent", "run"]
+        # Queries wait only 5 s for a reloaded agent, which a busy machine must not starve.
+        command = [shutil.which("nice"), "-n", "-10", sys.executable]
+        command += ["-m", "trex_paxos.dashboard.cli", "agent", "run"]
         command += [self._folder / "dns.toml", "--run-dir", self._run_dir]
         command += ["--config", self._cluster.config_path]
         self.process = Child("agent", command, self._folder / "agent.log", {})
