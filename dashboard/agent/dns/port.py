@@ -85,11 +85,11 @@ class DnsPort:
         """Let queries wait until the listener has caught up, and then answer them."""
         if self._has_caught_up():
             return
-        self._held = held = []
+        self._held = []
         with anyio.move_on_after(HOLD_S):
             while not (self._has_caught_up() or stopping.is_set()):
                 await anyio.sleep(POLL_S)
-        self._held = None
+        held, self._held = self._held, None
         for message, later, is_tcp in held:
             if answer := self.answer(message, later, is_tcp=is_tcp, is_allowed=True):
                 later(answer)
