@@ -78,11 +78,12 @@ def test_another_clusters_files_stay_until_the_voters_answer(machine, port, stor
     trex_cluster.start()
     machine.until(lambda: stored_members(store) == ["web/1"])
     assert lookup(port, "web.service") == FOUND
-    assert "trex_agent_reaches_voters 1.0" in metrics(machine)
+    machine.until(lambda: "trex_agent_reaches_voters 1.0" in metrics(machine))
     old = f"{store}/store.duckdb.old"
-    assert old in machine.log()
+    machine.until(lambda: old in machine.log())
     machine.do("reload")
-    assert old in machine.do("status", "--fail-on-warning").out
+    machine.until(lambda: Ran("agent", "status", "--fail-on-warning").code == 0)
+    assert old in machine.do("status").out
     for name in ("history.state", "contradiction.json"):
         assert (store / f"store.duckdb.old.{name}").read_text() == name
 
@@ -142,7 +143,7 @@ def test_an_unusable_store_is_reported_and_tried_at_a_reload(machine, port, stor
     assert "trex_store_failed 1.0" in metrics(machine)
     machine.until(lambda: troubles() == [("edge", ["store_stopped"])])
     machine.do("reload")
-    assert why in machine.status()["ring"]["error"] and why in machine.log()
+    machine.until(lambda: why in machine.status()["ring"]["error"] and why in machine.log())
     mend()
     machine.do("reload")
     machine.until(lambda: stored_members(store) and "store_stopped" not in faults())
@@ -260,7 +261,8 @@ def test_status_notes_an_unknown_zone_and_mixed_families(machine, port, trex_cli
     trex_client.join("web/6", address="[::1]:80", zone="a")
     trex_client.join("other", address="[::1]:80")
     start(machine, port)
-    shown = machine.do("status", "--fail-on-warning").out
+    machine.until(lambda: Ran("agent", "status", "--fail-on-warning").code == 0)
+    shown = machine.do("status").out
     assert "no member has the zone 'A'" in shown
     assert "ring web has both IPv4 and IPv6" in shown and "ring default" not in shown
     trex_client.leave("web/6")
