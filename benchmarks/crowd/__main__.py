@@ -13,6 +13,8 @@ Figures (`real_` is the same for the real clients):
                     lost a lease without knowing it. The next scene gets a new crowd
   renewed_s         until each holder has had a renewal that it asked for after the fault
   joined_s          until all lean holders, all real ones, and each program have joined
+  down_s            from the death of holders until their members are down
+  commit_ms         the median time of a commit during a flood; `each.reads` counts its reads
   gave_up           the exit code of each program that has ended instead
   gap_s             the longest time from asking for a renewal until the answer to the next.
                     A lease lapses at 8.3
@@ -47,6 +49,9 @@ USUAL = (
     "rest break kill hand-over cable freeze rolling cold-start --holders 5000",
     "rest kill --holders 5000 --releases last",
     "cut break fleet-restart cold-start --holders 3000",
+    "deaths slow-cut --holders 3000 --releases this last",
+    "slow-cut --holders 3000 --one-certificate",
+    "flood-of-few flood --holders 5000 --releases this last",
     "kill --holders 2000 --voters 5",
     "idle --voters 5 --releases this last",
 )
@@ -58,7 +63,13 @@ RELEASES = {
     "last-holders": ("this", "last"),
 }
 """The code of the voters, and that of the holders."""
-COMPARED = {"rest": ("leader_cores", "leader_mib"), "idle": ("voters_cores",)}
+COMPARED = {
+    "rest": ("leader_cores", "leader_mib"),
+    "idle": ("voters_cores",),
+    "deaths": ("down_s",),
+    "flood": ("commit_ms",),
+    "flood-of-few": ("commit_ms",),
+}
 FLEET = 256
 
 
@@ -71,7 +82,8 @@ def play(asked: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     cluster = Cluster(asked.voters, asked.voters_code)
-    lean = lean_holders(asked.holders, cluster.config, asked.lean)
+    is_shared = asked.one_certificate
+    lean = lean_holders(asked.holders, cluster.config, asked.lean, shares_certificate=is_shared)
     has_spares = asked.holders >= FLEET and cluster.counts_clients()
     real = real_holders(asked.real)
     stage = Stage(cluster, lean, real, has_spares, asked.break_seconds, asked.wait)
@@ -122,7 +134,8 @@ def lines_of(asked: argparse.Namespace, release: str, scratch: Path) -> Iterator
 def ratios(lines: list[Figures]) -> Iterator[Figures]:
     """The costs of this checkout, divided by those of the last release."""
     case = ("scene", "holders", "voters")
-    measured = [line for line in lines if line["scene"] in COMPARED and "not_played" not in line]
+    played = (line for line in lines if not line.keys() & {"not_played", "timed_out"})
+    measured = [line for line in played if line["scene"] in COMPARED]
     for ours, theirs in itertools.product(measured, repeat=2):
         is_pair = (ours["release"], theirs["release"]) == ("this", "last")
         if is_pair and all(ours[name] == theirs[name] for name in case):
@@ -164,8 +177,9 @@ def main() -> int:
     parser.add_argument("--real", type=int, default=10, help="real clients beside them")
     parser.add_argument("--voters", type=int, choices=(3, 5, 7), default=3)
     parser.add_argument("--releases", nargs="+", choices=RELEASES, default=["this"])
+    parser.add_argument("--one-certificate", action="store_true", help="for all lean holders")
     parser.add_argument("--break-seconds", type=float, default=3)
-    parser.add_argument("--wait", type=float, default=130, help="seconds until a wait times out")
+    parser.add_argument("--wait", type=float, default=240, help="seconds until a wait times out")
     parser.add_argument("--logs", help="an existing folder in which the logs stay")
     parser.add_argument("--inside", type=json.loads, help=argparse.SUPPRESS)
     asked = parser.parse_args()
