@@ -211,14 +211,15 @@ class StoreWriter:
     async def pause(self, during: Callable[[], Awaitable[None]]) -> bool:
         """Await ``during`` between two transactions. Returns False if it was cancelled, after
         PAUSE_S_MAX or because the backlog grew too much, or if the writer has stopped meanwhile."""
-        async with self._files:
-            try:
-                with anyio.move_on_after(PAUSE_S_MAX) as self._pause:
+        with anyio.move_on_after(PAUSE_S_MAX) as scope:  # also if a stalled disk holds the files
+            async with self._files:
+                self._pause = scope
+                try:
                     self._limit_pause()
                     await during()
-                return not self._pause.cancelled_caught and self._failure is None
-            finally:
-                self._pause = None
+                finally:
+                    self._pause = None
+        return not scope.cancelled_caught and self._failure is None
 
     def _limit_pause(self) -> None:
         """End a pause well before the backlog would make the listener wait."""

@@ -18,9 +18,8 @@ async def follow(listener: Listener, blocking: BlockingListener, kind: str) -> N
         if isinstance(keys, SlotChanges | Reset):
             assert_type(keys.changes[0].new, ConfigEntry | None)
     for members in blocking.changes(0, kind="member", deadline_s=1):
-        match members:
-            case SlotChanges(changes=changes):
-                assert_type(changes[0].old, Member | None)
+        if isinstance(members, SlotChanges):
+            assert_type(members.changes[0].old, Member | None)
     if isinstance(some := listener.changes(kind=kind).take(), SlotChanges):
         assert_type(some.changes[0].new, ConfigEntry | Member | Lease | Claim | None)
 """

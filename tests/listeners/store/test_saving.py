@@ -218,7 +218,7 @@ async def test_a_running_listener_applies_on_while_its_writer_pauses(backbone, t
         assert (await listener.sql(values, deadline_s=DEADLINE_S)).rows[-1] == ("new",)
 
 
-@pytest.mark.parametrize(("limit", "value"), [("PAUSE_S_MAX", 0.05), ("PENDING_SLOTS_MAX", 2)])
+@pytest.mark.parametrize(("limit", "value"), [("PAUSE_S_MAX", 0.2), ("PENDING_SLOTS_MAX", 2)])
 async def test_a_pause_ends_by_itself_and_the_copy_is_dropped(
     backbone, tmp_path, out, monkeypatch, limit, value
 ):

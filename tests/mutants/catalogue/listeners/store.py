@@ -304,4 +304,12 @@ MUTANTS = (
         "if not stored else",
         "listeners/store/test_level_4.py::test_the_deleted_keys_stay_until_the_next_revision",
     ),
+    one(
+        "save-after-the-pause",
+        "a copy counts only if the writer paused until its end",
+        WRITER,
+        "return not scope.cancelled_caught and self._failure is None",
+        "return self._failure is None",
+        "listeners/store/test_saving.py::test_a_pause_ends_by_itself_and_the_copy_is_dropped",
+    ),
 )
