@@ -32,8 +32,8 @@ MUTANTS = (
         "fleet-trusts-a-frozen-leader",
         "acknowledgements alone do not keep a client at a silent leader",
         LEADER_CONNECTION,
-        "if named == self._voter and await",
-        "if await",
+        "if named == self._voter and is_explained",
+        "if is_explained",
         f"{FLEETS}[freeze]",
     ),
     one(
