@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from trex_paxos.core.addresses import with_port
@@ -220,7 +220,7 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
 
 
-def _on_doubt(view: Heard, late: Collection[int]) -> Finding:
+def _on_doubt(view: Heard, late: Sequence[int]) -> Finding:
     working = [each.voter for each in view.voters if has_answered(view, each)]
     if missed := [each for each in late if each in working]:
         return Finding(
