@@ -44,7 +44,7 @@ class NoQuorum(TrexError):
     surely was not proposed and never will be."""
 
     retry_safe = True
-    ran = False
+    ran: ClassVar[bool | None] = False
     _has_leader = False
 
 

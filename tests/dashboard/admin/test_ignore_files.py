@@ -288,7 +288,8 @@ def test_the_search_goes_on_above_a_submodule(path):
     git("init", "-q", path)
     git("-C", path, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "--allow-empty", "-mx")
     git("submodule", "add", "-q", f"./{path}", path)
-    assert protected(base=f"{path}/c") == [f"/{path}/c/authority", f"/{path}/c/credentials"]
+    rules = protected("own", base=f"{path}/c")
+    assert rules == ["own", f"/{path}/c/authority", f"/{path}/c/credentials"]
 
 
 def test_the_search_ends_at_a_repository_that_is_none_of_the_submodules():
