@@ -199,6 +199,7 @@ KNOWN = {
     "dashboard/tui/sql_text.py": "dashboard.sqltext",
     "dashboard/importers/conftool.py": "dashboard.conftool",
     "dashboard/tui/recording.py": "dashboard.recording",
+    "dashboard/health/gather/neighbours.py": None,  # the kernel's answer
     "dashboard/demo/scenario.py": None,  # lines of its own children
 }
 FORMATS = {"msgpack", "json", "toml"}  # of msgspec

@@ -132,7 +132,8 @@ def status_json(evidence: Evidence) -> list[dict[str, object]]:
         }
         if isinstance(each, Status):
             fields = msgspec.structs.asdict(each)
-            del fields["id"], fields["grant"]  # these are about the request, not the voter
+            # These are about the request, not the voter.
+            del fields["id"], fields["grant"], fields["has_few_askers"]
             fields |= {
                 "chain": each.chain.hex(),
                 "incarnation": f"{each.incarnation:016x}",
@@ -145,6 +146,7 @@ def status_json(evidence: Evidence) -> list[dict[str, object]]:
                 "compared": plain(each.compared),
                 "waits": plain(each.waits),
                 "overload": plain(each.overload),
+                "overflow": plain(each.overflow),
                 "ending_certificates": plain(each.ending_certificates),
                 "listener_faults": [plain(fault) for fault in each.listener_faults],
                 "member_troubles": plain(each.member_troubles),
