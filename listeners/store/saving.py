@@ -47,7 +47,7 @@ def save_store(
             raise _taken(taken)
     if not target.parent.is_dir():
         raise StoreError(f"there is no folder {target.parent}. Create it, or give another name")
-    prefix = f"{target.name[:50]}."
+    prefix = f"{target.name[:50]}.".replace("?", "_")  # DuckDB takes that for a URL's query
     with tempfile.TemporaryDirectory(DRAFT_SUFFIX, prefix, target.parent) as folder:
         draft = Path(folder).absolute() / store.name
         with ExitStack() as unchanged:

@@ -184,3 +184,8 @@ async def test_the_lines_of_the_guide_pass():
 )
 def test_the_examples_pass(example, name, commands):
     check_machine(class_of(example, name), [json.dumps(each).encode() for each in commands], [b"a"])
+
+
+def test_queries_that_all_fail_are_no_check():
+    with pytest.raises(WrongMachine, match="Each query has failed"):
+        check_machine(type("Machine", (Tape,), {"query": lambda *_: 1 / 0}), [b"a"], [b""])

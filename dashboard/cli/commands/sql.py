@@ -120,13 +120,19 @@ def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None
     from trex_paxos.listeners.store.saving import save_store
 
     store, progress = socket.with_name(STORE_FILE), partial(progress_bar, what="copying")
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)  # to remove a partial copy
+    # These signals must remove the partial copy too. Under nohup, a hang-up stays ignored.
+    before = {
+        number: signal.signal(number, signal.default_int_handler)
+        for number in (signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
     try:
         slot = save_store(store, socket, target, request, _journal_of(call, socket), progress)
     except StoreError as error:
         end(REFUSED, str(error))
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
     row = {"file": str(target), "slot": slot, "bytes": target.stat().st_size}
     tables.show([row], call.as_json, "", verbatim=True)
 

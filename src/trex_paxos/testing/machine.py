@@ -93,6 +93,12 @@ class _Trial:
                 f"Each command has failed, the first with {self._expected[1][0]}. So nothing was "
                 "checked. apply must take the slot and the command, and return bytes"
             )
+        answers = [each for outcomes in self._expected.values() for each in outcomes[1:]]
+        if answers and all(isinstance(each, str) for each in answers):
+            raise WrongMachine(
+                f"Each query has failed, the first with {answers[0]}. So no state was compared. "
+                "query must take the query, and return bytes"
+            )
 
     def at_new_machines(self) -> Iterator[_Difference]:
         """The first difference of each further run. Runs with fewer possible causes come first."""

@@ -121,6 +121,10 @@ def test_a_zone_that_duckdb_would_drop_is_an_error(store):
         (f"time IN ('{there}')", None),
         (f"time + INTERVAL 1 SECOND <= TIMESTAMP '{there}'", None),
         ("time <= ?", [there]),
+        (f"date_trunc('second', time) <= '{there}'", None),
+        (f"true HAVING max(time) <= '{there}'", None),
+        (f"EXISTS (SELECT max(time) AS last FROM commits HAVING last <= '{there}')", None),
+        (f"EXISTS (FROM (SELECT time AS t FROM commits) WHERE t <= '{there}')", None),
         ("time <= $Until", {"until": "2023-11-14T23:13:19.5 Europe/Berlin"}),
     ):
         with pytest.raises(SqlInvalidError, match="would ignore the zone"):
@@ -130,6 +134,7 @@ def test_a_zone_that_duckdb_would_drop_is_an_error(store):
         "time <= '2023-11-14 22:13:19+00:00'",
         "time <= '2023-11-14T22:13:19Z'",
         f"key = '{there}'",
+        f"time::VARCHAR = '{there}'",
     ):
         assert run(store, count + condition).rows == ((0,),)
 

@@ -82,7 +82,7 @@ def crashed(tmp_path_factory):
 
 
 def test_a_stopped_store_becomes_one_private_file_and_is_not_touched(crashed, out):
-    before, target = content_of(crashed), out / "it's.duckdb"
+    before, target = content_of(crashed), out / "it's why?.duckdb"
     assert before["store.duckdb.wal"]
     rows = Ran("sql", "--dir", str(crashed), "--save", str(target), "--json").rows
     assert rows == [{"file": str(target), "slot": 4, "bytes": target.stat().st_size}]
@@ -261,7 +261,7 @@ def hanging_save(folder, target):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGHUP])
 async def test_a_killed_command_ends_the_pause_and_leaves_no_file(backbone, tmp_path, out, number):
     async with running(backbone, tmp_path) as (listener, apply):
         with hanging_save(tmp_path / "s", out / "copy") as process:
