@@ -10,21 +10,37 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-RELEASES = (
-    "f5d6e4b", "e69f46a", "d46dd87", "9c56882", "bc410d5",
-    "2dc971b", "ebc0ea4", "1edd57f", "e4389e0", "dfedbdb",
-)  # fmt: skip
+FIRST, SECOND = "f5d6e4b", "e69f46a"
+"""The releases before 0.2.0."""
+VERSIONS = {
+    "0.2.0": "d46dd87",
+    "0.3.0": "9c56882",
+    "0.4.0": "bc410d5",
+    "0.5.0": "2dc971b",
+    "0.6.0": "ebc0ea4",
+    "0.7.0": "1edd57f",
+    "0.8.0": "e4389e0",
+    "0.9.0": "dfedbdb",
+    "0.10.0": "20a1d86",
+}
+"""The commit of each later release, the oldest first. A new line extends the tests of upgrades."""
+_COMMITS = (FIRST, SECOND, *VERSIONS.values())
+RELEASES = _COMMITS[:-1]
 """The releases before the last one."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH = RELEASES
+LAST = _COMMITS[-1]
+"""The last release."""
+THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH = _COMMITS[2:11]
 """THIRD is version 0.2.0, which knows feature levels up to 6. FOURTH is 0.3.0, which knows 7.
 FIFTH is 0.4.0, which knows 8. SIXTH is 0.5.0, which knows 9. SEVENTH is 0.6.0. EIGHTH is 0.7.0,
-the first with the agent and the engine. NINTH is 0.8.0. TENTH is 0.9.0."""
-ELEVENTH = "20a1d86"
-"""Version 0.10.0."""
-LAST = ELEVENTH
-"""The last release."""
+the first with the agent and the engine. NINTH is 0.8.0. TENTH is 0.9.0. ELEVENTH is 0.10.0."""
 WITH_SERVICES = "f08f2ac"
 """A release that runs services, and knows feature levels up to 5."""
+
+
+def versions_from(first: str) -> list[str]:
+    """The number ``first``, and those of all later releases."""
+    numbers = list(VERSIONS)
+    return numbers[numbers.index(first) :]
 
 
 def check_out(commit: str, folder: Path) -> Path:

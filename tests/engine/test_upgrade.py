@@ -10,7 +10,7 @@ import pytest
 
 from tests.engine.test_faults import KEYS, VOTERS
 from tests.linear.checker import blind, judge
-from tests.releases import EIGHTH, ELEVENTH, NINTH, TENTH, check_out, environment_of
+from tests.releases import VERSIONS, check_out, environment_of, versions_from
 from tests.waiting import SOON_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full]
@@ -25,9 +25,9 @@ def format_with(service, program, version):
         subprocess.run(command, env=variables, check=True, timeout=SOON_S)
 
 
-@pytest.mark.parametrize("commit", [EIGHTH, NINTH, TENTH, ELEVENTH])
-def test_engines_are_upgraded_go_back_and_are_upgraded_again(service, commit, tmp_path):
-    release = check_out(commit, tmp_path / "release")
+@pytest.mark.parametrize("number", versions_from("0.7.0"))
+def test_engines_are_upgraded_go_back_and_are_upgraded_again(service, number, tmp_path):
+    release = check_out(VERSIONS[number], tmp_path / "release")
     old, new, stopped = environment_of(release), {}, threading.Event()
     program = release / "examples/engine/key_value.py"  # the user's program stays as it is
 

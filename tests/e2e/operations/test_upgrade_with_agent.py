@@ -15,6 +15,7 @@ from tests.dashboard.agent.dns.asking import lookup
 from tests.dashboard.agent.machine import Machine
 from tests.e2e.harness import DEADLINE_S
 from tests.e2e.operations.upgrade_site import NEW, WRITERS, site_of
+from tests.releases import versions_from
 from trex_paxos.dashboard.admin.ports import PortBlock
 
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
@@ -44,11 +45,19 @@ def restart_a_server(machine, server):
     machine.until(lambda: (machine.files / "list").read_text() == "web-a web-b")
 
 
-def use_dns_before_going_back(machine, old, port, name):
-    """The old version lacks [dns]. It refuses the reload, and the new agent answers on."""
+def add_dns(machine, port):
     machine.write("dns", f'[dns]\nlisten = ["127.0.0.1:{port}"]')
     machine.do("reload")
+    wait_for_dns(machine, port)
+
+
+def wait_for_dns(machine, port):
     machine.until(lambda: lookup(port, "web.service") == ["127.0.0.1"])
+
+
+def use_dns_before_going_back(machine, old, port, name):
+    """The old version lacks [dns]. It refuses the reload, and the new agent answers on."""
+    add_dns(machine, port)
     install(machine, old, name)
     refused = Ran("agent", "reload")
     assert refused.code != 0 and "dns" in refused.err
@@ -56,7 +65,7 @@ def use_dns_before_going_back(machine, old, port, name):
     (machine.files / "dns.toml").unlink()
 
 
-@pytest.mark.parametrize("release", ["0.7.0", "0.9.0"])
+@pytest.mark.parametrize("release", versions_from("0.7.0"))
 def test_a_cluster_is_upgraded_goes_back_and_is_upgraded_again(release, tmp_path, monkeypatch):
     monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
     with site_of(release, tmp_path) as site, ExitStack() as stack:
@@ -79,14 +88,20 @@ def tell_the_story(site, machine):
 
     steps = (site.upgrade, NEW), (site.go_back, site.old), (site.upgrade, NEW)
     with machine.steady_requests(ring="web") as more, closing(PortBlock()) as block:
+        port = block.ports[0]
+        old_has_dns = site.old.number in versions_from("0.10.0")
+        if old_has_dns:
+            add_dns(machine, port)
         for number, (move_voters, version) in enumerate(steps):
             move_voters()
             reload_as(machine, version, f"step-{number}")
             more()
             restart_a_server(machine, server)
-            # Twice at one port, which the old version must not have inherited in between.
-            if version is NEW:
-                use_dns_before_going_back(machine, site.old, block.ports[0], f"early-{number}")
+            if old_has_dns:
+                wait_for_dns(machine, port)
+            elif version is NEW:
+                # Twice at one port, which the old version must not have inherited in between.
+                use_dns_before_going_back(machine, site.old, port, f"early-{number}")
 
     assert site.admin.member("web-b") == untouched
     for name in WRITERS:

@@ -18,7 +18,7 @@ from tests.command import Ran, patient
 from tests.e2e.fleet.clusters import status_of
 from tests.e2e.fleet.issuer import DOMAIN, Agent, Issuer
 from tests.e2e.harness import DEADLINE_S, run
-from tests.releases import EIGHTH, SEVENTH, SIXTH, TENTH, check_out, environment_of
+from tests.releases import VERSIONS, check_out, environment_of
 from tests.waiting import until
 from trex_paxos import __version__, connect_blocking
 from trex_paxos.dashboard.local import LocalCluster
@@ -32,7 +32,6 @@ class Version(NamedTuple):
 
 
 NEW = Version(__version__, {})
-COMMITS = {"0.5.0": SIXTH, "0.6.0": SEVENTH, "0.7.0": EIGHTH, "0.9.0": TENTH}
 TREX = "trex_paxos.dashboard.cli"
 LISTENER = "trex_paxos.listeners"
 WRITERS = ("old-writer", "new-writer")
@@ -102,7 +101,7 @@ anyio.run(main, *sys.argv[1:])
 
 
 def released(number, folder):
-    return Version(number, environment_of(check_out(COMMITS[number], folder / number)))
+    return Version(number, environment_of(check_out(VERSIONS[number], folder / number)))
 
 
 def up_to(slot, keys):
