@@ -58,9 +58,13 @@ test-add-ons *names:
 test-all *args:
     .venv/bin/python -m pytest -n 4 --dist worksteal {{args}}
 
-# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and other Pythons; or one part
+# the full run: the gate, then coverage, stories, add-ons, the lowest versions of libraries and other Pythons; or one part; or --since COMMIT
 full *part:
     .ci/run --full {{part}}
+
+# what `just full --since COMMIT` adds to the gate; with --list, only say what and why
+test-since *args:
+    .venv/bin/python -m tests.since {{args}}
 
 # run all tests, or the paths named, and record the times that decide their tiers
 times *args:
@@ -110,7 +114,7 @@ simulate *args:
 soak form="night" *parts:
     @.venv/bin/python -m tests.soak {{form}} {{parts}}
 
-# every mutant of the sources, each killed by the test named for it (45 minutes); --only WORD
+# every mutant of the sources, each killed by the test named for it (45 minutes); --only WORD, --since COMMIT
 mutants *args:
     .venv/bin/python -m tests.mutants {{args}}
 

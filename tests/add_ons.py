@@ -9,10 +9,12 @@ from __future__ import annotations
 import argparse
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
+from tests.changes import Changes, UnknownChangesError
 from tests.releases import LAST, ROOT
 from tests.tiers import ADD_ONS
 
@@ -25,17 +27,19 @@ def folders_at_risk(name: str) -> list[str]:
     return [f"src/trex_paxos/{name}", f"tests/{name}", "trex_core", "voters"]
 
 
+def first_at_risk(name: str, paths: Iterable[str]) -> str | None:
+    """The first of these changed files that makes the add-on's stories run."""
+    folders = tuple(f"{folder}/" for folder in folders_at_risk(name))
+    return next((path for path in paths if path.startswith(folders)), None)
+
+
 def reason_to_run(name: str, release: str, root: Path) -> str | None:
-    """Why the add-on's stories must run, or None. Changes that are not committed count too."""
-    for question in (("diff", "--name-only", release), ("ls-files", "-o", "--exclude-standard")):
-        command = ["git", *question, "--", *folders_at_risk(name)]
-        try:
-            files = subprocess.check_output(command, cwd=root, text=True, stderr=subprocess.DEVNULL)
-        except (OSError, subprocess.CalledProcessError):
-            return f"git cannot tell what has changed since the last release ({release})"
-        if files:
-            return f"{files.splitlines()[0]} has changed since the last release ({release})"
-    return None
+    """Why the add-on's stories must run, or None."""
+    try:
+        path = first_at_risk(name, Changes(release, root).paths)
+    except UnknownChangesError:
+        return f"git cannot tell what has changed since the last release ({release})"
+    return path and f"{path} has changed since the last release ({release})"
 
 
 def run_stories(name: str, root: Path) -> bool:

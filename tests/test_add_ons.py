@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 
 import pytest
 
 from tests import add_ons
 from tests.add_ons import NAMES
+from tests.repository import Repository
 
 RELEASE = "release"
 STORIES = """
@@ -25,39 +25,19 @@ def test_of_another_part():
 """
 
 
-class Repository:
-    def __init__(self, root):
-        self.root = root
-        for name in NAMES:
-            self.write(f"src/trex_paxos/{name}/code.py", f"tests/{name}/code.py")
-        self.write("trex_core/code.py", "voters/code.py", "listeners/code.py")
-        self.write(".gitignore", text="*.pyc")
-        self.git("init")
-        self.commit()
-        self.git("branch", RELEASE)
-
-    def write(self, *paths, text=""):
-        for path in paths:
-            (self.root / path).parent.mkdir(parents=True, exist_ok=True)
-            (self.root / path).write_text(text)
-
-    def git(self, *words):
-        settings = ("-c", "user.name=a", "-c", "user.email=a@b", "-c", "commit.gpgsign=false")
-        subprocess.run(["git", *settings, *words], cwd=self.root, check=True, capture_output=True)
-
-    def commit(self):
-        self.git("add", "--all")
-        self.git("commit", "--message", "A change")
-
-    def chosen(self, release=RELEASE):
-        return tuple(name for name in NAMES if add_ons.reason_to_run(name, release, self.root))
-
-
 @pytest.fixture
 def repository(tmp_path):
-    if not shutil.which("git"):
-        pytest.skip("git is not installed")
-    return Repository(tmp_path)
+    repository = Repository(tmp_path)
+    for name in NAMES:
+        repository.write(f"src/trex_paxos/{name}/code.py", f"tests/{name}/code.py")
+    repository.write("trex_core/code.py", "voters/code.py", "listeners/code.py")
+    repository.commit()
+    repository.git("branch", RELEASE)
+    return repository
+
+
+def chosen(repository, release=RELEASE):
+    return tuple(name for name in NAMES if add_ons.reason_to_run(name, release, repository.root))
 
 
 def test_the_folders_that_decide_exist():
@@ -79,19 +59,19 @@ def test_the_folders_that_decide_exist():
 )
 def test_a_change_chooses_the_add_ons_that_it_concerns(repository, path, expected):
     repository.write(path, "docs/page.md", text="changed")
-    assert repository.chosen() == expected
+    assert chosen(repository) == expected
     repository.commit()
-    assert repository.chosen() == expected
+    assert chosen(repository) == expected
 
 
 def test_all_are_chosen_if_git_cannot_tell(repository, monkeypatch):
-    assert repository.chosen() == ()
-    assert repository.chosen(release="0123abc") == NAMES  # as in a shallow clone
+    assert chosen(repository) == ()
+    assert chosen(repository, release="0123abc") == NAMES  # as in a shallow clone
     with monkeypatch.context() as patch:
         patch.setenv("PATH", str(repository.root))
-        assert repository.chosen() == NAMES
+        assert chosen(repository) == NAMES
     shutil.rmtree(repository.root / ".git")
-    assert repository.chosen() == NAMES
+    assert chosen(repository) == NAMES
 
 
 def test_a_named_add_on_runs_although_nothing_has_changed(repository):

@@ -12,6 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.repository import Repository
 from tests.versions import PROJECT
 
 ROOT = Path(__file__).parent.parent
@@ -91,6 +92,20 @@ def test_the_full_run_goes_on_and_fails_at_the_end(checkout, failing):
     assert checkout.calls("provide", "trex", "just") == ["provide gate", "provide full", *FULL]
 
 
+def test_since_a_commit_the_gate_comes_first_and_then_what_has_changed(checkout, tmp_path):
+    repository = Repository(tmp_path)
+    repository.commit()
+    since = f"just test-since {repository.git('rev-parse', '--short', 'HEAD')}"
+    for failing in ("", since):
+        ran = checkout.run(".ci/run", "--full", "--since", "HEAD", failing=failing)
+        assert ran.returncode == bool(failing)
+        calls = checkout.calls("provide", "trex", "just")
+        assert calls == ["provide gate", "provide full", *GATE, since]
+    ran = checkout.run(".ci/run", "--full", "--since", "v9")
+    assert ran.returncode == 2 and "no commit 'v9'" in ran.stderr
+    assert checkout.calls("provide", "trex", "just") == []
+
+
 def test_the_advice_runs_the_failed_part_alone(checkout):
     failed = checkout.run(".ci/run", "--full", failing="just test-lowest")
     advice = failed.stdout.partition("To run it alone: ")[2]
@@ -128,7 +143,9 @@ def test_each_library_and_tool_has_a_pin_that_the_project_allows():
         assert pin and pin in each.specifier, f"{each}: renew the pins, as CONTRIBUTING.md says"
 
 
-@pytest.mark.parametrize("words", [["slow"], ["--full", "story"], ["--full", ""]])
+@pytest.mark.parametrize(
+    "words", [["slow"], ["--full", "story"], ["--full", ""], ["--full", "--since"]]
+)
 def test_a_wrong_argument_lists_the_parts(checkout, words):
     ran = checkout.run(".ci/run", *words)
     assert ran.returncode == 2 and "stories" in ran.stderr

@@ -72,6 +72,7 @@ ALWAYS_IN_GATE = (
     # The lists that choose tests.
     "tests/test_tiers.py::",
     "tests/test_add_ons.py::",
+    "tests/test_since.py::",
     "tests/test_fuzz.py::test_no_module_decodes",
     "tests/test_mutants.py::test_every_edit_fits",
 )

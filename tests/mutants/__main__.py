@@ -1,6 +1,7 @@
 """All mutants of the real source, each against the test that must notice it; a table of them.
 
-``python -m tests.mutants`` plays all, ``--only WORD ...`` those whose name or file holds one.
+``python -m tests.mutants`` plays all, ``--only WORD ...`` those whose name or file holds one,
+and ``--since COMMIT`` those whose source or test has changed, or that are new or edited.
 Exit code 0: each was killed. 1: one was not, or its test fails without it. 2: an edit does not fit.
 """
 
@@ -10,12 +11,15 @@ import argparse
 import os
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
+from tests.changes import Changes, UnknownChangesError
 from tests.mutants.catalogue import MUTANTS
+from tests.mutants.changed import changed_mutants
 from tests.mutants.tree import ROOT, EditError, Mutant, Tree, Verdict, is_of, mutated
 
 
@@ -23,6 +27,7 @@ def main() -> int:
     """Play, and print."""
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
     parser.add_argument("--only", nargs="+", default=[""], help="whose name or file holds one")
+    parser.add_argument("--since", metavar="COMMIT", help="only those that later changes concern")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="at a time")
     parser.add_argument("--list", action="store_true", help="only say what there is")
     args = parser.parse_args()
@@ -31,6 +36,13 @@ def main() -> int:
         for each in MUTANTS
         if any(word in each.name or word in each.file for word in args.only)
     ]
+    if args.since is not None and chosen:
+        try:
+            chosen = choose_since(args.since, chosen)
+        except UnknownChangesError as error:
+            parser.error(str(error))
+        if not chosen:
+            return 0
     try:
         for mutant in chosen:
             mutated((ROOT / mutant.file).read_text(), mutant)
@@ -42,6 +54,15 @@ def main() -> int:
             print(f"{mutant.name:<47}{mutant.file:<36} {mutant.rule}")
         return 0
     return play(chosen, max(1, args.jobs))
+
+
+def choose_since(commit: str, mutants: Sequence[Mutant]) -> list[Mutant]:
+    """Choose those that the changes since ``commit`` concern, and print why."""
+    reasons = changed_mutants(mutants, Changes(commit, ROOT))
+    print(f"The changes since {commit} concern {len(reasons)} of {len(mutants)} mutants.")
+    for reason, count in sorted(Counter(reasons.values()).items()):
+        print(f"  {count}, because {reason}", flush=True)
+    return list(reasons)
 
 
 def play(mutants: Sequence[Mutant], jobs: int) -> int:
