@@ -90,13 +90,13 @@ class _Trial:
             self._expected[slot] = [self._apply(machine, slot), *self._ask(machine)]
         if all(isinstance(outcomes[0], str) for outcomes in self._expected.values()):
             raise WrongMachine(
-                f"Each command has failed, the first with {self._expected[1][0]}. So nothing was "
+                f"Each command has failed, the first with {self._expected[1][0]!s}. So nothing was "
                 "checked. apply must take the slot and the command, and return bytes"
             )
         answers = [each for outcomes in self._expected.values() for each in outcomes[1:]]
         if answers and all(isinstance(each, str) for each in answers):
             raise WrongMachine(
-                f"Each query has failed, the first with {answers[0]}. So no state was compared. "
+                f"Each query has failed, the first with {answers[0]!s}. So no state was compared. "
                 "query must take the query, and return bytes"
             )
 
