@@ -60,6 +60,7 @@ class Feed(FollowerFeed):
     """A connection without a socket. The timeout for a silent feed is the shipped one."""
 
     holder = HOLDER
+    is_overflow = False
 
     def __init__(self, listener):
         self.listener = listener
@@ -112,6 +113,7 @@ class Listener(Process):
             voters=lambda: Voters(self.world.cluster),
             take=self._take,
             moved=self._moved,
+            wake=self._poll_earlier,
             joined=lambda: True,
             freshness=self.freshness,
             gate=Gate(credentials),
@@ -184,6 +186,11 @@ class Listener(Process):
             self._note_pause(message)
             self._subscriber.fed()
         self._hear(sender, message)
+
+    def _poll_earlier(self):
+        """As ``ListenerReplica._turn``."""
+        if self.learning.state.pause_ms and self._subscriber.is_unfed:
+            self._learn(learner.Unfed(self.local.now_ms))
 
     def _note_pause(self, tip):
         if tip.leading:
