@@ -73,7 +73,7 @@ class _Member:
 
     def _if_out(self, value: str) -> str:
         is_out = f"{self.field('state')} IN ('down', 'draining')"
-        return f"if({is_out} AND {self._mark(marks.GRACE)} IS NOT NULL, {value}, NULL)"
+        return f"CASE WHEN {is_out} AND {self._mark(marks.GRACE)} IS NOT NULL THEN {value} END"
 
 
 def member_health(members: str, members_at: str) -> tuple[str, str]:
@@ -89,7 +89,7 @@ def member_health(members: str, members_at: str) -> tuple[str, str]:
 def _health_of(members: str) -> str:
     member, row = _Member("fields"), "json_object('state', state, 'attributes', attributes)"
     return f"""SELECT ring, id, state, {member.why()} AS why,
-        epoch_ms(if(since_ms > 0 AND since_ms < {LATEST_MS}, since_ms, NULL)) AS since,
+        epoch_ms(CASE WHEN since_ms > 0 AND since_ms < {LATEST_MS} THEN since_ms END) AS since,
         {member.error()} AS error
     FROM (
         SELECT *, {member.since_ms()} AS since_ms
@@ -137,14 +137,15 @@ def member_events(writer: str) -> str:
         FROM main.history JOIN ({_MEMBER_SLOTS}) USING (slot) WHERE kind = 'member'
     )
     SELECT time, slot, coalesce(ring, 'default') AS ring, id,
-        if(op = 'delete', {old.field("zone")}, {new.field("zone")}) AS zone,
+        CASE op WHEN 'delete' THEN {old.field("zone")} ELSE {new.field("zone")} END AS zone,
         CASE op WHEN 'insert' THEN 'joined' WHEN 'delete' THEN 'left'
             ELSE {new.field("state")} END AS event,
         CASE WHEN op = 'delete' AND list_contains(ended_leases, {old.field("lease")})
-            THEN if(is_expiry, 'lease expired', 'lease revoked') ELSE {new.why()} END AS why,
+            THEN CASE WHEN is_expiry THEN 'lease expired' ELSE 'lease revoked' END
+            ELSE {new.why()} END AS why,
         {new.error()} AS error, writer
     FROM changes LEFT JOIN ({_PREFIXES}) ON starts_with(id, prefix)
-        AND if(op = 'delete', slot - 1, slot) BETWEEN first_slot AND last_slot
-    WHERE coalesce({new.field("node")}, {old.field("node")}) IS NULL AND if(
-        {old.field("state")} = {new.field("state")}, {old.why()} IS DISTINCT FROM {new.why()}, true
-    )"""  # noqa: S608
+        AND CASE op WHEN 'delete' THEN slot - 1 ELSE slot END BETWEEN first_slot AND last_slot
+    WHERE coalesce({new.field("node")}, {old.field("node")}) IS NULL AND CASE
+        WHEN {old.field("state")} = {new.field("state")}
+        THEN {old.why()} IS DISTINCT FROM {new.why()} ELSE true END"""  # noqa: S608

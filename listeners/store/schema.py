@@ -4,7 +4,8 @@ This module builds SQL and rows; ``database`` runs them.
 
 docs/sql.md describes each table and column, from the meanings in tests/sql_tables.py. The tables
 ``internal.*`` hold the rest of the state, and may change. LEVEL_STEPS says which feature level adds
-what. Time travel walks back from the present through ``history``.
+what. Time travel walks back from the present through ``history``. Views and macros use CASE, not
+``if()``: DuckDB 2 stores that as a function, which DuckDB 1.5 lacks when it opens a saved copy.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
 So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the
@@ -414,7 +415,8 @@ MACROS: Final = (
     )
     SELECT NULL::VARCHAR AS kind, NULL::VARCHAR AS key, NULL::JSON AS old, NULL::JSON AS new
     FROM moments WHERE a IS NULL OR b IS NULL
-    UNION ALL SELECT kind, key, if(a <= b, earlier, later), if(a <= b, later, earlier)
+    UNION ALL SELECT kind, key, CASE WHEN a <= b THEN earlier ELSE later END,
+        CASE WHEN a <= b THEN later ELSE earlier END
     FROM changed, moments WHERE internal.content(earlier) IS DISTINCT FROM internal.content(later)
     ORDER BY kind, key""",  # noqa: S608
     """CREATE OR REPLACE VIEW main.ballots AS
@@ -501,10 +503,11 @@ _NODE_VIEWS: Final = (
     """CREATE OR REPLACE VIEW internal.ring_copies AS
     WITH needs AS (
         SELECT name AS ring, replication_factor, least(replication_factor, coalesce(
-            TRY_CAST(value AS BIGINT), if(replication_factor = 2, 1, replication_factor // 2 + 1)
+            TRY_CAST(value AS BIGINT),
+            CASE replication_factor WHEN 2 THEN 1 ELSE replication_factor // 2 + 1 END
         )) AS min_current
         FROM main.rings LEFT JOIN main.config
-            ON key = 'ring/' || if(prefix = '', '', name || '/') || 'min_current'
+            ON key = 'ring/' || CASE prefix WHEN '' THEN '' ELSE name || '/' END || 'min_current'
     ), owners AS (
         SELECT ring, end_token, end_token::HUGEINT - start_token + 1 AS tokens,
             unnest(replicas) AS id FROM main.ring_ranges

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -34,7 +35,7 @@ from trex_paxos.listeners.sql.queries import SqlDeadlineError, SqlUnavailableErr
 from trex_paxos.listeners.sql.unix_socket import PauseRequest
 from trex_paxos.listeners.store import writer
 from trex_paxos.listeners.store.database import Store
-from trex_paxos.listeners.store.file import StoreError
+from trex_paxos.listeners.store.file import StoreError, definitions
 from trex_paxos.listeners.store.saving import save_store
 
 __all__ = ["backbone"]
@@ -92,6 +93,10 @@ def test_a_stopped_store_becomes_one_private_file_and_is_not_touched(crashed, ou
     assert in_copy(target, "SELECT id, event FROM member_events") == [("web-1", "joined")]
     health = "SELECT id, why FROM member_health_at(slot_at('2030-01-01'))"
     assert in_copy(target, health) == [("web-1", "set down")]
+
+
+def test_no_view_of_a_copy_needs_the_function_if_of_duckdb_2():
+    assert [sql for sql in definitions(LEVEL) if re.search(r"\bif\(", sql)] == []
 
 
 def test_a_folder_without_a_lock_file_gets_none(crashed, tmp_path, out):

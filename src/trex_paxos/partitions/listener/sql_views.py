@@ -22,7 +22,8 @@ def _number(field: str, most: int = 1 << 47) -> str:
 
 PARTITION_VIEWS: Final = (
     """CREATE OR REPLACE MACRO main.partition_of(key, count) AS
-    if(count = 0, key::VARCHAR, (('0x' || left(sha256(key), 8))::BIGINT % count)::VARCHAR)""",
+    CASE WHEN count = 0 THEN key::VARCHAR
+        ELSE (('0x' || left(sha256(key), 8))::BIGINT % count)::VARCHAR END""",
     f"""CREATE OR REPLACE VIEW main.partitions AS
     WITH group_keys AS (
         SELECT regexp_extract(key, '{_KEY}', 1) AS group_name,
@@ -46,5 +47,6 @@ PARTITION_VIEWS: Final = (
     SELECT group_name, partition, owner, address, coalesce(slot, 0) AS token,
         epoch_ms(since_ms) AS since, count
     FROM group_partitions LEFT JOIN group_owners USING (group_name, partition)
-    ORDER BY group_name, if(count = 0, 0, length(partition)), partition""",  # noqa: S608
+    ORDER BY group_name, CASE WHEN count = 0 THEN 0 ELSE length(partition) END,
+        partition""",  # noqa: S608
 )
