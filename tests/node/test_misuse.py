@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from functools import partial
 
 import anyio
 import pytest
@@ -16,7 +17,7 @@ from trex_paxos.core.metadata.plans import failure_key
 from trex_paxos.listeners.listener import DeadlineError
 from trex_paxos.listeners.view import NoRingError
 from trex_paxos.testing import open_cluster_blocking
-from trex_paxos.voters import Rejected
+from trex_paxos.voters import Rejected, Unavailable
 
 
 def nothing(*_):
@@ -41,6 +42,17 @@ def test_a_function_that_does_not_pass_on_the_stamp_of_its_answer(store):
     b = store.start("b", copy=nothing)
     assert "copy has returned without the stamp" in failure_of(store, b)
     assert b.status == "joining"
+
+
+def test_a_closed_blocking_gateway_sends_nothing(store):
+    store.serve("a", replicas=1)
+    store.form, sent = "blocking", []
+    gateway = store.gateway()
+    gateway.close()
+    for call in (partial(gateway.write, version_of=sent.append), gateway.read):
+        with pytest.raises(Unavailable, match="closed, so nothing was sent"):
+            call(KEY, sent.append)
+    assert not sent
 
 
 def test_a_wrong_result_of_version_of(store):

@@ -32,6 +32,7 @@ from trex_paxos.listeners import (
 )
 from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.service import query
+from trex_paxos.voters import Unavailable
 
 
 class Stage:
@@ -79,8 +80,9 @@ def test_a_query_of_another_thread_waits_for_the_end_of_a_command(stage_of, cls)
         wait([asked], 0.1)  # long enough for a query that does not wait
         pause.go_on.set()
         assert asked.result(SOON_S) == (2, 2)
-    with pytest.raises(ListenerStoppedError, match="closed"):
+    with pytest.raises(ListenerStoppedError, match="closed") as closed:
         replica.local.both()
+    assert isinstance(closed.value, Unavailable)
 
 
 def test_half_a_command_stays_hidden_when_it_stops_the_replica(stage_of, monkeypatch):

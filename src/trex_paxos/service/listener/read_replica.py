@@ -14,7 +14,12 @@ from typing import Final, Generic, TypeVar
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.metadata.calls import Moved
 from trex_paxos.core.replica import LevelNotReached
-from trex_paxos.listeners.listener import Listener, ListenerStoppedError, replica_for
+from trex_paxos.listeners.listener import (
+    Listener,
+    ListenerClosedError,
+    ListenerStoppedError,
+    replica_for,
+)
 from trex_paxos.listeners.options import DEFAULT_OPTIONS, ListenerOptions
 from trex_paxos.listeners.reads import NotReadyError
 from trex_paxos.listeners.replica import ListenerReplica
@@ -114,8 +119,9 @@ class ReadReplica(Listener, Generic[T]):
 
     def _stopped(self) -> ListenerStoppedError:
         failure = self._waiting.window.failure
-        why = "was closed" if failure is None else f"has stopped: {failure}"
-        error = ListenerStoppedError(f"read replica {self.name} {why}")
+        if failure is None:
+            return ListenerClosedError(f"read replica {self.name} was closed")
+        error = ListenerStoppedError(f"read replica {self.name} has stopped: {failure}")
         error.__cause__ = failure
         return error
 
