@@ -256,13 +256,15 @@ class ListenerThread:
             "rings_with_both_families": [],
             "unknown_zone": "",
         }
-        if view := self._dns_view():  # so the listener's thread has finished its imports
+        view = self._dns_view()
+        if view and view.applied:  # so the listener's thread has finished its imports
             from trex_paxos.dashboard.agent.dns.reports import surprises
 
             # In a thread, because many members must not delay a lease's renewal.
             notes = await call_in_thread(partial(surprises, view.state, table.zone))
-        has_ring = bool(view and view.applied)
-        return {"listen": table.addresses(), "domains": table.domains, "has_ring": has_ring} | notes
+        notes["has_ring"] = bool(view and view.applied)
+        notes["is_from_store"] = bool(view and view.applied and not view.confirmed)
+        return {"listen": table.addresses(), "domains": table.domains} | notes
 
     def _dns_view(self) -> ListenerView | None:
         """What DNS answers from. Until the listener has caught up, only a store's state will do."""

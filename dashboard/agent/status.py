@@ -43,6 +43,8 @@ def dns_notes(dns: Answer) -> Iterator[str]:
     """What the user of the agent's DNS may not expect. None of it changes an exit code."""
     if not dns.get("has_ring", True):
         yield "every lookup gets SERVFAIL, because the agent has no ring yet"
+    if dns.get("is_from_store"):
+        yield "lookups are answered from the store, which may be old, until the voters answer"
     if zone := dns.get("unknown_zone"):
         yield (
             f"no member has the zone {zone!r}, so `near` gives the members of all zones. Check the "

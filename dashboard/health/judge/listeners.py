@@ -83,8 +83,9 @@ TEXTS: Final = {
     Fault.STORE_STOPPED: Text(
         "without a working store",
         "has a store that has stopped, so its SQL queries fail",
-        "Free space on its disk, or repair the disk. The store then goes on by itself. For an "
-        "agent, `trex agent status` on that machine gives the cause.",
+        "For an agent, `trex agent status` on its machine gives the cause and the cure. For "
+        "another listener, free space on its disk, or repair the disk. That store then goes on by "
+        "itself.",
     ),
     Fault.OLD_FILE: Text(
         "using an old cluster file",

@@ -123,6 +123,7 @@ def test_without_voters(machine, port, trex_cluster, has_store):
     machine.start()
     assert lookup(port, "key.web.pick") == (FOUND if has_store else "SERVFAIL")
     assert lookup(port, "no.service") == "SERVFAIL"
+    assert ("answered from the store" in Ran("agent", "status").out) == has_store
     if has_store:
         assert "does not hear the voters" in Ran("agent", "reload").err
     trex_cluster.start()
