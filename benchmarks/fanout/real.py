@@ -9,10 +9,13 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import os
 import random
+import ssl
 import sys
 import time
 from collections import Counter
+from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import Path
 
@@ -22,6 +25,7 @@ from benchmarks.fanout.orders import Row, take_orders
 from trex_paxos import connect
 from trex_paxos.core.wire import crypto
 from trex_paxos.listeners import Listener, open_listener
+from trex_paxos.runtime import credentials
 
 START_S = 0.3
 """Between two starts. Hundreds that start at once would measure only this machine."""
@@ -31,6 +35,8 @@ GRACE_S = 600
 LOOK_S = 0.2
 REFRESH_S = 3.0
 """How often a listener looks for new credentials. Each look wakes a thread."""
+NICE = 10
+"""Otherwise the listeners would take the core that an archive has in production."""
 
 
 class Machine:
@@ -95,6 +101,18 @@ def share_the_processor() -> None:
     gc.set_threshold(20_000, 10, 1 << 30)  # a full collection would stop all listeners at once
     if receiver := sys.modules.get("trex_paxos.listeners.source.receiver"):  # not in 0.5.0
         receiver.REFRESH_S = REFRESH_S
+    os.nice(NICE)
+    with suppress(OSError):  # the priority of this session, where Linux schedules by sessions
+        Path("/proc/self/autogroup").write_text(str(NICE))
+    if new_context := getattr(credentials, "new_context", None):  # not in 0.5.0
+
+        def with_quick_curve(protocol: int) -> ssl.SSLContext:
+            """Some machines' ``openssl.cnf`` prefers P-384, which triples a handshake's cost."""
+            context: ssl.SSLContext = new_context(protocol)
+            context.set_ecdh_curve("prime256v1")
+            return context
+
+        credentials.new_context = with_quick_curve
 
 
 if __name__ == "__main__":
