@@ -23,7 +23,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.crowd.cluster import FOLDER
-from benchmarks.fanout.orders import Row, take_orders
+from benchmarks.fanout.orders import Row, offer_a_quick_curve, take_orders
 from trex_paxos import read_cluster
 from trex_paxos.core.stream.turns import turns_ms
 from trex_paxos.core.wire import frames, messages
@@ -241,4 +241,5 @@ async def main(voter: int, count: int) -> None:
 
 
 if __name__ == "__main__":
+    offer_a_quick_curve()
     uvloop.run(main(*map(int, sys.argv[1:])))

@@ -13,6 +13,7 @@ Older releases import this module too, so it imports nothing of the product.
 from __future__ import annotations
 
 import asyncio
+import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterable
@@ -23,6 +24,20 @@ import msgspec
 
 from benchmarks.fleet.machines import Host
 from tests.releases import ROOT
+
+
+def offer_a_quick_curve() -> None:
+    """Some machines' ``openssl.cnf`` prefers P-384, which triples the cost of a handshake."""
+    from trex_paxos.runtime import credentials
+
+    if new_context := getattr(credentials, "new_context", None):  # not in 0.5.0
+
+        def with_quick_curve(protocol: int) -> ssl.SSLContext:
+            context: ssl.SSLContext = new_context(protocol)
+            context.set_ecdh_curve("prime256v1")
+            return context
+
+        credentials.new_context = with_quick_curve
 
 
 class Row(msgspec.Struct):

@@ -11,7 +11,6 @@ import gc
 import logging
 import os
 import random
-import ssl
 import sys
 import time
 from collections import Counter
@@ -21,11 +20,10 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.fanout.orders import Row, take_orders
+from benchmarks.fanout.orders import Row, offer_a_quick_curve, take_orders
 from trex_paxos import connect
 from trex_paxos.core.wire import crypto
 from trex_paxos.listeners import Listener, open_listener
-from trex_paxos.runtime import credentials
 
 START_S = 0.3
 """Between two starts. Hundreds that start at once would measure only this machine."""
@@ -53,28 +51,33 @@ class Machine:
 
     async def run(self) -> None:
         """Follow until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if self._has_lease:
+                # Members join first. Hundreds of listeners that apply each join overload this host.
+                has_joined = asyncio.Event()
+                tasks.create_task(self._hold_member(has_joined))
+                await has_joined.wait()
+            await self._follow()
+
+    async def _follow(self) -> None:
         async with self._starting:
             await asyncio.sleep(START_S)
         seed = random.getrandbits(60)  # listeners without a seed would share one replica
-        async with (
-            open_listener(None, self._folder, name=self._name, seed=seed) as listener,
-            asyncio.TaskGroup() as tasks,
-        ):
+        async with open_listener(None, self._folder, name=self._name, seed=seed) as listener:
             await listener.wait_ready(3600)
             self._listener = listener
-            if self._has_lease:
-                tasks.create_task(self._hold_member())
             async for change in listener.changes():
                 slot = getattr(change, "slot", 0) or listener.status.applied  # a reset has none
                 self._arrivals.append((slot, time.monotonic()))
 
-    async def _hold_member(self) -> None:
+    async def _hold_member(self, has_joined: asyncio.Event) -> None:
         name = f"web/{self._name}/app"
         async with (
             connect(None, self._folder) as client,
             client.registered(name, ttl_ms=TTL_MS, grace_s=GRACE_S, wait=False) as member,
         ):
             await member.wait_joined()
+            has_joined.set()
             sure_until_s, was_joined = 0.0, True
             while True:
                 held = member._held  # noqa: SLF001 - no public name has the time of a renewal
@@ -104,15 +107,7 @@ def share_the_processor() -> None:
     os.nice(NICE)
     with suppress(OSError):  # the priority of this session, where Linux schedules by sessions
         Path("/proc/self/autogroup").write_text(str(NICE))
-    if new_context := getattr(credentials, "new_context", None):  # not in 0.5.0
-
-        def with_quick_curve(protocol: int) -> ssl.SSLContext:
-            """Some machines' ``openssl.cnf`` prefers P-384, which triples a handshake's cost."""
-            context: ssl.SSLContext = new_context(protocol)
-            context.set_ecdh_curve("prime256v1")
-            return context
-
-        credentials.new_context = with_quick_curve
+    offer_a_quick_curve()
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ import os
 import resource
 from collections import Counter
 from contextlib import asynccontextmanager
+from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,7 +29,7 @@ from trex_paxos.runtime.net import fanout
 from trex_paxos.runtime.net.fanout import IDLE_S, AskedOtherError, Detail, open_feed
 from trex_paxos.voters.archive import overflow, stream_relay, turned_away
 from trex_paxos.voters.archive.overflow import NextRound, Origin, Rounds
-from trex_paxos.voters.archive.rate_limit import BYTES_PER_S_MAX, Bandwidth
+from trex_paxos.voters.archive.rate_limit import BYTES_PER_S_MAX
 from trex_paxos.voters.archive.turned_away import KEPT_S, SEARCH_S, TurnedAway
 from trex_paxos.voters.net.archive_channel import (
     FOLLOWED_S,
@@ -91,32 +93,52 @@ def test_of_what_cannot_be_decrypted_a_burst_keeps_each_voters_newest():
 class Thousand:
     followers, tools = 1000, 0
 
-    def __init__(self):
-        self.served = 0
+    def __init__(self, write_s=0.0):
+        self.served, self.now_s, self.write_s = 0, 0.0, write_s
+
+    def time(self):
+        return self.now_s
 
     def carry_in_turn(self, for_all, _for_tools):
         for _ in range(self.followers):
             self.served += 1
+            self.now_s += self.write_s
             yield sum(map(len, for_all))
 
 
-@pytest.mark.parametrize("size", [100, 27_000])
-async def test_a_round_is_spread_and_leaves_bandwidth_and_turns_to_catch_up(size, monkeypatch):
-    crowd, bandwidth, pauses = Thousand(), Bandwidth(), []
+async def steps_of_round(crowd, size, monkeypatch, turn_s=0.0):
+    """How many followers each step serves, if the loop's other work takes ``turn_s`` each time."""
+    served, booked = [0], []
+    bandwidth = SimpleNamespace(wait_s=lambda size, *_, **__: booked.append(size))
     rounds = Rounds(crowd, lambda _: RUN, bandwidth, str)
 
     async def pause(seconds):
-        pauses.append((crowd.served, seconds))
+        served.append(crowd.served)
+        crowd.now_s += max(seconds, turn_s)
 
     with monkeypatch.context() as patch:
-        patch.setattr(rounds, "_loop", type("Stopped", (), {"time": staticmethod(float)}))
+        patch.setattr(rounds, "_loop", crowd)
         patch.setattr(overflow.asyncio, "sleep", pause)
         await rounds._send([bytes(size)], [])
-    served = [0, *(count for count, _ in pauses)]
-    assert max(after - before for before, after in zip(served, served[1:])) <= 17  # noqa: B905, RUF007
-    lasts_s, booked_s = pauses[-1][1], bandwidth.wait_s(0, 0.0, urgent=False)
-    assert booked_s == pytest.approx(1000 * size / BYTES_PER_S_MAX)
-    assert lasts_s == pytest.approx(max(0.25, booked_s / 0.75))
+    assert sum(booked) == crowd.followers * size
+    return [after - before for before, after in pairwise(served)]
+
+
+@pytest.mark.parametrize("size", [100, 27_000])
+async def test_a_round_is_spread_and_leaves_bandwidth_to_catch_up(size, monkeypatch):
+    crowd = Thousand()
+    assert max(await steps_of_round(crowd, size, monkeypatch)) <= 17
+    assert crowd.now_s == pytest.approx(max(0.25, 1000 * size / (0.75 * BYTES_PER_S_MAX)))
+
+
+async def test_long_turns_of_catch_up_do_not_starve_a_round(monkeypatch):
+    crowd = Thousand(write_s=0.0001)
+    await steps_of_round(crowd, 100, monkeypatch, turn_s=0.1)
+    assert crowd.now_s < 1
+
+
+async def test_a_slow_round_gives_catch_up_its_turns(monkeypatch):
+    assert max(await steps_of_round(Thousand(write_s=0.001), 100, monkeypatch)) <= 21
 
 
 def test_the_overflow_takes_a_quarter_of_the_open_files(monkeypatch):
