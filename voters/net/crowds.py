@@ -57,9 +57,10 @@ class _Witnesses:
         """Record ``witness``. True if there are enough now."""
         self._seen_s.pop(witness, None)
         self._seen_s[witness] = now_s
-        if len(self._seen_s) < self._count:
-            return False
-        return now_s < self._seen_s.pop(next(iter(self._seen_s))) + self._span_s
+        if len(self._seen_s) > self._count:
+            del self._seen_s[next(iter(self._seen_s))]
+        oldest_s = next(iter(self._seen_s.values()))
+        return len(self._seen_s) == self._count and now_s < oldest_s + self._span_s
 
 
 class Crowds:

@@ -83,6 +83,7 @@ def test_askers_are_few_unless_32_connections_have_asked_in_5_s():
     crowds = Crowds(256, lambda: True)
     assert all(crowds.is_one_of_few(asker, 0) for asker in [*range(31)] * 2)
     assert not any(crowds.is_one_of_few(asker, 4.9) for asker in range(31, 40))
+    assert not any(crowds.is_one_of_few(39, 4.9) for _ in range(3)), "also if one asks again"
     assert crowds.is_one_of_few(40, 5)
 
 
