@@ -286,7 +286,9 @@ def test_what_followers_said_before_their_leader_was_missed_is_no_word_of_its_li
         world.run(phase_ms)
         world.kill(3)
         said = verdict(world.run(1_000))
-        assert said.state == "no leader", (phase_ms, said)
+        # Until a follower's next heartbeat, this could also be a gap in the tool's own stream.
+        assert said.level == "bad" and said.state in ("no leader", "unknown"), (phase_ms, said)
+        assert verdict(world.run(600)).state == "no leader", phase_ms
 
 
 def test_an_isolated_leader_says_since_when_no_quorum_answers():
