@@ -184,5 +184,5 @@ for name in names:
 """
     ran = run("windows", place, "python", "-c", program)
     others = [line for line in ran.stdout.splitlines() if not line.startswith(NEEDS)]
-    portable = ("WrongStorage", "check_storage", "set_current")
+    portable = ("WrongMachine", "WrongStorage", "check_machine", "check_storage", "set_current")
     assert (others, ran.stderr) == ([f"trex_paxos.testing import {name}" for name in portable], "")
