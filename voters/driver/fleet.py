@@ -7,7 +7,8 @@ voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
   the only rule that applies outside a fleet.
 - FL2. A client that renews leases keeps a connection to every voter (``spares``). It closes one
-  that leads nowhere, so that a new connection takes its place.
+  that leads nowhere, so that a new connection takes its place. In a crowd, any client keeps the
+  connections that it has.
 - FL3. Patience with a silent leader grows with the fleet. It ends early if the client reaches a
   follower, but not the leader's machine.
 - FL4. A busy leader is not a lost one. The client stays while the leader's machine acknowledges
@@ -107,6 +108,12 @@ class Fleet:
         """True if the driver keeps a connection to every voter (FL2)."""
         renews = self._renewals >= RENEWALS_MIN and loop_time() < self._leases_until
         return renews and self.is_large
+
+    @property
+    def keeps_spares(self) -> bool:
+        """True if the driver keeps the connections that its search has opened (FL2). In a crowd it
+        does so before it has a lease: the followers would otherwise make each handshake twice."""
+        return self.wants_spares or (self.is_large and loop_time() < self.crowded_at + LINGER_S)
 
     def patience_s(self) -> float:
         """How long the other clients may keep the leader busy; 0 outside a fleet (FL3)."""

@@ -129,14 +129,14 @@ class Spares:
 
     def release(self, place: VoterEntry, link: _Link) -> None:
         """Take ``link``, which no search needs. It stays open only by FL2."""
-        if self._fleet.wants_spares:
+        if self._fleet.keeps_spares:
             self.put(place, link)
         else:
             link.close()
 
     def end_search(self) -> None:
         """Close all connections, unless FL2 keeps them."""
-        if not self._fleet.wants_spares:
+        if not self._fleet.keeps_spares:
             self.close()
 
     def close(self) -> None:
@@ -151,7 +151,7 @@ class Spares:
         answers. Meanwhile no search runs, whose connections this would close."""
         now = loop_time()
         if not self._fleet.wants_spares:
-            self.close()
+            self.end_search()
             return
         if now < self._tend_at:
             return

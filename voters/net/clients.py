@@ -22,7 +22,7 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -72,7 +72,8 @@ GUESTS_MAX: Final = 128
 admins are closed last.
 """
 WAITING_MAX: Final = 4096
-"""Maximum number of accepted connections that wait for their handshake, and the listen backlog."""
+"""The listen backlog, and the number of accepted connections that may wait for their handshake
+while all CONNECTIONS_MAX are open."""
 OTHER_FILES: Final = 256
 """Files that clients must leave to the journal, the snapshots and the other voters."""
 HANDSHAKES_PER_S: Final = 400
@@ -189,11 +190,6 @@ class Inbox(Generic[R]):
     def holders(self) -> int:
         """The number of certificates with queued requests."""
         return len(self._queues)
-
-    @property
-    def senders(self) -> int:
-        """At least so many connections have queued requests. To look at all would take long."""
-        return max(self.holders, len({client for client, _ in islice(self, FLEET)}))
 
     def waiting(self, client: ClientConnection) -> int:
         """The number of queued requests under the certificate of ``client``."""
@@ -530,10 +526,15 @@ class ClientServer(FrameServer):
             ),
             lambda why: self.count(f"{self.name}.{why}"),
             self.refused,
-            self._waiting_max,
+            self._room_to_wait,
         )
         self._queue.note_waiting = self.crowds.note
         return self._queue
+
+    def _room_to_wait(self) -> int:
+        """How many connections may wait for their handshake. They may use the files of connections
+        that are not open yet, so a fleet that starts at once fits into the queue."""
+        return self._waiting_max + max(0, self.connections_max - len(self.connections))
 
     @property
     def clients(self) -> int:

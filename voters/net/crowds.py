@@ -9,8 +9,9 @@ callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's
   back. A lease gains at most a minute.
 - FL8. While a fleet waits to connect, the status says ``is_crowded``, and `trex status` lets no
   voter stop.
-- FL9. Renewals wait behind no status request, and a turn's time for both grows with the fleet. The
-  time for any other queue grows with the clients that wait in it.
+- FL9. Renewals wait behind no status request, and a turn's time for both grows with the fleet.
+  While the fleet waits to connect or comes back late, so does the time for any other queue, and a
+  turn ends fewer leases.
 
 Anybody can open connections, without a certificate. So FL7 and FL8 each have a time limit.
 """
@@ -21,7 +22,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from trex_paxos.runtime.net.acceptor import CROWD
+from trex_paxos.runtime.net.waiting_line import CROWD
 
 CROWDED_S: Final = 10.0
 """Seconds after a crowd of connections during which the last clients may still be on their way to a
@@ -37,7 +38,7 @@ REPORT_LAG_S: Final = 1.0
 """The report outlasts FL7 by this time, in which the leader ends the overdue leases. A join that
 asked in between would take a dead holder's lease for a living one."""
 LATE_LEASES: Final = 16
-"""So many late renewals within CROWDED_S show that further holders are probably on their way."""
+"""This many late renewals within CROWDED_S show that further holders are probably on their way."""
 ASKERS: Final = 32
 ASKERS_S: Final = 5.0
 """Clients are few unless ASKERS of them have asked for a status in ASKERS_S. That is longer than
@@ -102,6 +103,10 @@ class Crowds:
         """True if late holders are still coming back (FL7). The others may wait where this voter
         cannot see them, such as at a follower."""
         return now_s < self._late_until_s
+
+    def is_fleet_arriving(self, now_s: float) -> bool:
+        """True while a fleet waits to connect, or its late holders come back (FL9)."""
+        return now_s < max(self._fleet_until_s, self._late_until_s)
 
     def is_one_of_few(self, asker: int, now_s: float) -> bool:
         """Record that the connection ``asker`` asks for a status. True if few others have (FL4)."""

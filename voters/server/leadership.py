@@ -78,6 +78,9 @@ TOO_MANY_READS: Final = "too many reads are waiting"
 """The detail of the refusal of a read that is shed, or does not fit into the queue."""
 EXPIRIES_PER_TURN: Final = 64
 """Maximum number of lease expiries proposed at once."""
+EXPIRIES_IN_CROWD: Final = 8
+"""The same while a fleet arrives (FL9). After a power cut, each expiry wakes a holder that waits
+for its old member, and then makes several requests. More would make the fleet's renewals late."""
 STEP_BYTES_MAX: Final = 2 * ATTRIBUTE_BYTES_MAX
 """No value with a step of the members' controller is larger."""
 READ_TICKS: Final = 2
@@ -187,7 +190,7 @@ class Leadership:
         """The acknowledged heartbeat round at which the lease clock last advanced."""
         self._began_s = clock()
         self._late_leases: list[int] = []
-        """Those that were renewed late since the last call of :meth:`expired_leases`."""
+        """The leases that were renewed late since the last call of :meth:`expired_leases`."""
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
         self._holders: dict[int, weakref.ref[Caller]] = {}
@@ -562,7 +565,8 @@ class Leadership:
             # lease gains at most RECONNECT_S_MAX, or one crowd after another would keep a dead
             # holder's lease for ever.
             due_ms -= int(RECONNECT_S_MAX * 1000)
-        due = self.leases.expire(EXPIRIES_PER_TURN, due_ms)
+        is_crowded = crowds is not None and crowds.is_fleet_arriving(self._clock())
+        due = self.leases.expire(EXPIRIES_IN_CROWD if is_crowded else EXPIRIES_PER_TURN, due_ms)
         if not due:
             return ()
         waiting = self._may_be_renewed(set(due), inbox, unread(read_ms / 1000))

@@ -123,11 +123,6 @@ class ReadQueue:
         """True if :meth:`take` may be called."""
         return bool(self._ready)
 
-    @property
-    def ready_callers(self) -> int:
-        """The number of connections with a request that is ready."""
-        return sum(map(len, self._ready.values()))
-
     def take(self, now_s: float) -> tuple[QueuedRead, list[QueuedRead]]:
         """Remove the next ready request. Returns that request, and the queries of the same
         connection that are shed: removed too, because they have been ready for more than

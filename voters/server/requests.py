@@ -63,8 +63,6 @@ SHARED_STRETCH: Final = 18
 """How many times ANSWERS_S_PER_TURN all queues that are not urgent may gain in one turn. With the
 three urgent ones, a turn's answers then take at most 0.27 s. That must stay far below an election
 timeout, since no heartbeat leaves meanwhile."""
-WAITING_PER_STRETCH: Final = 24
-"""Such a queue gains ANSWERS_S_PER_TURN for every so many clients that wait in it."""
 
 
 class Budgets:
@@ -89,12 +87,13 @@ class Budgets:
         """Start a budget for renewals or statuses."""
         return self._lasting(self._stretch() * ANSWERS_S_PER_TURN)
 
-    def usual(self, waiting: Callable[[], int]) -> Callable[[], bool]:
-        """Start a budget for any other queue, in which ``waiting()`` clients wait. Clients count,
-        and not requests, so that a few which flood the voter with reads delay no commit."""
-        if (stretch := self._stretch()) == 1:
+    def usual(self) -> Callable[[], bool]:
+        """Start a budget for any other queue. It is stretched only while a fleet arrives. At other
+        times the turns are frequent, and longer ones would let a flood of reads delay commits."""
+        stretch = self._stretch()
+        if stretch == 1 or not self._clients.crowds.is_fleet_arriving(self._clients.loop.time()):
             return self._lasting(ANSWERS_S_PER_TURN)
-        gain_s = min(stretch - 1, waiting() // WAITING_PER_STRETCH) * ANSWERS_S_PER_TURN
+        gain_s = (stretch - 1) * ANSWERS_S_PER_TURN
         # At most half of what is left, so that the later queues of this turn gain too.
         has_lasted = self._lasting(ANSWERS_S_PER_TURN + min(gain_s, self._shared_s / 2))
         shared_until_s = time.monotonic() + self._shared_s
@@ -166,7 +165,7 @@ class RequestDispatcher:
         if inbox in (self._clients.renewals, self._clients.urgent):
             used_up = self.budgets.urgent()
         else:
-            used_up = self.budgets.usual(lambda: inbox.senders)
+            used_up = self.budgets.usual()
         while inbox:
             client, request = inbox.take()
             if not client.open:
@@ -226,7 +225,7 @@ class RequestDispatcher:
         """Handle ``deferred_reads`` again, after the election has ended. Returns True if this
         turn's budget was used up, so that another turn is needed.
         """
-        used_up = self.budgets.usual(lambda: len(self.deferred_reads))
+        used_up = self.budgets.usual()
         for _ in range(len(self.deferred_reads)):
             self._take_read(state, leadership, *self.deferred_reads.popleft())
             if used_up():

@@ -746,10 +746,8 @@ class Voter(OwnClients):
         self._answer_reads()
         # These reads have waited for a hash ring to be built. True means that their time in this
         # turn has run out.
-        if waiting := requests.ring_reads.waiting:
-            used_up = requests.budgets.usual(lambda: len(waiting))
-            if requests.ring_reads.answer(used_up):
-                self._turns.schedule()
+        if requests.ring_reads.waiting and requests.ring_reads.answer(requests.budgets.usual()):
+            self._turns.schedule()
         # The backlog for which `_ask_catchup` has put off this catch-up is applied now.
         if self._catchup_due is not None and not applying.applier.runs:
             self._ask_catchup(*self._catchup_due)
@@ -987,6 +985,10 @@ class Voter(OwnClients):
         # so further proposals would pile up records in memory.
         if self._gate.has_backlog:
             slots = 0  # BL3: the commands wait in the inbox
+        # Renewals and reads wait until the committed slots are applied. Thousands of expiries would
+        # otherwise be committed faster than that, and hold them up until the last has ended.
+        if self._applying.applier.runs:
+            slots = 0
         # Before the return below: a lease whose expiry does not fit must go back to the clock
         # (LC4). Expiries get their slots first, so a flood of writes keeps no dead holder's lock.
         leadership.keep_leases(expired[slots:])
@@ -1001,9 +1003,9 @@ class Voter(OwnClients):
 
     def _take_submits(self, slots: int, size: int) -> list[tuple[ClientConnection, Submit]]:
         """The commands to propose now. The others wait in the inbox, which is fair to all clients,
-        until earlier slots are applied and the links can take more (S1)."""
+        until the links can take more (S1)."""
         submits = self._clients.submits
-        if self._applying.applier.runs or not submits:
+        if not submits:
             return []
         if submits.bytes <= SMALL_BYTES and not self.state.accepted:
             return self._clients.take_submits(slots, size)  # a quorum's links are idle
@@ -1060,10 +1062,9 @@ class Voter(OwnClients):
         # Renewals first, and with a budget of their own, so that a flood of reads ends no lease.
         if leadership.renewals and leadership.answer_renewals(role, budgets.urgent()):
             self._turns.schedule()
-        if leadership.reads or leadership.awaits.woken:
-            used_up = budgets.usual(lambda: leadership.reads.ready_callers)
-            if leadership.answer_reads(role, used_up):
-                self._turns.schedule()
+        waiting = leadership.reads or leadership.awaits.woken
+        if waiting and leadership.answer_reads(role, budgets.usual()):
+            self._turns.schedule()
 
     # --- administration ---------------------------------------------------------------------
 

@@ -53,6 +53,7 @@ func (d *driver) visit(voter int) {
 		default:
 			hint = d.atFollower(a)
 			if d.isInLine(hint) {
+				d.crowdedAt = now()
 				d.pauseSearch(math.Max(usualSilence, d.patience()))
 				voter = a.voter
 				continue

@@ -24,12 +24,21 @@ type fleet struct {
 	largeUntil float64
 	fewWaitAt  float64 // when the latest status of a follower came, if it had few askers
 	renewals   int
+	crowdedAt  float64 // when a voter last showed that it has too many clients; 0 if none has
 }
 
 func (f *fleet) isLarge() bool     { return now() < f.largeUntil }
 func (f *fleet) wantsSpares() bool { return f.renewals >= 2 && f.isLarge() }
 
+func (f *fleet) keepsSpares() bool {
+	isCrowded := f.crowdedAt != 0 && now() < f.crowdedAt+linger
+	return f.wantsSpares() || plan.DoubtsConnections && f.isLarge() && isCrowded
+}
+
 func (f *fleet) hear(status reply) {
+	if status.told("is_crowded") != 0 {
+		f.crowdedAt = now()
+	}
 	told := status.told("clients")
 	if status.leads() {
 		f.clients /= 2
@@ -107,7 +116,7 @@ func (c *leaderConnection) staysIfBusy() bool {
 		hasArrived = c.link.isAcknowledged()
 	}
 	if isBusy && hasArrived {
-		c.excusedAt = now()
+		c.excusedAt, c.d.crowdedAt = now(), now()
 		return true
 	}
 	if c.hasPinged { // or else the voter has answered meanwhile

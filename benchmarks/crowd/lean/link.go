@@ -20,9 +20,10 @@ const (
 
 // A link belongs to its driver's loop. Only its own goroutine reads the socket, outside that loop.
 type link struct {
-	voter        int          // at the other end of the socket
-	socket       *net.TCPConn // nil until TCP has connected
-	session      *session     // nil during a handshake
+	voter        int             // at the other end of the socket
+	socket       *net.TCPConn    // nil until TCP has connected
+	session      *session        // nil during a handshake
+	raw          syscall.RawConn // of the socket, also before TCP has connected
 	stopDial     func()
 	hasEnded     bool
 	isRelayed    bool
@@ -63,6 +64,7 @@ func (d *driver) connect(voter int, use func(*link)) *link {
 		LocalAddr: &net.TCPAddr{IP: net.ParseIP(d.Address)},
 		KeepAlive: -1,
 		Control: func(_, _ string, raw syscall.RawConn) error {
+			d.do(func() { l.raw = raw })
 			return raw.Control(func(file uintptr) {
 				syscall.SetsockoptInt(int(file), syscall.IPPROTO_IP, bindAddressNoPort, 1)
 			})
@@ -150,6 +152,18 @@ func (d *driver) isCutOff(s *scope, voter int) bool {
 	d.events["knocks"]++
 	l := d.connect(voter, func(*link) {})
 	defer l.close()
+	d.within(s, never, func() bool { return l.raw != nil || l.hasEnded })
 	d.within(s, now()+0.5, func() bool { return l.hasEnded })
-	return l.socket == nil
+	return l.socket == nil && !l.hasPeer()
+}
+
+// hasPeer asks the kernel, since a wait also ends if this process is slow.
+func (l *link) hasPeer() (has bool) {
+	if l.raw != nil {
+		l.raw.Control(func(file uintptr) {
+			_, err := syscall.Getpeername(int(file))
+			has = err == nil
+		})
+	}
+	return has
 }

@@ -71,7 +71,7 @@ func (d *driver) keep(l *link) {
 }
 
 func (d *driver) keepIfWanted(l *link) {
-	if d.wantsSpares() {
+	if d.keepsSpares() {
 		d.keep(l)
 	} else {
 		l.close()
@@ -79,7 +79,7 @@ func (d *driver) keepIfWanted(l *link) {
 }
 
 func (d *driver) endSearch() {
-	if d.wantsSpares() {
+	if d.keepsSpares() {
 		return
 	}
 	for _, opening := range d.openings {

@@ -33,8 +33,8 @@ def clock(monkeypatch):
     return clock
 
 
-def hear(view, clients, role="leader", *, few=False):
-    view.hear(SimpleNamespace(clients=clients, role=role, is_crowded=False, has_few_askers=few))
+def hear(view, clients, role="leader", *, few=False, crowded=False):
+    view.hear(SimpleNamespace(clients=clients, role=role, is_crowded=crowded, has_few_askers=few))
     return view
 
 
@@ -99,6 +99,24 @@ def test_spares_are_wanted_from_the_second_renewal_until_a_minute_after_the_last
         assert view.wants_spares == is_wanted
     view.note_leases(10)
     assert not view.wants_spares
+
+
+@pytest.mark.parametrize(
+    ("clients", "crowded", "kept_s"), [(5000, True, 60), (5000, False, 0), (200, True, 0)]
+)
+def test_in_a_crowd_a_client_without_a_lease_keeps_what_its_search_has_opened(
+    clock, clients, crowded, kept_s
+):
+    view = hear(fleet.Fleet(), clients, "follower", crowded=crowded)
+    kept = spares.Spares(view, SimpleNamespace(holder="me"), None, None)
+    link = SimpleNamespace(is_writable=True, is_relayed=False, shown="me", has_ended=False)
+    link.close = lambda: setattr(link, "has_ended", True)
+    kept.release("follower", link)
+    kept.end_search()
+    while not link.has_ended and clock.now_s < 100:
+        clock.now_s += 1
+        kept.tend(["follower", "another"])  # it has no task group, so it cannot open a spare
+    assert clock.now_s == kept_s
 
 
 @pytest.mark.parametrize(("error", "attempts"), [(VoterFull, 6), (_LinkLost, 75)])

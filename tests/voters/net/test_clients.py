@@ -44,6 +44,7 @@ from trex_paxos.core.wire.messages import (
     Submit,
 )
 from trex_paxos.dashboard.admin import authority
+from trex_paxos.runtime.net import acceptor
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.voters import StartError
 from trex_paxos.voters.net import clients as gateway
@@ -804,6 +805,43 @@ async def test_the_newest_of_a_crowd_is_served_early_and_who_has_given_up_never(
     await desk.until(lambda: len(served) + desk.counted["client.tls_unfinished"] == 40)
     assert served[:2] == [waiting[0], waiting[-1]]
     assert sorted(served) == sorted(waiting)
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux shows who has hung up")
+async def test_clients_that_keep_giving_up_starve_no_handshake(desk, monkeypatch):
+    held, entry, served = desk.gateway, desk.cluster.voter(1), []
+    monkeypatch.setattr(acceptor, "ACCEPTS_AT_ONCE", 4)
+    monkeypatch.setattr(acceptor, "ABANDONED_AT_ONCE", 8)
+
+    def connect():
+        return desk.stack.enter_context(socket.create_connection((entry.host, entry.client_port)))
+
+    def take(sock):
+        served.append(desk.counted["client.tls_unfinished"])
+        sock.close()
+        desk.changed.set()
+
+    monkeypatch.setattr(held._queue, "_take", take)
+    for _ in range(30):
+        connect()
+    for _ in range(200):  # they come behind the others, and have given up before they are accepted
+        connect().close()
+    await desk.until(lambda: len(served) == 30)
+    assert served[-1] < 100, "all were served while those were still arriving"
+
+
+async def test_a_crowd_may_wait_in_the_files_of_connections_that_are_not_open(desk, monkeypatch):
+    held, entry = desk.gateway, desk.cluster.voter(1)
+    held.connections_max, held._waiting_max = 10, 4
+    for _ in range(3):
+        (await desk.connect("listener")).send(StatusRequest(1))
+    await desk.until(lambda: len(held.connections) == 3)
+    waiting = []
+    monkeypatch.setattr(held._queue, "note_waiting", lambda count, _: waiting.append(count))
+    for _ in range(20):
+        desk.stack.enter_context(socket.create_connection((entry.host, entry.client_port)))
+    await until_async(lambda: len(waiting) >= 20, SOON_S)
+    assert max(waiting) == 4 + 10 - 3
 
 
 async def test_a_stop_ends_a_dismissed_connection_whose_client_never_says_goodbye(desk):

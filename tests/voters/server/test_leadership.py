@@ -231,6 +231,17 @@ def test_no_lease_ends_while_late_holders_come_back(count, after_s, is_fleet, en
     assert not keeper.crowds.has_late_holders(keeper.now_s)
 
 
+@pytest.mark.parametrize(("connecting", "ended"), [(255, 64), (256, 8)])
+def test_a_turn_ends_fewer_leases_while_a_fleet_arrives(connecting, ended):
+    keeper = Timekeeper(0)
+    keeper.waiting = lambda: connecting
+    keeper.beat(600)  # a crowd keeps leases for a minute
+    keeper.grant(100, 1000)
+    while not (expired := keeper.beat()):
+        pass
+    assert len(expired) == ended
+
+
 def test_late_renewals_that_are_far_apart_keep_no_lease():
     crowds = Crowds(256, lambda: True)
     for lease in range(100):

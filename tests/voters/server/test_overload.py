@@ -13,9 +13,11 @@ from trex_paxos.core.monitoring.alarms import OVERLOAD_S
 from trex_paxos.core.wire.messages import FLEET, Overload, Query, Renew, StatusRequest
 from trex_paxos.voters import NoQuorum, connect
 from trex_paxos.voters.net.clients import ClientServer
+from trex_paxos.voters.net.crowds import Crowds
 from trex_paxos.voters.net.overload import OverloadRecord
 from trex_paxos.voters.server import leadership, read_queue, requests
 from trex_paxos.voters.server import voter as server
+from trex_paxos.voters.server.sliced import applier
 
 pytestmark = pytest.mark.anyio
 
@@ -104,15 +106,19 @@ async def test_a_turn_answers_more_renewals_in_a_fleet_but_no_more_reads(
     assert await most_in_a_turn(lambda number: Query(number, b"", True)) == 1
 
 
-def turn_times_ms(monkeypatch, clients, waiting):
+def turn_times_ms(monkeypatch, clients, connecting, is_urgent):
     """The time that each queue gets in a turn, in their order, if all have endless work."""
     clock = SimpleNamespace(now_s=0.0)
     monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
-    budgets, times_ms = requests.Budgets(SimpleNamespace(clients=clients, reply_bytes=0)), {}
+    crowds = Crowds(FLEET, lambda: clients >= FLEET)
+    crowds.note(connecting, clock.now_s)
+    loop = SimpleNamespace(time=lambda: clock.now_s)
+    port = SimpleNamespace(clients=clients, reply_bytes=0, crowds=crowds, loop=loop)
+    budgets, times_ms = requests.Budgets(port), {}
     budgets.begin_turn()
-    for queue, count in waiting.items():
+    for queue in is_urgent:
         began_s = clock.now_s
-        used_up = budgets.urgent() if count is None else budgets.usual(lambda count=count: count)
+        used_up = budgets.urgent() if is_urgent[queue] else budgets.usual()
         while not used_up():
             clock.now_s += 0.0001
         times_ms[queue] = round(1000 * (clock.now_s - began_s))
@@ -120,31 +126,52 @@ def turn_times_ms(monkeypatch, clients, waiting):
 
 
 @pytest.mark.parametrize(
-    ("clients", "waiting", "time_ms"),
-    [(FLEET, FLEET, 5), (5000, 8, 5), (5000, 100, 25), (5000, 5000, 50), (4 * FLEET, 1000, 20)],
+    ("clients", "connecting", "time_ms"),
+    [(FLEET, FLEET, 5), (5000, 0, 5), (5000, FLEET - 1, 5), (5000, FLEET, 50), (1024, 1000, 20)],
 )
-def test_reads_get_more_time_only_if_many_clients_wait(monkeypatch, clients, waiting, time_ms):
-    assert turn_times_ms(monkeypatch, clients, {"reads": waiting}) == {"reads": time_ms}
+def test_reads_get_more_time_only_while_a_fleet_arrives(monkeypatch, clients, connecting, time_ms):
+    assert turn_times_ms(monkeypatch, clients, connecting, {"reads": False}) == {"reads": time_ms}
 
 
 def test_a_turn_stays_short_and_starves_no_queue_if_all_are_flooded(monkeypatch):
-    urgent = dict.fromkeys(("renewals", "statuses", "renewals' answers"))
-    others = dict.fromkeys(("deferred", "others", "local reads", "reads", "ring reads"), 16_000)
-    times_ms = turn_times_ms(monkeypatch, 16_000, urgent | others)
+    urgent = dict.fromkeys(("renewals", "statuses", "renewals' answers"), True)
+    others = dict.fromkeys(("deferred", "others", "local reads", "reads", "ring reads"), False)
+    times_ms = turn_times_ms(monkeypatch, 16_000, 4000, urgent | others)
     assert sum(times_ms.values()) <= 270 and min(times_ms.values()) >= 5
 
 
-async def test_a_turn_answers_more_reads_if_many_clients_wait(alone, monkeypatch):
+async def test_a_turn_answers_more_reads_while_a_fleet_arrives(alone, monkeypatch):
     leader, client = alone
     await client.get("a")
     monkeypatch.setattr(ClientServer, "clients", 60 * FLEET)
-    monkeypatch.setattr(requests, "WAITING_PER_STRETCH", 0.01)  # one connection stands for many
+    leader._clients.crowds.note(FLEET, leader._loop.time() + 3600)
     monkeypatch.setattr(requests, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     monkeypatch.setattr(requests, "ANSWERS_S_PER_TURN", 1)
     for is_linearizable in (False, True):
         batch = [Query(number, b"", is_linearizable) for number in IDS]
         replies = await serve(leader, monkeypatch, batch)
         assert max(Counter(turn for turn, _ in replies).values()) > 1
+
+
+async def test_many_expiries_leave_no_backlog_that_renewals_would_wait_for(alone, monkeypatch):
+    leader, client = alone
+    leases = [(await client.grant(600_000)).slot for _ in range(40)]
+    await leader.until(lambda: leader._leadership.leases is not None, SOON_S)
+    monkeypatch.setattr(leadership, "EXPIRIES_PER_TURN", 4)
+    monkeypatch.setattr(applier, "SLICE_S", 0)  # a turn applies one slot
+    backlogs, propose = [], leader._fold_proposal
+
+    def noting(role, proposal):
+        backlogs.append(len(leader._applying.applier.runs))
+        return propose(role, proposal)
+
+    monkeypatch.setattr(leader, "_fold_proposal", noting)
+    ended_ms = leader._leadership._now_ms() - 700_000
+    clock = leader._leadership.leases
+    clock.reconcile({}, ended_ms)
+    clock.reconcile(dict.fromkeys(leases, 600_000), ended_ms)
+    await leader.until(lambda: not leader.replica.lease_times_ms(), SOON_S)
+    assert len(backlogs) == 10 and not any(backlogs)
 
 
 async def test_clients_share_the_status_of_one_turn_but_admins_get_their_own(alone, monkeypatch):

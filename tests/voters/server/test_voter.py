@@ -103,6 +103,7 @@ from trex_paxos.voters.server import (
     startup,
 )
 from trex_paxos.voters.server import voter as server
+from trex_paxos.voters.server.sliced import applier
 from trex_paxos.voters.server.status import TRANSITIONS_PER_TIP, difference, percentiles_us
 from trex_paxos.voters.storage.disk import Disk
 from trex_paxos.voters.storage.journal import Journal
@@ -522,7 +523,9 @@ async def test_a_spare_follower_takes_the_place_of_one_that_falls_silent(here, m
     await here.until(lambda: all(held_by(each) == held_by(leader) for each in voters))
 
 
-async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here):
+async def test_a_follower_answers_with_all_that_it_knows_to_be_fixed(here, monkeypatch):
+    # A garbage collection can outlast a slice, and the rest of the slots then rightly waits.
+    monkeypatch.setattr(applier, "SLICE_S", 3600)
     await here.start()
     leader = await here.leader()
     follower = next(v for v in here.running.values() if v is not leader)

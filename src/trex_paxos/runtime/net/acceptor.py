@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import select
 import socket
 import ssl
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
@@ -21,6 +19,7 @@ import anyio
 from trex_paxos.core.stream.token_bucket import TokenBucket
 from trex_paxos.runtime.aio.forks import keep_socket_from_children
 from trex_paxos.runtime.logs import log_event
+from trex_paxos.runtime.net.waiting_line import WaitingLine
 
 ACCEPT_AGAIN_S: Final = 0.1
 """Seconds until accepting is retried when the process is out of file descriptors or memory."""
@@ -28,17 +27,17 @@ HANDSHAKE_S: Final = 5.0
 """Seconds that a TLS handshake may take."""
 GOODBYE_S: Final = 0.5
 """Seconds that a client of a :class:`TlsAcceptor` has to complete the TLS shutdown."""
-ACCEPTS_AT_ONCE: Final = 64
-"""Connections that a :class:`QueueingAcceptor` accepts, or finds abandoned, in one pass of the
-loop."""
+ACCEPTS_AT_ONCE: Final = 128
+"""Connections that a :class:`QueueingAcceptor` accepts before each handshake."""
+ABANDONED_AT_ONCE: Final = 2 * ACCEPTS_AT_ONCE
+"""Abandoned connections that it closes in one pass of the loop. That is more than it accepts, or a
+crowd that keeps giving up and coming again would leave it no pass for a handshake."""
 CROWD_HANDSHAKE_S: Final = 20.0
 """Seconds that a handshake may take at a :class:`QueueingAcceptor`. Machines on which all programs
 start at once are slow, and each handshake that is cut off comes again."""
 FULL_PAUSE_S: Final = 0.02
 """The pause before a :class:`QueueingAcceptor` closes the oldest handshake for a new one. Slow
 clients thus slow the acceptor down, instead of losing their handshakes."""
-CROWD: Final = 16
-"""This many connections that wait for their handshake are a crowd."""
 LOG: Final = logging.getLogger("trex.accepting")
 
 ContextSource: TypeAlias = ssl.SSLContext | Callable[[], ssl.SSLContext]
@@ -234,9 +233,9 @@ class TlsAcceptor(Acceptor):
 class QueueingAcceptor(TlsAcceptor):
     """A TLS acceptor for a port to which thousands of clients connect at once.
 
-    Up to ``waiting_max`` connections wait here, instead of in the kernel. The oldest and the newest
-    get a handshake in turns: so none waits for ever, and an operator who comes after a crowd need
-    not wait for the whole crowd. A connection whose client has given up gets no handshake.
+    Up to ``waiting_max()`` connections wait here, instead of in the kernel. If the kernel's queue
+    overflowed, clients would take this port for cut off. A connection whose client has given up
+    gets no handshake.
     """
 
     def __init__(
@@ -247,14 +246,13 @@ class QueueingAcceptor(TlsAcceptor):
         limits: HandshakeLimits,
         count: Callable[[str], None],
         refused: Callable[[ssl.SSLError, str], None] | None,
-        waiting_max: int,
+        waiting_max: Callable[[], int],
     ) -> None:
         super().__init__(listening, factory, context, limits, count, refused)
         self.note_waiting: Callable[[int, float], None] = lambda _waiting, _now_s: None
         """Gets the number of waiting connections and the loop's time, before each handshake."""
-        self._waiting: deque[socket.socket] = deque()
+        self._waiting = WaitingLine()
         self._waiting_max = waiting_max
-        self._takes_newest = False
 
     def handshake_s(self) -> float:
         """Seconds that a TLS handshake may take: CROWD_HANDSHAKE_S."""
@@ -277,36 +275,23 @@ class QueueingAcceptor(TlsAcceptor):
         try:
             await super().aclose()
         finally:
-            while self._waiting:
-                self._waiting.pop().close()
+            self._waiting.close()
 
     async def _next(self) -> socket.socket:
         waiting = self._waiting
         while True:
             if not waiting:
-                waiting.append(await accept(self._listening))
+                waiting.add(await accept(self._listening))
             self._accept_more()
-            self.note_waiting(len(waiting), self._loop.time())
-            for _ in range(min(len(waiting), ACCEPTS_AT_ONCE)):
-                is_newest = self._takes_newest and len(waiting) >= CROWD
-                sock = waiting.pop() if is_newest else waiting.popleft()
-                if not _has_hung_up(sock):
-                    self._takes_newest = not is_newest
-                    return sock
-                sock.close()
+            abandoned = waiting.close_abandoned(ABANDONED_AT_ONCE)
+            for _ in range(abandoned):
                 self._count("tls_unfinished")
+            self.note_waiting(len(waiting), self._loop.time())
+            if waiting and abandoned < ABANDONED_AT_ONCE:
+                return waiting.take()
             await asyncio.sleep(0)
 
     def _accept_more(self) -> None:
         with suppress(OSError):  # none is left; `accept` reports any other error later
-            for _ in range(min(ACCEPTS_AT_ONCE, self._waiting_max - len(self._waiting))):
-                self._waiting.append(_accept_now(self._listening))
-
-
-def _has_hung_up(sock: socket.socket) -> bool:
-    """True if the other end has closed ``sock``. Only Linux shows that while data is unread."""
-    if not hasattr(select, "POLLRDHUP"):
-        return False
-    poll = select.poll()
-    poll.register(sock, select.POLLRDHUP)
-    return bool(poll.poll(0))
+            for _ in range(min(ACCEPTS_AT_ONCE, self._waiting_max() - len(self._waiting))):
+                self._waiting.add(_accept_now(self._listening))
