@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from msgspec import NODEFAULT, structs
 
-from trex_paxos.dashboard.agent.settings import DnsTable, FileTable, MemberTable, TopTable
+from trex_paxos.agent.settings import DnsTable, FileTable, MemberTable, TopTable
 
 TABLES = {
     "at the top": TopTable,

@@ -60,8 +60,8 @@ SELECTION = (
     "tests/runtime/test_acceptor.py",
     "tests/partitions/test_worker.py::test_a_join_and_a_stop_move_only_what_they_must",
     # dnspython
-    "tests/dashboard/agent/dns/test_answers.py",
-    "tests/dashboard/agent/dns/test_bad_input.py",
+    "tests/agent/dns/test_answers.py",
+    "tests/agent/dns/test_bad_input.py",
     # duckdb
     "tests/listeners/sql/test_allowed.py",
     "tests/listeners/sql/test_params.py",

@@ -31,7 +31,10 @@ PARTS = {
         f"{PYTEST} tests/core/paxos/test_exhaustive.py", night_variables=(("TREX_WIDE", "1"),)
     ),
     "long-tests": Part("pytest -q --long -m long"),
-    "uvloop": Part("pytest -q -n 4 --loop uvloop tests/voters tests/listeners tests/dashboard"),
+    "uvloop": Part(
+        "pytest -q -n 4 --loop uvloop tests/voters tests/listeners tests/dashboard tests/agent "
+        "tests/render"
+    ),
     "search": Part("tests.search --ballots 3 --slots 2", "--cpu-s 20", "--cpu-s 1800"),
     **{
         name: Part(

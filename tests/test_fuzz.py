@@ -23,10 +23,12 @@ PACKAGES = (
     "voters",
     "listeners",
     "dashboard",
+    "src/trex_paxos/agent",
     "src/trex_paxos/engine",
     "src/trex_paxos/etcd",
     "src/trex_paxos/node",
     "src/trex_paxos/partitions",
+    "src/trex_paxos/render",
     "src/trex_paxos/runtime",
     "src/trex_paxos/service",
 )
@@ -177,17 +179,17 @@ KNOWN = {
     "src/trex_paxos/etcd/importer/target.py": None,  # its own record, from a voter by TLS
     "voters/txnfile.py": "http.txn",
     "listeners/writes/orders.py": None,  # a body that the route's own decoder has taken
-    "dashboard/render/sources.py": None,  # the answer of a listener that the operator has named
-    "dashboard/render/parsing.py": None,  # tests/dashboard/render/test_filters.py
-    "dashboard/agent/dns/answers.py": None,  # tests/dashboard/agent/dns/test_bad_input.py
-    "dashboard/agent/dns/wire.py": None,  # the same
-    "dashboard/agent/reading.py": None,  # the operator's own file
-    "dashboard/agent/control.py": None,  # lines of a socket that only its own user can reach
-    "dashboard/agent/life.py": None,  # the same
-    "dashboard/agent/handover.py": None,  # what its own process has passed on
-    "dashboard/agent/following.py": None,  # its own file, which is ignored if it cannot be read
-    "dashboard/agent/failed_start.py": None,  # the same
-    "dashboard/render/target.py": None,  # the same
+    "src/trex_paxos/render/sources.py": None,  # the answer of the listener that the user names
+    "src/trex_paxos/render/parsing.py": None,  # tests/render/test_filters.py
+    "src/trex_paxos/agent/dns/answers.py": None,  # tests/agent/dns/test_bad_input.py
+    "src/trex_paxos/agent/dns/wire.py": None,  # the same
+    "src/trex_paxos/agent/reading.py": None,  # the operator's own file
+    "src/trex_paxos/agent/control.py": None,  # lines of a socket that only its own user can reach
+    "src/trex_paxos/agent/life.py": None,  # the same
+    "src/trex_paxos/agent/handover.py": None,  # what its own process has passed on
+    "src/trex_paxos/agent/following.py": None,  # its own file, which is ignored if it is damaged
+    "src/trex_paxos/agent/failed_start.py": None,  # the same
+    "src/trex_paxos/render/target.py": None,  # the same
     "dashboard/tui/past_events.py": None,  # a row of its own listener's store
     "src/trex_paxos/node/http/tickets.py": "http.ticket",
     "src/trex_paxos/node/http/caller.py": None,  # an error that its own service has encoded

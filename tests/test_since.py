@@ -31,7 +31,7 @@ FILES = {
     "tests/engine/helper.py": "import tests.deep\n",
     "tests/engine/test_a.py": "from tests.engine import helper\n",
     "tests/voters/test_a.py": "",
-    "tests/dashboard/agent/test_a.py": "",
+    "tests/agent/test_a.py": "",
     "tests/dashboard/tui/test_a.py": "",
     LISTED: CATALOGUE,
 }
@@ -74,12 +74,12 @@ def test_without_a_change_only_the_upgrades_run(repository):
 
 @pytest.mark.parametrize(
     "path",
-    ["dashboard/agent/dns/port.py", "src/trex_paxos/agent/a.py", "src/trex_paxos/render/a.py"],
+    ["src/trex_paxos/agent/dns/port.py", "src/trex_paxos/render/a.py"],
 )
 def test_a_part_brings_its_stories_and_simulators(repository, path):
     edit(repository, path)
     chosen = choice(repository)
-    stories = ["test-stories", "tests/dashboard/agent/test_a.py"]
+    stories = ["test-stories", "tests/agent/test_a.py"]
     assert chosen.commands == [stories, UPGRADES, ["soak", "short", "members"], MUTANTS]
     assert f"The part 'agent', because {path} has changed." in chosen.reasons
 

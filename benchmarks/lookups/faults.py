@@ -18,8 +18,8 @@ import dns.exception
 
 from benchmarks.lookups.common import every, report, start_agent
 from benchmarks.processes import START_S
+from tests.agent.dns.asking import lookup
 from tests.command import trex
-from tests.dashboard.agent.dns.asking import lookup
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
 from tests.waiting import until
 from trex_paxos import connect, connect_blocking

@@ -16,9 +16,9 @@ from trex_paxos.dashboard.cli import common
 from trex_paxos.dashboard.cli.common import REFUSED, UNKNOWN, Call, Json, on_cluster, reports_errors
 
 if TYPE_CHECKING:
+    from trex_paxos.agent.control import Answer
+    from trex_paxos.agent.status import Finding
     from trex_paxos.core.cluster import ClusterConfig
-    from trex_paxos.dashboard.agent.control import Answer
-    from trex_paxos.dashboard.agent.status import Finding
 
 agent_app = typer.Typer(
     help="Hold this machine's members, and keep its files, in one process.", no_args_is_help=True
@@ -82,7 +82,7 @@ def _using(directory: Path) -> Iterator[None]:
 
 
 def _ask(directory: Path, verb: str, deadline_s: float, **more: object) -> Answer:
-    from trex_paxos.dashboard.agent import control
+    from trex_paxos.agent import control
 
     with _using(directory):
         answer = control.ask(directory, verb, None, deadline_s, **more)
@@ -98,7 +98,7 @@ def _status_when(
 ) -> Answer | None:
     """The agent's status once ``is_done`` is true of it, or after ``wait_s``. None if the agent
     has ended, as it may at a shutdown."""
-    from trex_paxos.dashboard.agent import control
+    from trex_paxos.agent import control
 
     ends_s = time.monotonic() + wait_s
     while True:
@@ -113,7 +113,7 @@ def _file_warnings(
     directory: Path, before: Answer | None = None, excuses: dict[str, str] | None = None
 ) -> list[Finding]:
     """Wait a while for files that are being written, and name those that are not up to date."""
-    from trex_paxos.dashboard.agent.status import file_warnings
+    from trex_paxos.agent.status import file_warnings
 
     def is_written(answer: Answer) -> bool:
         return not any(each["pending"] for each in answer["files"])
@@ -140,7 +140,7 @@ def run(call: Call, file: File, directory: RunDir = RUN_DIR) -> None:
     unlists all members, and ends the agent after their linger.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until there is a handler
-    from trex_paxos.dashboard.agent.life import run_agent
+    from trex_paxos.agent.life import run_agent
 
     def find() -> tuple[ClusterConfig, Path]:
         cluster, base = call.read_cluster()
@@ -158,8 +158,8 @@ def check(
     held_port: Annotated[str | None, typer.Option("--held-port", hidden=True)] = None,
 ) -> None:
     """Check FILE and its templates, and list what it sets. This needs no cluster."""
+    from trex_paxos.agent.checking import check_agent, warnings_of
     from trex_paxos.core.cluster import ConfigError
-    from trex_paxos.dashboard.agent.checking import check_agent, warnings_of
     from trex_paxos.dashboard.fmt import one_line
 
     try:
@@ -198,7 +198,7 @@ def reload(
     and each new or changed one that is not up after its first check. If the file or the
     installation is faulty, the agent runs on as before, and the command exits with 1.
     """
-    from trex_paxos.dashboard.agent.status import (
+    from trex_paxos.agent.status import (
         files_on_trial,
         is_settled,
         member_warnings,
@@ -269,7 +269,7 @@ def unlist(
     That lasts until `trex agent relist` or a reboot. It needs neither the agent nor the voters.
     In a server's unit, it reports a crash or a failed start as a failure.
     """
-    from trex_paxos.dashboard.agent import control
+    from trex_paxos.agent import control
 
     with _using(directory):
         note = control.note_end if ended else control.note_stop
@@ -302,7 +302,7 @@ def unlist(
 @reports_errors
 def relist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
     """End the unlisting of the member NAME, or of all. A member is up once a new check passes."""
-    from trex_paxos.dashboard.agent import control
+    from trex_paxos.agent import control
 
     with _using(directory):
         control.relist(directory, name)
@@ -331,7 +331,7 @@ def status(
     """Show the age of the ring, each member with its last check, and each file with its error."""
     import json
 
-    from trex_paxos.dashboard.agent.status import problems_in
+    from trex_paxos.agent.status import problems_in
 
     answer = _ask(directory, "status", ANSWER_S)
     if as_json:
@@ -343,7 +343,7 @@ def status(
 
 
 def _print_status(answer: Answer) -> None:
-    from trex_paxos.dashboard.agent.status import PENDING, dns_notes
+    from trex_paxos.agent.status import PENDING, dns_notes
 
     _print(f"agent: version {answer['version']}, process {answer['pid']}")
     ring, age = answer["ring"], "not known"

@@ -26,9 +26,9 @@ from trex_paxos.dashboard.cli.hangup import drop_closed_terminal, outlast_hangup
 from trex_paxos.dashboard.cli.holding_options import seconds
 
 if TYPE_CHECKING:
-    from trex_paxos.dashboard.render.options import FileOptions
-    from trex_paxos.dashboard.render.renderer import Renderer
-    from trex_paxos.dashboard.render.sources import Source
+    from trex_paxos.render.options import FileOptions
+    from trex_paxos.render.renderer import Renderer
+    from trex_paxos.render.sources import Source
 
 app = typer.Typer()
 
@@ -109,10 +109,10 @@ def render(
 
     import anyio
 
-    from trex_paxos.dashboard.render.options import BLIND_CHECK, FileOptions, RenderError
-    from trex_paxos.dashboard.render.renderer import LOG, Renderer, why_unwritten
-    from trex_paxos.dashboard.render.target import TargetFile
-    from trex_paxos.dashboard.render.template import load_template
+    from trex_paxos.render.options import BLIND_CHECK, FileOptions, RenderError
+    from trex_paxos.render.renderer import LOG, Renderer, why_unwritten
+    from trex_paxos.render.target import TargetFile
+    from trex_paxos.render.template import load_template
     from trex_paxos.runtime.aio.loop_thread import loop_options
     from trex_paxos.runtime.files import is_standard
     from trex_paxos.runtime.logs import log_event, log_to_stderr, queue_log
@@ -155,7 +155,7 @@ def render(
 def _source(
     call: Call, via: list[str] | None, to: Path, *, once: bool
 ) -> AbstractAsyncContextManager[Source]:
-    from trex_paxos.dashboard.render.sources import PortSource, own_listener
+    from trex_paxos.render.sources import PortSource, own_listener
 
     if not via:
         cluster, base = call.read_cluster()
@@ -172,7 +172,7 @@ async def _run(
 ) -> None:
     import anyio
 
-    from trex_paxos.dashboard.render.sources import follow
+    from trex_paxos.render.sources import follow
     from trex_paxos.runtime.aio.daemon_threads import call_in_thread
     from trex_paxos.runtime.files import read_ahead
 
@@ -202,7 +202,7 @@ async def _run(
 
 
 async def _once(source: Source, renderer: Renderer, deadline_s: float) -> None:
-    from trex_paxos.dashboard.render.options import RenderError, RestoredRingsError
+    from trex_paxos.render.options import RenderError, RestoredRingsError
 
     async with source.following(deadline_s):
         try:

@@ -1,8 +1,8 @@
 """The tables of metrics in ``docs/monitoring.md``."""
 
+from trex_paxos.agent.dns.reports import METRICS as DNS
+from trex_paxos.agent.port import AGENT_METRICS
 from trex_paxos.core.monitoring.metrics import ETCD, LISTENER, RINGS, SERVICE, VOTER
-from trex_paxos.dashboard.agent.dns.reports import METRICS as DNS
-from trex_paxos.dashboard.agent.port import AGENT_METRICS
 
 
 def tables() -> str:

@@ -57,11 +57,11 @@ def test_a_get_loads_only_its_own_command_and_the_client(fake):
 
 def test_an_agent_with_its_default_folder_loads_only_what_its_file_needs(tmp_path):
     no_alarm = (  # the default folder may be that of a real agent
-        "from trex_paxos.dashboard.agent import failed_start\n"
+        "from trex_paxos.agent import failed_start\n"
         "failed_start.report_failed_start = lambda *_, **__: None"
     )
     modules = loaded("agent", "run", str(tmp_path / "missing.toml"), code=1, first=no_alarm)
-    assert "trex_paxos.dashboard.agent.life" in modules
+    assert "trex_paxos.agent.life" in modules
     assert not modules & {"pydantic", "rich", "duckdb", "jinja2", "starlette"}
 
 

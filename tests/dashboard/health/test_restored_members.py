@@ -1,8 +1,8 @@
 """The doctor names each ring that waits after a restore, although voters report only some."""
 
 from tests.dashboard.health.evidence import evidence, replies
-from tests.dashboard.render.test_restored_rings import stopped
-from tests.dashboard.render.test_template import member
+from tests.render.test_restored_rings import stopped
+from tests.render.test_template import member
 from trex_paxos.core.metadata.rings.specs import RingSpec, RingSpecs
 from trex_paxos.core.wire.messages import MemberTrouble
 from trex_paxos.dashboard.health.evidence.evidence import MembersRead

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.agent.dns.asking import lookup
 from tests.command import ROOT, trex
-from tests.dashboard.agent.dns.asking import lookup
 from tests.e2e.docs.dns_site import PAGE, dnsmasq, running
 from tests.readme import blocks
 from tests.waiting import SOON_S, until

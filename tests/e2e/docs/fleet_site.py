@@ -20,7 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
-from tests.dashboard.agent.machine import Server, request
+from tests.agent.machine import Server, request
 from tests.e2e.docs.manual import BIN
 from tests.e2e.harness import DEADLINE_S
 from tests.readme import README, blocks, run_block

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tests.dashboard.agent.dns.asking import lookup
+from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_machine import (
     AT_BRIDGE,
     BRIDGE,

@@ -12,8 +12,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.agent.machine import request
 from tests.command import Ran
-from tests.dashboard.agent.machine import request
 from tests.e2e.docs.fleet_site import (
     AGENT_UNIT,
     AUTHORITY,

@@ -16,8 +16,6 @@ from contextlib import closing
 
 import pytest
 
-from tests.dashboard.render.test_template import facts
-from tests.dashboard.render.test_template import member as plain_member
 from tests.e2e.docs.proxy_site import (
     NUMBERS,
     PAGE,
@@ -33,12 +31,14 @@ from tests.e2e.docs.proxy_site import (
     open_site,
     with_ports,
 )
+from tests.render.test_template import facts
+from tests.render.test_template import member as plain_member
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking
 from trex_paxos.core.metadata.commands import WEIGHT_MAX, Member
 from trex_paxos.dashboard.admin.ports import PortBlock
-from trex_paxos.dashboard.render.options import BLIND_CHECK
-from trex_paxos.dashboard.render.template import FileTemplate
+from trex_paxos.render.options import BLIND_CHECK
+from trex_paxos.render.template import FileTemplate
 
 pytestmark = pytest.mark.e2e
 

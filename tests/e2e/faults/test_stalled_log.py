@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.agent.machine import request
 from tests.command import TREX, Ran
-from tests.dashboard.agent.machine import request
 from tests.stalled_pipe import stalled_pipe
 from tests.waiting import SOON_S, until
 from trex_paxos import connect_blocking

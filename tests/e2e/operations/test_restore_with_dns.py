@@ -11,7 +11,7 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from tests.dashboard.agent.dns.asking import lookup
+from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
 from tests.e2e.runbooks.operating import SOON_S, Shell, blocks_in, section
 from tests.waiting import until_async

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.dashboard.agent.machine import Server
+from tests.agent.machine import Server
 from tests.e2e.harness import DEADLINE_S
 from tests.e2e.operations.upgrade_site import (
     GRACE,

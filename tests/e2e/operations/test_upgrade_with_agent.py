@@ -10,9 +10,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.agent.dns.asking import lookup
+from tests.agent.machine import Machine
 from tests.command import Ran
-from tests.dashboard.agent.dns.asking import lookup
-from tests.dashboard.agent.machine import Machine
 from tests.e2e.harness import DEADLINE_S
 from tests.e2e.operations.upgrade_site import NEW, WRITERS, site_of
 from tests.releases import versions_from

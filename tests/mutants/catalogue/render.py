@@ -1,16 +1,16 @@
-"""Mutants of the files in ``dashboard/render/``."""
+"""Mutants of the files in ``src/trex_paxos/render/``."""
 
 from tests.mutants.tree import one
 
-MEMBERS = "dashboard/render/members.py"
-PARSING = "dashboard/render/parsing.py"
-SOURCES = "dashboard/render/sources.py"
-TEMPLATE = "dashboard/render/template.py"
-WORDS = "dashboard/render/words.py"
-OF_TEMPLATE = "dashboard/render/test_template.py::test_"
-OF_FOLLOWING = "dashboard/render/test_following.py::test_"
+MEMBERS = "src/trex_paxos/render/members.py"
+PARSING = "src/trex_paxos/render/parsing.py"
+SOURCES = "src/trex_paxos/render/sources.py"
+TEMPLATE = "src/trex_paxos/render/template.py"
+WORDS = "src/trex_paxos/render/words.py"
+OF_TEMPLATE = "render/test_template.py::test_"
+OF_FOLLOWING = "render/test_following.py::test_"
 NO_PATH = OF_TEMPLATE + "no_path_leads_to_text_that_is_no_word"
-NO_JSON_PATH = "dashboard/render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
+NO_JSON_PATH = "render/test_filters.py::test_json_brings_only_plain_words_into_a_file"
 TEXT = "a member's text stays text"
 
 MUTANTS = (
@@ -55,7 +55,7 @@ MUTANTS = (
     one(
         "render-one-freezes-all",
         "one bad member does not freeze the file",
-        "dashboard/render/origins.py",
+        "src/trex_paxos/render/origins.py",
         "(why, exc=error)",
         "(why)",
         OF_TEMPLATE + "a_missing_field_leaves_out_only_its_member",

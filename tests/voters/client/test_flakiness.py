@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from trex_paxos.dashboard.agent.settings import MemberTable
+from trex_paxos.agent.settings import MemberTable
 from trex_paxos.voters.client.holding.agent_holder import AgentHolder, HolderState
 from trex_paxos.voters.client.holding.health import Outcome, Result
 

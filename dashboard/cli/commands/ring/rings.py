@@ -286,8 +286,8 @@ async def ring_create(
 
 
 async def _warn_of_labels(client: Client, new: str) -> None:
+    from trex_paxos.agent.dns.labels import label_warnings
     from trex_paxos.core.request_errors import TrexError
-    from trex_paxos.dashboard.agent.dns.labels import label_warnings
 
     with suppress(TrexError):  # the ring exists, so the command must not fail
         others = {each.name for each in await client.rings.list()} - {"", new}

@@ -1,0 +1,156 @@
+"""``trex agent reload --fail-on-warning``: tries each new or changed file in a draft.
+
+This runs in the listener's event loop, where the files take their turns, and no lease waits for it.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from trex_paxos.agent.trial import ADVICE, FileResults
+from trex_paxos.core.cluster import ConfigError
+from trex_paxos.render.commands import OUTPUT_ENDS, run_command
+from trex_paxos.render.kept_file import KeptFile
+from trex_paxos.render.options import FileOptions, IdleRingError, RenderError
+from trex_paxos.render.renderer import why_unwritten
+from trex_paxos.render.sources import ListenerSource
+from trex_paxos.render.target import on_disk
+from trex_paxos.render.template import Facts, load_template
+from trex_paxos.render.turns import SharedCommand, Turns
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.durable import write_whole
+
+if TYPE_CHECKING:
+    from trex_paxos.listeners.listener import Listener
+
+TRY_S: Final = 90.0
+"""Enough for a new and an old check that both hang for the default deadline."""
+
+
+@dataclass
+class FileTrial:
+    """Compares new settings with the ``running`` files, which take turns by ``commands``."""
+
+    listener: Listener | None
+    running: Mapping[str, KeptFile]
+    commands: dict[str, SharedCommand]
+    _results: FileResults = field(default_factory=lambda: FileResults({}, {}))
+    _reasons: list[str] = field(default_factory=list)
+
+    async def run(self, files: Mapping[str, FileOptions]) -> FileResults:
+        """Raise :class:`ConfigError` if ``files`` would stop the updates of a file. Deleting a
+        file's table does not count."""
+        try:
+            with anyio.fail_after(TRY_S):
+                before = await call_in_thread(partial(self._match, files))
+                async with anyio.create_task_group() as tasks:
+                    for name, new in files.items():
+                        tasks.start_soon(self._try_file, new, before[name])
+        except TimeoutError:
+            self._reasons.append(f"its files, since trying them has taken over {TRY_S:g} s")
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        if self._reasons:
+            reasons = "; and ".join(sorted(self._reasons))
+            raise ConfigError(f"a reload would not update {reasons}. {ADVICE}")
+        return self._results
+
+    def _match(self, files: Mapping[str, FileOptions]) -> dict[str, KeptFile | None]:
+        """The running file for each of ``files``. The path counts, not the name. This blocks."""
+        paths = {name: os.path.realpath(each.to) for name, each in files.items()}
+        old_paths = {name: os.path.realpath(each.options.to) for name, each in self.running.items()}
+        by_path = {path: self.running[name] for name, path in old_paths.items()}
+        # A table that was renamed is known by its template.
+        added = {files[name].template: files[name] for name in files if paths[name] not in by_path}
+        for name, path in old_paths.items():
+            old = self.running[name]
+            new = files.get(name) or added.get(old.options.template)
+            # It is no loss to correct a `to` that could never be written.
+            is_in_use = not old.error or os.path.exists(path)  # noqa: PTH110 - it raises nothing
+            if is_in_use and new and path not in paths.values():
+                self._reasons.append(f"{path}, since its `to` is now {new.to}")
+        return {name: by_path.get(path) for name, path in paths.items()}
+
+    async def _try_file(self, new: FileOptions, old: KeptFile | None) -> None:
+        source = (await call_in_thread(partial(load_template, new))).source
+        if old and old.options == new and old.source in (None, source):
+            return
+        is_then_new = not old or old.options.then != new.then
+        if is_then_new or (old and not old.error):
+            self._results.on_trial[str(new.to)] = is_then_new
+        facts = await self._facts()
+        if not (failure := await self._failure_of(new, source, facts)):
+            return
+        if isinstance(failure, IdleRingError):
+            self._results.warnings[str(new.to)] = (
+                f"its ring is idle, so its `check` was not tried: {failure}"
+            )
+            return
+        old_failure = await self._failure_of(old.options, old.source, facts) if old else None
+        if old_failure and _cause(old_failure) == _cause(failure):
+            self._results.warnings[str(new.to)] = f"its old settings fail too: {failure}"
+        else:
+            self._reasons.append(f"{new.to}, since {failure}")
+
+    async def _facts(self) -> Facts:
+        try:
+            if self.listener is None:
+                raise TimeoutError("it does not follow the cluster")
+            await self.listener.barrier()
+        except TimeoutError as error:
+            message = f"it could not try first: {error}. Reload when the voters answer"
+            raise ConfigError(message) from None
+        return ListenerSource(self.listener).facts()
+
+    async def _failure_of(
+        self, options: FileOptions, source: str | None, facts: Facts
+    ) -> RenderError | None:
+        try:
+            text = await call_in_thread(lambda: load_template(options, source).text(facts))
+            draft = await call_in_thread(partial(_Draft, options.to))
+            try:
+                await on_disk(partial(draft.write, text))
+                async with Turns(options, self.commands).checking():
+                    await run_command(options, "check", draft.path)
+            finally:
+                await on_disk(draft.remove)
+        except RenderError as error:
+            return error
+        except OSError as error:
+            return RenderError(why_unwritten(options.to, error))
+        return None
+
+
+def _cause(failure: RenderError) -> str:
+    """A failure without what differs between two tries: the template's line, and the output."""
+    return str(failure.__cause__ or failure).partition(OUTPUT_ENDS)[0]
+
+
+class _Draft:
+    """A hidden file beside ``to``, so that a check finds what it includes. All methods block."""
+
+    def __init__(self, to: Path) -> None:
+        self._file = Path(os.path.realpath(to))
+        if self._file.exists() and not self._file.is_file():
+            raise OSError("it is no regular file")
+        self.path: Final = self._file.with_name(f".{self._file.name}.try")
+        self._writing = threading.Lock()
+        """So that the removal also follows a write that has hung."""
+
+    def write(self, text: bytes) -> None:
+        with self._writing:
+            like = self._file.stat() if self._file.exists() else None
+            mode = 0o600 if like else 0o666
+            write_whole(self.path, [text], mode=mode, like=like, only_writer=True, synced=False)
+
+    def remove(self) -> None:
+        with self._writing:
+            self.path.unlink(missing_ok=True)

@@ -1,0 +1,178 @@
+"""The filters ``bool`` and ``from_json``, which turn text into other values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+from jinja2 import Undefined, nodes, pass_context
+from jinja2.runtime import Context
+
+from trex_paxos.render.origins import (
+    Absent,
+    Origin,
+    Text,
+    Traced,
+    origin_of,
+    traced,
+    with_origin,
+)
+from trex_paxos.render.words import UnsafeText, guarded
+
+# ruff: noqa: SLF001 - the underscores are meant for templates
+# ruff: noqa: ANN401 - JSON can have any value
+
+TRUE: Final = ("true", "yes", "on", "1")
+FALSE: Final = ("false", "no", "off", "0")
+ROSTER: Final = "the roster"
+"""Under this name the filters find the ``Roster``. No template can spell it."""
+
+
+class _FalseText(Text):
+    """A key's text such as ``false``. Like all text it counts as true, which is seldom meant."""
+
+    _on_test: Callable[[], object] | None = None
+
+    def __bool__(self) -> bool:
+        if self._on_test:
+            self._on_test()
+        return True
+
+
+def key_text(key: str, text: str, mistaken_keys: set[str]) -> str:
+    """The ``text`` of ``key`` as a template gets it. If the template takes a spelling of false
+    for true, ``key`` is added to ``mistaken_keys``."""
+    origin = Origin(f"the value of {key!r}")
+    if text.strip().lower() not in FALSE:
+        return with_origin(Text(text), origin)
+    value = _FalseText(text)
+    value._on_test = lambda: mistaken_keys.add(key)
+    return with_origin(value, origin)
+
+
+def _text_of(value: object) -> str:
+    """For a missing key this raises, and for a missing field it leaves the member out."""
+    return value._text if isinstance(value, UnsafeText) else str(value)
+
+
+def _to_bool(value: object) -> bool:
+    word = _text_of(value).strip().lower()
+    if word not in TRUE + FALSE and not isinstance(value, Absent):
+        origin_of(value).refuse(f"is no boolean. Set it to one of: {', '.join(TRUE + FALSE)}")
+    return word in TRUE
+
+
+@pass_context
+def _from_json(context: Context, value: object) -> object:
+    text, origin = _text_of(value), origin_of(value)
+    if origin.leave_out:
+        # A member chooses the types in its JSON, such as a number where the template loops over a
+        # list. Python's error then names the type, so these values get classes of their own.
+        last_parsed = context[ROSTER].last_parsed
+        last_parsed["_MemberJson"] = origin
+        if "true" in text or "false" in text:  # bool can have no subclass
+            last_parsed["'bool"] = origin
+    try:
+        return _parsed(msgspec.json.decode(text), origin)
+    except (msgspec.DecodeError, RecursionError) as error:
+        if not isinstance(value, Absent):
+            origin.refuse(f"cannot be read as JSON: {error}. Correct it")
+    # The member is left out. The run goes on, so that it finds all such members at once.
+    return _MemberJsonTree({}, Origin("", leave_out=lambda _: None))
+
+
+def _parsed(value: Any, origin: Origin) -> object:
+    """The decoded JSON ``value`` as a template gets it."""
+    if isinstance(value, dict):
+        value = {_parsed(name, origin): _parsed(each, origin) for name, each in value.items()}
+    elif isinstance(value, list):
+        value = [_parsed(each, origin) for each in value]
+    if origin.leave_out is None or isinstance(value, bool):
+        return traced(value, origin)
+    if isinstance(value, dict | list):
+        return _MemberJsonTree(value, origin)
+    if value in (None, ""):  # as for an empty attribute, since the next word would take its place
+        return with_origin(Absent("has a null or an empty string", origin.refuse), origin)
+    if isinstance(guarded(str(value), origin), UnsafeText):  # also -1, which looks like an option
+        return _MemberJsonUnsafe(str(value), origin)
+    return with_origin(_MEMBER_TYPES[type(value)](value), origin)
+
+
+class _MemberJsonText(Text):
+    def __add__(self, other: object) -> Any:
+        # The error of `str` would not name this class.
+        return str(self) + other if isinstance(other, str) else NotImplemented
+
+
+class _MemberJsonInteger(Traced, int):
+    pass
+
+
+class _MemberJsonFloat(Traced, float):
+    pass
+
+
+_MEMBER_TYPES: Final = {str: _MemberJsonText, int: _MemberJsonInteger, float: _MemberJsonFloat}
+
+
+class _MemberJsonUnsafe(UnsafeText):
+    """A value that is no plain word."""
+
+    def __lt__(self, other: object) -> bool:
+        return self._text < other if isinstance(other, str) else NotImplemented
+
+
+class _MemberJsonTree(_MemberJsonUnsafe):
+    """An object or a list. Only its parts can be printed, since brackets are no plain word."""
+
+    def __init__(self, parts: Any, origin: Origin) -> None:
+        super().__init__("", origin)
+        self._parts = parts
+
+    def __getitem__(self, name: Any) -> Any:  # type: ignore[override]
+        try:
+            part = self._parts[name]
+        except (LookupError, TypeError):
+            return Absent(f"has no {name!r}", self._origin.refuse)
+        return _MemberJsonTree(part, self._origin) if isinstance(name, slice) else part
+
+    def __iter__(self) -> Iterator[Any]:
+        yield from self._parts
+
+    def __reversed__(self) -> Iterator[Any]:
+        yield from reversed(self._parts)
+
+    def __len__(self) -> int:
+        return len(self._parts)
+
+    def __contains__(self, part: object) -> bool:
+        return part in self._parts
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._parts == other)
+
+    __hash__ = UnsafeText.__hash__
+
+    def get(self, name: str, default: object = Undefined) -> object:
+        value = self[name]
+        return default if default is not Undefined and isinstance(value, Absent) else value
+
+    def keys(self) -> list[object]:
+        return list(self)
+
+    def values(self) -> list[object]:
+        return [self[name] for name in self]
+
+    def items(self) -> list[tuple[object, object]]:
+        return [(name, self[name]) for name in self]
+
+
+PARSERS: Final[dict[str, Callable[..., object]]] = {"bool": _to_bool, "from_json": _from_json}
+
+
+def uses_parsers(tree: nodes.Template) -> bool:
+    """True if the template names one of these filters, even in quotes as in ``map("bool")``."""
+    names = [each.name for each in tree.find_all(nodes.Filter)]
+    names += [each.value for each in tree.find_all(nodes.Const)]
+    return any(name in PARSERS for name in names)

@@ -1,0 +1,348 @@
+"""Decides when the file is written, and tries again what has failed."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import math
+import os
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final, NoReturn
+
+import anyio
+
+from trex_paxos.core.metadata.commands import Change, Member
+from trex_paxos.core.monitoring.problems import Undone
+from trex_paxos.core.stream.listener_faults import Fault
+from trex_paxos.render.commands import OUTPUT_ENDS
+from trex_paxos.render.options import (
+    IdleRingError,
+    RenderError,
+    RestoredRingsError,
+    ThenTrial,
+)
+from trex_paxos.render.target import TargetFile
+from trex_paxos.render.template import Facts, FileTemplate
+from trex_paxos.runtime.aio.daemon_threads import call_in_thread
+from trex_paxos.runtime.logs import log_event
+
+LOG: Final = logging.getLogger("trex.render")
+QUIET_S: Final = 0.3
+"""A burst of changes is over after such a pause."""
+WAIT_S_MAX: Final = 0.8
+"""The longest wait for that pause. A member that stops must be out of the file while it lingers."""
+ARRIVAL_WAIT_S_MAX: Final = 3.0
+"""The same if members only join or come up. No request fails while those wait."""
+RETRY_S_MIN: Final = 1.0
+RETRY_S_MAX: Final = 30.0
+LOOK_S: Final = 5.0
+"""A deleted or edited file, or a switched link, is noticed within this time."""
+NOT_YET: Final = "it waits for the voters, or for the first commands or a pause to end"
+EDITED: Final = (
+    "another program has changed it. Move that change into the template. To write the file again, "
+    "reload the agent, or send SIGHUP to `trex render`"
+)
+MISTAKEN: Final = (
+    "the template takes the key {key!r} for true, although its value means false. Values are text, "
+    "and only empty text is false. Write `config[{key!r}] | bool`"
+)
+
+
+class Burst:
+    """The changes that are not in the file yet. They are to be written at ``due_s``."""
+
+    def __init__(self) -> None:
+        self.due_s = self._latest_s = math.inf
+
+    def add(self, change: Change, now_s: float) -> None:
+        """Count a change that has come at ``now_s``."""
+        wait_s = ARRIVAL_WAIT_S_MAX if _is_arrival(change) else WAIT_S_MAX
+        self._latest_s = min(self._latest_s, now_s + wait_s)
+        self.due_s = min(self._latest_s, now_s + QUIET_S)
+
+
+def _is_arrival(change: Change) -> bool:
+    old, new = change.old, change.new
+    if not isinstance(new, Member):
+        return False
+    return not isinstance(old, Member) or (old.state != "up" and new.state == "up")
+
+
+class Renderer:
+    """Keeps ``target`` up to date with what a source reports. After a change of the file and
+    its ``then``, nothing is done for ``pause_s``."""
+
+    def __init__(
+        self,
+        template: FileTemplate,
+        target: TargetFile,
+        pause_s: float = 0.0,
+        trial: ThenTrial | None = None,
+    ) -> None:
+        self._trial = trial or ThenTrial()
+        self._template = template
+        self._target = target
+        self._pause_s = pause_s
+        self._facts: Callable[[], Facts] | None = None
+        self._burst = Burst()
+        self._next_s = 0.0
+        """When the next turn is due, even without a change."""
+        self._woken = asyncio.Event()
+        self._troubles: dict[str, str] = {}
+        self._has_tried = self._had_facts = False
+        self._turns = target.turns
+        self._retry_s = RETRY_S_MIN
+        self._successes = self._failures = 0
+        """How many turns have succeeded in all, and how many have failed in a row."""
+        self._is_ring_idle = self._is_template_refused = False
+        self._is_taken = False
+        """True if ``then`` has moved the file away, which so is not missed."""
+        self._written: bytes | None = None
+        self._expected: bytes | None = None
+        """What the file held after the last write or ``then``, which may edit it."""
+        self._meanwhile: dict[tuple[str, str], Change] | None = None
+        """The changes that come while the template runs. Only its end shows which ones matter."""
+        self.notes: list[str] = []
+        """Likely mistakes of the template. They are no errors, since the file is written."""
+
+    @property
+    def error(self) -> str:
+        """Why the file or its program is not up to date; empty if the last try has succeeded."""
+        troubles = ". ".join(filter(None, self._troubles.values()))
+        return troubles or ("" if self._has_tried else NOT_YET)
+
+    @property
+    def is_pending(self) -> bool:
+        """True if the first try, or that for a change, has not ended yet."""
+        return not self._has_tried or self._turns.is_at_work or self._burst.due_s < math.inf
+
+    @property
+    def _has_failed(self) -> bool:
+        return any(map(self._troubles.get, ("render.file.kept", "render.then.failed")))
+
+    def undone(self, table: str) -> Iterator[Undone]:
+        """What is not done now, for a report that calls the file ``table``."""
+        if self._is_template_refused:
+            yield Undone(Fault.RELOAD_REFUSED, table)
+        if self._is_ring_idle and not self._troubles.get("render.then.failed"):
+            yield Undone(Fault.IDLE_RING, table)
+        elif self.error or self.is_pending:
+            # Under steady changes, a `then` that always fails spends all its time in pauses.
+            fails_again = self._failures > 1 and self._has_failed
+            is_excused = self._turns.is_paused and not fails_again
+            yield Undone(Fault.STALE_FILE, table, self._successes, is_excused)
+
+    def begin(self, facts: Callable[[], Facts]) -> None:
+        """The whole state is known and confirmed. From now on, ``facts`` gives the newest state."""
+        self._facts, self._next_s = facts, 0.0
+        self._woken.set()
+
+    def read_again(self, template: Path) -> None:
+        """Take up a changed template, and compare the file. A faulty template is not used."""
+        try:
+            self._template.read_again(template)
+        except RenderError as error:
+            self._is_template_refused = True
+            why = f"{error}. The old template stays in use"
+            self._log(logging.ERROR, "render.template.refused", why=why)
+        else:
+            self._is_template_refused = False
+            self._log(logging.INFO, "render.template.read")
+        self._next_s = 0.0
+        self._woken.set()
+
+    def changed(self, changes: Iterable[Change]) -> None:
+        """The state has got these changes."""
+        if self._meanwhile is not None:
+            self._meanwhile.update(((each.kind, each.key), each) for each in changes)
+            return
+        for change in filter(self._template.depends_on, changes):
+            self._burst.add(change, anyio.current_time())
+            self._woken.set()
+
+    def is_cut_off(self, why: str) -> None:
+        """The source cannot follow the cluster, or with "" can do so again."""
+        if not why and self._troubles.get("render.cluster.lost"):
+            self._log(logging.INFO, "render.cluster.found")
+        self._report("render.cluster.lost", why)
+
+    async def write(self, facts: Facts) -> bool:
+        """Bring the file up to date. True if it has changed. Raises :class:`RenderError` and
+        ``OSError``."""
+        text = await self._text(facts)
+        if has_changed := await self._target.write(text):
+            self._log(logging.INFO, "render.file.written", slot=facts.slot)
+        self._written = self._expected = text
+        self._report("render.file.edited", "")
+        await self._target.remember(self._template.rings, is_new=has_changed)
+        return has_changed
+
+    async def _text(self, facts: Facts) -> bytes:
+        known = self._template.left_out
+        self._meanwhile, is_ring_idle = {}, False
+        try:
+            return await call_in_thread(partial(self._render, facts))
+        except IdleRingError:
+            is_ring_idle = True
+            raise
+        except RestoredRingsError as error:
+            is_ring_idle = error.is_current
+            raise
+        finally:
+            self._is_ring_idle = is_ring_idle
+            changes, self._meanwhile = self._meanwhile, None
+            self.changed(changes.values())
+            for member, why in sorted(self._template.left_out.items() - known.items()):
+                self._log(logging.WARNING, "render.member.omitted", member=member, why=why)
+            self._note_mistakes()
+
+    def _note_mistakes(self) -> None:
+        notes = [MISTAKEN.format(key=key) for key in sorted(self._template.mistaken_keys)]
+        for note in sorted(set(notes) - set(self.notes)):
+            self._log(logging.WARNING, "render.template.doubted", why=note)
+        self.notes = notes
+
+    def _render(self, facts: Facts) -> bytes:
+        """Raises :class:`IdleRingError` only if the file lacks no other change. This blocks."""
+        try:
+            text = self._template.text(facts)
+        except IdleRingError as error:
+            kept, rings = self._target.recall()
+            kept = self._written if self._is_taken else kept
+            if self._template.differs_only_in_idle_rings(facts, kept, rings):
+                raise
+            raise RenderError(f"{error}. Until then, the rest of it is not up to date") from None
+        if self._template.has_only_restored_rings:
+            kept = self._written if self._is_taken else self._target.read()
+            if kept:  # an empty file lists no server, and may only have been made to set its mode
+                is_current = kept in (text, self._template.text_at_backup(facts))
+                raise RestoredRingsError(is_current=is_current)
+        return text
+
+    async def reload(self) -> bool:
+        """Run ``--then`` if it is owed. True if it has run. Raises :class:`RenderError` and
+        ``OSError``."""
+        if has_run := await self._target.reload():
+            self._trial.must_run = False
+            self._is_taken = await self._is_missing()
+            self._expected = await call_in_thread(self._target.read)
+            self._log(logging.INFO, "render.then.succeeded")
+        return has_run
+
+    async def run(self) -> NoReturn:
+        """Write and reload whenever that is due."""
+        with self._turns.joined(self._hurry):
+            async with anyio.create_task_group() as tasks:
+                # A file that waits for its run can still be written, for the runs before that.
+                tasks.start_soon(self._reload_in_turn)
+                await self._write_when_due()
+        raise AssertionError("both tasks run for ever")
+
+    def _hurry(self) -> bool:
+        """Wait no longer for the end of a burst. True if a write is due."""
+        if self._burst.due_s < math.inf or self._meanwhile:
+            self._next_s = 0.0
+            self._woken.set()
+        return self._next_s <= anyio.current_time()
+
+    async def _wait_until_due(self) -> None:
+        while (due_s := min(self._next_s, self._burst.due_s)) > anyio.current_time():
+            self._woken.clear()
+            is_idle = due_s == math.inf
+            with anyio.move_on_after(LOOK_S if is_idle else due_s - anyio.current_time()) as wait:
+                await self._woken.wait()
+            if is_idle and wait.cancelled_caught:
+                await self._look_at_file()
+
+    async def _look_at_file(self) -> None:
+        if self._turns.is_at_work:  # `then` may be moving the file away
+            return
+        if await self._target.has_moved() or (not self._is_taken and await self._is_missing()):
+            self._next_s = 0.0
+        elif self._expected is not None:
+            # An edit is not undone, since it may be an operator's repair while the voters are away.
+            text = await call_in_thread(self._target.read)
+            self._report("render.file.edited", "" if text in (None, self._expected) else EDITED)
+
+    async def _is_missing(self) -> bool:
+        return not await call_in_thread(partial(os.path.exists, self._target.path))
+
+    async def _write_when_due(self) -> None:
+        while True:
+            await self._wait_until_due()
+            async with self._turns.writing():
+                self._burst, self._next_s = Burst(), math.inf
+                has_written = await self._try_to_write()
+            # Also after a failure: the last good file may still need its `then`.
+            if has_written or self._target.is_owed:
+                self._turns.ask_to_run()
+            else:
+                self._end_turn()
+
+    async def _try_to_write(self) -> bool:
+        """True if the file has changed."""
+        facts, has_written, why_kept = self._facts, False, ""
+        try:
+            if facts is not None:
+                if self._trial.must_run:  # only now, or it might run before the write and after it
+                    await self._target.owe()
+                    self._trial.must_run = False
+                has_written = await self.write(facts())
+        except RenderError as error:
+            why_kept = str(error)
+        except OSError as error:
+            why_kept = why_unwritten(self._target.path, error)
+        self._report("render.file.kept", why_kept)
+        self._had_facts = facts is not None
+        return has_written
+
+    async def _reload_in_turn(self) -> None:
+        while True:
+            async with self._turns.running():
+                why_owed = ""
+                try:
+                    await self.reload()
+                except (RenderError, OSError) as error:
+                    why_owed = str(error)
+                self._report("render.then.failed", why_owed)
+                self._end_turn()
+                await self._turns.pause(self._pause_s)
+
+    def _end_turn(self) -> None:
+        self._has_tried = self._had_facts
+        if self._has_tried and self._trial.state != "passed":
+            is_owed = self._target.is_owed or self._trial.must_run
+            self._trial.state = "failed" if is_owed else "passed"
+        if self._has_failed:
+            self._failures += 1
+            self._next_s = min(self._next_s, anyio.current_time() + self._retry_s)
+            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+            self._woken.set()
+        else:
+            self._retry_s = RETRY_S_MIN
+            if self._has_tried:
+                self._successes, self._failures = self._successes + 1, 0
+
+    def _report(self, event: str, why: str) -> None:
+        """Log a trouble once, however long it lasts. "" ends the trouble."""
+        before = self._troubles.get(event, "")
+        # A command's output may differ each time, as by a time stamp.
+        if why and why.partition(OUTPUT_ENDS)[0] != before.partition(OUTPUT_ENDS)[0]:
+            self._log(logging.ERROR, event, why=why)
+        self._troubles[event] = why
+
+    def _log(self, level: int, event: str, **fields: object) -> None:
+        log_event(LOG, level, event, {"file": str(self._target.path), **fields})
+
+
+def why_unwritten(path: Path, error: OSError) -> str:
+    """The message for an error of the file system."""
+    why = f"{path} cannot be written: {error.strerror or error}"
+    if error.errno in (errno.EACCES, errno.EPERM):
+        why += ". Run as a user who has the file's owner and group, and may write to its folder"
+    elif error.errno == errno.EBUSY:
+        why += ". A file that is mounted alone cannot be replaced. Mount its folder instead"
+    return why

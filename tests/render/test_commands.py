@@ -1,0 +1,38 @@
+"""The output of a `check` or `then`."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.waiting import SOON_S
+from trex_paxos.render.commands import END_BYTES, OUTPUT_ENDS, run_command
+from trex_paxos.render.options import FileOptions, RenderError, as_keys
+
+
+async def test_the_log_gets_all_output_and_the_error_its_end(capfd):
+    check = r"seq 50000; printf 'bad --flag\n\033in %s\377' $TREX_FILE >&2; exit 3"
+    options = FileOptions(Path("t"), Path("f"), check, spell=as_keys)
+    with pytest.raises(RenderError, match="`check` ended with 3") as raised:
+        await run_command(options, "check", Path("draft"))
+    end = str(raised.value).partition(OUTPUT_ENDS)[2]
+    assert end.endswith("50000 bad --flag in draft\ufffd") and len(end) <= END_BYTES
+    assert capfd.readouterr().err.split()[:50000] == [str(n + 1) for n in range(50000)]
+
+
+RUN = """
+import anyio, pathlib, sys
+from trex_paxos.render.commands import FileOptions, run_command
+here = pathlib.Path()
+anyio.run(run_command, FileOptions(here, here, then=sys.argv[1]), "then", here)
+"""
+
+
+def test_a_daemon_blocks_nothing_and_still_logs_after_the_process_has_ended(tmp_path):
+    then = "(for n in $(seq 6000); do test -e go && break; sleep 0.01; done; echo alive) &"
+    command = [sys.executable, "-c", RUN, then]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE) as process:
+        code = process.wait(SOON_S)
+        (tmp_path / "go").touch()
+        assert (code, process.stderr.read()) == (0, b"alive\n")
