@@ -830,6 +830,20 @@ async def test_clients_that_keep_giving_up_starve_no_handshake(desk, monkeypatch
     assert served[-1] < 100, "all were served while those were still arriving"
 
 
+async def test_the_loop_runs_while_a_crowd_is_accepted(desk, monkeypatch):
+    held, entry, served = desk.gateway, desk.cluster.voter(1), []
+    monkeypatch.setattr(acceptor, "ACCEPTS_AT_ONCE", 4)
+    monkeypatch.setattr(acceptor, "ACCEPTS_IN_PASS", 16)
+    held._queue._handshakes.spend(-1000)  # as if accepting outlasted the rate limit's pause
+    monkeypatch.setattr(type(held._queue._handshakes), "refill", lambda *_: None)
+    monkeypatch.setattr(held._queue, "_take", lambda sock: served.append(sock.close()))
+    for _ in range(100):
+        desk.stack.enter_context(socket.create_connection((entry.host, entry.client_port)))
+    while not served:
+        await asyncio.sleep(0)
+    assert len(served) + held._queue.arriving <= 1 + 16
+
+
 async def test_a_crowd_may_wait_in_the_files_of_connections_that_are_not_open(desk, monkeypatch):
     held, entry = desk.gateway, desk.cluster.voter(1)
     held.connections_max, held._waiting_max = 10, 4

@@ -29,6 +29,9 @@ GOODBYE_S: Final = 0.5
 """Seconds that a client of a :class:`TlsAcceptor` has to complete the TLS shutdown."""
 ACCEPTS_AT_ONCE: Final = 128
 """Connections that a :class:`QueueingAcceptor` accepts before each handshake."""
+ACCEPTS_IN_PASS: Final = 4 * ACCEPTS_AT_ONCE
+"""After this many, it lets the loop run. The rate limit makes no pause then, because accepting them
+takes longer than the time between two handshakes."""
 ABANDONED_AT_ONCE: Final = 2 * ACCEPTS_AT_ONCE
 """Abandoned connections that it closes in one pass of the loop. That is more than it accepts, or a
 crowd that keeps giving up and coming again would leave it no pass for a handshake."""
@@ -253,6 +256,8 @@ class QueueingAcceptor(TlsAcceptor):
         """Gets the number of waiting connections and the loop's time, before each handshake."""
         self._waiting = WaitingLine()
         self._waiting_max = waiting_max
+        self._accepted = 0
+        """How many connections were accepted since ACCEPTS_IN_PASS last made a pause."""
 
     def handshake_s(self) -> float:
         """Seconds that a TLS handshake may take: CROWD_HANDSHAKE_S."""
@@ -282,6 +287,9 @@ class QueueingAcceptor(TlsAcceptor):
         while True:
             if not waiting:
                 waiting.add(await accept(self._listening))
+            if self._accepted >= ACCEPTS_IN_PASS:
+                self._accepted = 0
+                await asyncio.sleep(0)
             self._accept_more()
             abandoned = waiting.close_abandoned(ABANDONED_AT_ONCE)
             for _ in range(abandoned):
@@ -295,3 +303,4 @@ class QueueingAcceptor(TlsAcceptor):
         with suppress(OSError):  # none is left; `accept` reports any other error later
             for _ in range(min(ACCEPTS_AT_ONCE, self._waiting_max() - len(self._waiting))):
                 self._waiting.add(_accept_now(self._listening))
+                self._accepted += 1
