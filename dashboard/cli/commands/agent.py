@@ -31,6 +31,8 @@ TRIAL_S: Final = 150.0
 """The time that the agent may need to try its members and its files."""
 FILES_S: Final = 5.0
 POLL_S: Final = 0.1
+MOVED_TRIAL: Final = "No module named 'trex_paxos.dashboard.agent.file_trial'"
+"""The error of an agent of 0.9.0 or 0.10.0 that looks for this module in a newer installation."""
 OUTPUT_CHARS: Final = 60
 
 File = Annotated[Path, typer.Argument(metavar="FILE", readable=False)]
@@ -88,6 +90,12 @@ def _ask(directory: Path, verb: str, deadline_s: float, **more: object) -> Answe
         answer = control.ask(directory, verb, None, deadline_s, **more)
     if answer is None:
         end(REFUSED, f"No agent runs in {directory}. See its log, start it, or give --run-dir")
+    if MOVED_TRIAL in answer.get("error", ""):
+        end(
+            REFUSED,
+            "The agent runs on as before. It runs an older version than the installed one, and so "
+            "cannot try its first file. Reload once without --fail-on-warning, which upgrades it",
+        )
     if "error" in answer:
         end(REFUSED, answer["error"])
     return answer
