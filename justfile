@@ -114,7 +114,7 @@ simulate *args:
 soak form="night" *parts:
     @.venv/bin/python -m tests.soak {{form}} {{parts}}
 
-# every mutant of the sources, each killed by the test named for it (45 minutes); --only WORD, --since COMMIT
+# every mutant of the sources, each killed by the test named for it; --only WORD, --since COMMIT
 mutants *args:
     .venv/bin/python -m tests.mutants {{args}}
 

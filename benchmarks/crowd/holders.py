@@ -4,7 +4,7 @@ An order is a line of a process's input. The process answers with a :class:`Repo
 
     ramp VOTER   start the holders a few at a time, at that leader
     start        start all holders at once
-    read COUNT   so many lean holders of each process read without a pause, for 10 s
+    read COUNT   COUNT lean holders of each process read without a pause, for 10 s
     look         only report
     expect       count only renewals that are asked for from now on
     take         report, and then count losses and events from zero

@@ -73,7 +73,7 @@ def turn_of_engine(setting: str, turn: Turn, old_code: Path) -> Figures:
 
 
 def best_setting(settings: list[str], callers: int, seconds: float) -> str:
-    """The setting with which PySyncObj commits most for so many callers."""
+    """The setting with which PySyncObj commits most for this number of callers."""
     if len(settings) == 1:
         return settings[0]
     rates = {}
@@ -103,7 +103,7 @@ def take_turns(
 
 
 def compare(asked: argparse.Namespace, callers: int, old_code: Path) -> None:
-    """Let the systems take turns with so many callers."""
+    """Let the systems take turns with this number of callers."""
     turn = partial(turn_of_library, callers=callers, seconds=asked.seconds)
     engines = [name for name in voter.SETTINGS if name in asked.only]
     turns = {name: partial(turn_of_engine, name, turn, old_code) for name in engines}

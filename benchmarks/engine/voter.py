@@ -33,7 +33,7 @@ from trex_paxos.engine import EngineStorage, EngineVoter, format_storage, open_e
 
 LARGE_VALUE = b"x" * (64 << 10)
 WAITERS = 100
-"""So many call ``wait_changed`` again and again, at voter 1."""
+"""This many callers use ``wait_changed`` again and again, at voter 1."""
 
 
 class Values:
@@ -129,7 +129,7 @@ class Controls:
         return [commit for some in results for commit in some]
 
     async def overwrite(self, commands: int) -> None:
-        """Submit so many commands on a few keys. No times are kept, since they would use memory."""
+        """Submit commands on a few keys. No times are kept, since they would use memory."""
         await self._submit_all(command_of(0, count) for count in range(commands))
 
     async def grow(self, mib: int) -> None:

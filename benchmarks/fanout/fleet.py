@@ -28,7 +28,7 @@ NETWORKS = {
 PROCESSES = 4
 """Of real listeners, beside that of the oldest."""
 OLDEST_SHARE = 30
-"""One of so many listeners is in the process that starts first, and that `freeze` stops."""
+"""One in this many listeners is in the process that starts first, and that `freeze` stops."""
 HEALTH_PORT = 9100
 MULTICAST = "ip daddr 224.0.0.0/4"
 GAUGES = ("trex_overflow_listeners", "trex_turned_away_listeners")

@@ -730,8 +730,11 @@ class Voter(OwnClients):
             self._fold_now(event)
 
     def _propose_and_apply(self) -> None:
+        # A new cluster's first slot names the feature level to which its leader must raise it. So
+        # that slot is applied first. Otherwise the commands that wait would get their slots before
+        # the raise, and run at the lowest level.
         if self.replica.genesis is None and self._leadership is not None:
-            self._apply()  # the first slot names the level to which the leader raises the cluster
+            self._apply()
         if raising := self._admin.levels.go_on(self.state):
             self._fold(raising)
         self._propose()

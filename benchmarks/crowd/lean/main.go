@@ -18,10 +18,10 @@ import (
 	"time"
 )
 
-// So many holders join at a time in a ramp: enough to keep a leader busy, and too few for a crowd.
+// This many holders join at a time in a ramp: enough to keep a leader busy, and too few for a crowd.
 const rampWidth = 32
 
-// A flood has so many reads in flight, or one for each reader if that is more.
+// A flood has this many reads in flight, or one for each reader if that is more.
 const floodReads = 256
 
 type machine struct {

@@ -56,6 +56,8 @@ class _Guarded(Mapping[str, object]):
             return Absent(f"it has no {what}", self._leave_out)
         origin = Origin(f"its {what}", self._leave_out)
         word = guarded(text, origin)
+        # Python's own functions, such as `str.join`, refuse unsafe text with an error that names
+        # only its type. The member that was read last is then taken for the cause.
         if isinstance(word, UnsafeText):
             self._roster.leave_out_last = partial(origin.refuse, NO_WORD)
         return word

@@ -13,7 +13,7 @@ from trex_paxos.core.machine import GuardedMachine, Machine, QueryFailed
 CLOCK_STEP_S: Final = 1.0
 """The pause after the first run, so that a clock of whole seconds has moved on."""
 STARTS_MAX: Final = 32
-"""About so many copies run all commands that follow one snapshot."""
+"""About this many copies run all commands that follow one snapshot."""
 SHOWN_BYTES: Final = 80
 PASSED: Final = (
     "The machine has passed, as far as these commands and queries show. The check runs in one "

@@ -279,6 +279,8 @@ class Plans:
             else:
                 view = await look_at_ring(self._client, ring, deadline_s, view)
             consent = _consent(view, members)
+            # A transaction covers only one plan, hence the loop. A member that is stuck again after
+            # its consent ends it, or one that no consent helps would keep this call going for ever.
             if consent is None or not accepted.keys().isdisjoint(consent[0]):
                 return tuple(accepted)
             if await node_plans.has_held(self._client, consent[1], deadline_s):
