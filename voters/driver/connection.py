@@ -131,6 +131,8 @@ class _Link(asyncio.BufferedProtocol):
         """The time that the voter needs to answer, as measured when the connection was made."""
         self.heard_at = -math.inf
         """When the voter's last bytes have arrived."""
+        self.asked_at = self.heard_at
+        """When this connection, as a spare, got the oldest request that it had not answered."""
         self.ended_watches: Final[list[int]] = []
         """The ids of watches that the voter may still keep for this connection, but nobody needs.
         They outlast one use of the connection, so that the next use ends them."""

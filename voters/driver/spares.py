@@ -97,8 +97,13 @@ class Spares:
     def close_if_dead(self, place: VoterEntry, link: _Link) -> None:
         """Watch ``link``, which is about to carry a request, until its voter answers (FL2). That
         goes on if the user gives up and returns the link, so that the next need not begin again."""
-        if self._fleet.is_large:
-            self.group.start_soon(self._watch, place, link, loop_time())
+        if not self._fleet.is_large:
+            return
+        # TCP's pauses count from the first request that is unanswered, and a later one waits behind
+        # it. By the later one's time, a break would make the spare look dead.
+        if link.heard_at >= link.asked_at:
+            link.asked_at = loop_time()
+        self.group.start_soon(self._watch, place, link, link.asked_at)
 
     async def _watch(self, place: VoterEntry, link: _Link, since: float) -> None:
         is_reached = False
@@ -114,8 +119,12 @@ class Spares:
             elif is_reached:
                 link.close()
                 return
+            elif await is_cut_off(place.host, place.client_port):
+                # The spare's next use tries again. If a fleet kept trying in a break, its
+                # connections would all arrive at the end, just when the renewals are urgent.
+                return
             else:
-                is_reached = not await is_cut_off(place.host, place.client_port)
+                is_reached = True
                 # A break may have just ended, and must not cost a fleet its spares. So wait until
                 # TCP has repeated the request, which it does after twice the time so far.
                 await anyio.sleep(loop_time() - since + ACKNOWLEDGED_S)

@@ -31,6 +31,7 @@ type link struct {
 	replies      []reply // those that nobody has taken yet
 	isMute       bool    // nothing has come since the last ask
 	heardAt      float64
+	askedAt      float64 // when it got, as a spare, the oldest request that it had not answered
 	roundTrip    float64
 	endedWatches []int // the voter has yet to be told
 }

@@ -42,7 +42,10 @@ func (d *driver) closeIfDead(l *link) {
 	if !plan.DoubtsConnections || !d.isLarge() {
 		return
 	}
-	since, isReached := now(), false
+	if l.heardAt >= l.askedAt {
+		l.askedAt = now()
+	}
+	since, isReached := l.askedAt, false
 	go d.do(func() {
 		for d.sleep(acknowledgedIn); l.heardAt < since && !l.hasEnded; {
 			switch {
@@ -53,8 +56,10 @@ func (d *driver) closeIfDead(l *link) {
 				d.sleep(acknowledgedIn)
 			case isReached:
 				l.close()
+			case d.isCutOff(&scope{}, l.voter):
+				return
 			default:
-				isReached = !d.isCutOff(&scope{}, l.voter)
+				isReached = true
 				d.sleep(now() - since + acknowledgedIn)
 			}
 		}

@@ -6,6 +6,7 @@ from tests.simulator.fleets.world import (
     FLEET,
     HANDSHAKE_US,
     HOLDERS,
+    LATE_LEASES,
     WRITERS,
     FleetWorld,
 )
@@ -115,11 +116,10 @@ def deposed(world):
 
 
 def short_break(world):
-    """FL3. A few handshakes are the price of closing dead spares: one that is asked twice, in the
-    break and just after it, can look dead while TCP still pauses."""
+    """FL2, FL3. A spare that is asked twice, in the break and just after it, is not dead."""
     _cut(world, world.tenants, world.voters.values(), 2.9)
     _loses_nothing(world)
-    world.expect("connections", world.counts["connections"], 2)
+    world.expect("connections", world.counts["connections"], 0)
 
 
 def busy(world):
@@ -184,8 +184,16 @@ def firewall_restart(world):
 
 
 def stragglers(world):
-    """FL7: after a cut, holders come back one after the other, most of them after their time."""
-    for number, holder in enumerate(world.tenants):
+    """FL7: after a cut, holders come back one after the other, most of them after their time.
+
+    The rule needs witnesses, which are late but still have their leases. By chance there might be
+    too few, so the first holders are cut just after a renewal, and before the others."""
+    for holder in world.tenants[:LATE_LEASES]:
+        before_s = holder.lease.sure_until_s
+        world.wait(4, lambda holder=holder, before_s=before_s: holder.lease.sure_until_s > before_s)
+        _cut(world, [holder], world.voters.values(), 6.7)
+    world.wait(2.5)
+    for number, holder in enumerate(world.tenants[LATE_LEASES:]):
         _cut(world, [holder], world.voters.values(), 4 + 0.6 * number)
     world.wait(30)
     world.expect("ended", world.counts["leases_expired"], 0)
