@@ -105,15 +105,10 @@ async def test_a_listener_without_a_relay_follows_in_the_overflow_until_there_is
             return "newest" in trex("listeners", "--json", env=cluster.environment).stdout
 
         await run_sync(until, is_listed)
-
-        def has_sound_stream():
-            """On a busy machine, a run of the doctor may rightly report a pause of the archive."""
-            checks = "multicast stream", "archives"
-            found = [each for each in findings(cluster) if each["check"] in checks]
-            is_in_overflow = any("(in its overflow)" in each["words"] for each in found)
-            return is_in_overflow and {each["level"] for each in found} == {"ok"}
-
-        await run_sync(until, has_sound_stream)
+        found = await run_sync(findings, cluster)
+        of_stream = [each for each in found if each["check"] in ("multicast stream", "archives")]
+        assert {each["level"] for each in of_stream} == {"ok"}, of_stream
+        assert any("(in its overflow)" in each["words"] for each in of_stream), of_stream
         for feed in (feeds[0], *tools):
             feed.leave()
         await until_async(lambda: listener.status.stream == "unicast through voter 1")
