@@ -11,19 +11,19 @@ from pathlib import Path
 
 import anyio
 
-from tests.dashboard.record import START_S, Stage
+from tests.dashboard.record import START_S, Stage, lagging
 from tests.dashboard.tui.services import SICK, dashboard, services
 from trex_paxos import connect, read_cluster
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.dashboard.tui.app import DashApp
 from trex_paxos.dashboard.tui.feed import open_feed
+from trex_paxos.dashboard.tui.recording import Recording
 from trex_paxos.dashboard.tui.replay import open_replay
 from trex_paxos.dashboard.tui.state.judgement import verdict
 
 HERE = Path(__file__).parent
 PLACE = HERE.parent.parent / "docs" / "screenshots"
 SCREENS = (
-    ("listeners", "lagging", 20_000, (100, 24), ("2",)),
     ("members-nodes", "nodes", 15_000, (120, 26), ("3",)),
     ("keys", "applications", 10_500, (80, 24), ("6", "down", "right", *["down"] * 3)),
     ("keys-filter", "applications", 10_500, (80, 24), ("6", "slash", *"time", "enter")),
@@ -52,10 +52,9 @@ async def settle(app: DashApp, pilot) -> None:
 
 
 async def replayed(
-    name: str, run: str, at_ms: int, size: tuple[int, int], keys: tuple[str, ...]
+    name: str, recording: Path, at_ms: int, size: tuple[int, int], keys: tuple[str, ...]
 ) -> None:
     with tempfile.TemporaryDirectory() as scratch:
-        recording = HERE / "recordings" / f"{run}.trexrec.gz"
         app = DashApp(lambda: open_replay(recording, directory=Path(scratch), speed=0, at_ms=at_ms))
         async with app.run_test(size=size) as pilot:
             with anyio.fail_after(60):
@@ -120,10 +119,20 @@ async def rings() -> None:
         save(stage.app, "rings")
 
 
+async def listeners() -> None:
+    """The tab names the listeners' version, so a kept recording would show an old one."""
+    with tempfile.TemporaryDirectory(prefix="trex-record-") as folder:
+        recording = Path(folder, "lagging.trexrec")
+        await lagging(recording)
+        silent_ms = Recording(recording).duration_ms - 7_000  # 2 s before the listener goes on
+        await replayed("listeners", recording, silent_ms, (100, 24), ("2",))
+
+
 async def main() -> None:
     await rings()
-    for each in SCREENS:
-        await replayed(*each)
+    for name, run, *how in SCREENS:
+        await replayed(name, HERE / "recordings" / f"{run}.trexrec.gz", *how)
+    await listeners()
     await live()
 
 
