@@ -34,6 +34,7 @@ import difflib
 import functools
 import json
 import logging
+import math
 import os
 import re
 import resource
@@ -462,6 +463,7 @@ class Queries:
         *,
         params: Params | None = None,
         deadline_ms: int = DEADLINE_MS,
+        left_s: float = math.inf,
         rows_max: int = ROWS_MAX,
         bytes_max: int = RESULT_BYTES_MAX,
         caller: str = "",
@@ -471,7 +473,7 @@ class Queries:
         At the deadline the call raises :class:`SqlDeadlineError`, even if DuckDB is in a call that
         cannot be interrupted, or :class:`SqlBusyError` if the query still waits for its turn. A
         result above ``rows_max`` or ``bytes_max`` is an error too. ``caller`` is the client; local
-        callers have "".
+        callers have "". If the caller has used a part of the deadline, ``left_s`` is the rest.
         """
         self._check_admitted(sql, caller)
         deadline_ms = max(1, min(deadline_ms, DEADLINE_MS_MAX))
@@ -480,7 +482,7 @@ class Queries:
         )
         running: _Running | None = None
         try:
-            with anyio.move_on_after(deadline_ms / 1000):
+            with anyio.move_on_after(min(deadline_ms / 1000, left_s)):
                 await self._places.acquire()
                 running = self._started(sql, caller, select)
                 await running.done.wait()
