@@ -131,7 +131,8 @@ async def kill_in_change(cluster: LocalCluster, driver: Driver) -> None:
 async def change(
     cluster: LocalCluster, driver: Driver, new: list[int], remove: tuple[int, ...], *, kill: bool
 ) -> int:
-    """Change the voters, and kill the leader meanwhile. Returns how many they are then."""
+    """Change the voters, and kill the leader meanwhile, unless the change is too quick for that.
+    Returns how many they are then."""
     places = [cluster.client_address(voter) for voter in new]
     with anyio.fail_after(CHANGE_S):
         async with anyio.create_task_group() as group:
@@ -140,6 +141,7 @@ async def change(
             while True:
                 with suppress(OutcomeUnknown, Unavailable):  # it is asked for again
                     eras = await change_voters(driver, places, remove, deadline_s=CHANGE_S)
+                    group.cancel_scope.cancel()
                     return len(eras.now.voters)
 
 
@@ -155,11 +157,13 @@ async def grow_and_shrink(clients: int, report: Report, *, kill: bool = False) -
                     line = cluster.voter(voter).wait_for_line
                     await anyio.to_thread.run_sync(line, "voter.seat.none", START_S)
                 await anyio.sleep(CALM_S)
+                running = [cluster.voter(voter) for voter in cluster.voter_ids]
                 since_s = time.perf_counter()
                 voters = await change(cluster, driver, new, remove, kill=kill)
                 took_s = time.perf_counter() - since_s
                 await anyio.sleep(CALM_S)
-                killed = ", leader killed" if kill else ""
+                is_killed = kill and any(each.process.returncode == -9 for each in running)
+                killed = ", leader killed" if is_killed else ""
                 report.line(f"to {voters} voters{killed}", load, since_s, took_s)
                 for voter in cluster.voter_ids:
                     if not cluster.voter(voter).running:
