@@ -123,6 +123,33 @@ async def test_a_worker_warns_if_a_tracer_hides_its_threads(monkeypatch, caplog,
     assert caplog.text.count("Use partition.run_in_thread") == is_traced
 
 
+async def test_a_thread_of_one_pool_does_not_vouch_for_the_other(monkeypatch, caplog):
+    """On a busy machine, anyio's thread still holds its context after it has given its result."""
+    submit, run_sync, looks = ThreadPoolExecutor.submit, anyio.to_thread.run_sync, []
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def linger():
+        has_begun.set()
+        may_end.wait(60)
+
+    async def run_and_linger(call):
+        tasks.start_soon(run_sync, linger)
+        await until_async(has_begun.is_set)
+        return await run_sync(call)
+
+    def traced_submit(pool, call, *args):
+        return submit(pool, lambda: call(*args))
+
+    monkeypatch.setattr(anyio.to_thread, "run_sync", run_and_linger)
+    monkeypatch.setattr(ThreadPoolExecutor, "submit", traced_submit)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(pool_threads.probe, "mail", looks.append)
+        await until_async(lambda: False in looks)
+        may_end.set()
+        tasks.cancel_scope.cancel()
+    assert "Use partition.run_in_thread" in caplog.text
+
+
 @pytest.mark.parametrize("is_known", [True, False])
 async def test_a_worker_warns_if_anyio_has_moved_its_pool(monkeypatch, caplog, is_known):
     if not is_known:

@@ -18,7 +18,7 @@ import functools
 import logging
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from types import FrameType
@@ -91,10 +91,7 @@ async def _free_threads() -> None:
 
 
 async def _check_threads_are_seen(group: str) -> None:
-    mark = object()
-    caller.set(mark)
-    seen = await anyio.to_thread.run_sync(marks_of_threads) & await call_in_pool(marks_of_threads)
-    if id(mark) not in seen:
+    if not (await _is_seen(anyio.to_thread.run_sync) and await _is_seen(call_in_pool)):
         why = (
             "TRex cannot see the threads of asyncio.to_thread or anyio.to_thread here. A "
             "tracer may wrap their calls, or the library is newer than TRex. Such a thread may "
@@ -102,6 +99,14 @@ async def _check_threads_are_seen(group: str) -> None:
         )
         fields: dict[str, object] = {"group": group, "why": why}
         log_event(LOG, logging.WARNING, "client.worker.threads_unseen", fields)
+
+
+async def _is_seen(run_in_pool: Callable[[Callable[[], set[int]]], Awaitable[set[int]]]) -> bool:
+    """Whether a thread of that pool can see itself."""
+    # Each pool gets its own mark, since a thread still shows one just after its call has ended.
+    mark = object()
+    caller.set(mark)
+    return id(mark) in await run_in_pool(marks_of_threads)
 
 
 def _frames_of_pools() -> Iterator[FrameType]:
