@@ -153,25 +153,30 @@ async def running(crowd, *words):
 
 
 @pytest.mark.parametrize("sign", ["crowded", "busy"])
-async def test_the_command_outwaits_a_crowd_unless_it_has_a_deadline(crowd, sign):
+async def test_the_command_outwaits_a_crowd_unless_its_deadline_is_short(crowd, sign):
     client = await crowd.cluster.client(deadline_s=50)
     await client.rings.create("web", prefix="web/")
     crowd.waits = sign == "crowded"
     crowd.put_off()
     async with AsyncExitStack() as stack, asyncio.timeout(100):
-        hurried, *patient = [
+        hurried, advised, *patient = [
             await stack.enter_async_context(
                 running(crowd, "members", "join", "--keep", *words.split())
             )
-            for words in ("a --deadline 5", "b", "c --grace 1m", "web/d --ring web")
+            for words in (
+                *("a --deadline 5", "a2 --deadline 300"),
+                *("b", "c --grace 1m", "web/d --ring web"),
+            )
         ]
         assert await hurried.wait() == 4
         for process in patient:
             assert b"busy with many clients" in await process.stderr.readline()
         crowd.serve()
-        for member in ("b", "c", "web/d"):
+        joined = ["a2", "b", "c", "web/d"]
+        for member in joined:
             await client.driver.changed("member", member, 0, 100)
-        assert [each.id for each in await client.members()] == ["b", "c", "web/d"]
+        assert [each.id for each in await client.members()] == joined
+        assert advised.returncode is None
 
 
 async def test_an_agent_outwaits_a_crowd_and_the_lease_of_its_last_life(
