@@ -129,7 +129,7 @@ def clocks(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
     offsets = evidence.offsets_ms
     if not offsets:
-        yield unchecked("clock", "cluster", "not compared: no voter has reported its time")
+        yield unchecked("clock", "cluster", "not compared: no voter has told its time promptly")
         return
     yield from _apart_clocks(offsets)
     worst = max(abs(each) for each in offsets.values())

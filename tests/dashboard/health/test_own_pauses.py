@@ -174,10 +174,15 @@ def test_evidence_is_gathered_once_more_after_a_long_pause(
     assert any(each.code == "tool_slow" for each in apply_rules(evidence)) == bool(paused_ms)
 
 
-def test_the_doctor_takes_its_pause_for_no_slow_voter_and_no_wrong_clock(machine, monkeypatch):
+@pytest.mark.parametrize(
+    ("paused_s", "answer_ms", "is_clock_read"), [(0, 100, True), (5, 100, False), (0, 2_400, False)]
+)
+def test_a_pause_shows_no_slow_voter_and_no_delay_shows_a_wrong_clock(
+    machine, monkeypatch, paused_s, answer_ms, is_clock_read
+):
     async def status(_voter, _deadline_s):
-        machine.now_s += 5
-        await anyio.sleep(0.1)
+        machine.now_s += paused_s
+        await anyio.sleep(answer_ms / 1000)
         return replace(FakeCluster(5).status(1, 1), time_ms=1, eras=None)
 
     async def archive_answers(*_):
@@ -191,7 +196,8 @@ def test_the_doctor_takes_its_pause_for_no_slow_voter_and_no_wrong_clock(machine
     monkeypatch.setattr(probes, "Driver", lambda *_: SimpleNamespace(status=status))
     monkeypatch.setattr(probes._VoterProbe, "_archive_trouble", archive_answers)
     probe = own_pauses.run(ask)
-    assert 90 <= probe.replies[1].took_ms <= 110 and not probe.offsets_ms
+    assert probe.replies[1].took_ms == pytest.approx(answer_ms, abs=10)
+    assert bool(probe.offsets_ms) == is_clock_read
 
 
 def test_the_doctor_takes_its_pause_for_no_slow_disk(machine, monkeypatch, tmp_path):
