@@ -19,9 +19,10 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
     encode_command,
 )
+from trex_paxos.core.metadata.ordered import STEP_ITEMS, Ordered
 from trex_paxos.core.metadata.queries import ring_of
 from trex_paxos.core.metadata.rings import members_of
-from trex_paxos.core.metadata.rings.ring import Ring, key_token
+from trex_paxos.core.metadata.rings.ring import key_token
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.metadata.transitions import apply
 from trex_paxos.dashboard.health.evidence.heard import LogLine
@@ -425,14 +426,14 @@ async def test_the_recorded_cluster_is_shown(recorded, size):
 
 async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypatch):
     """The ring is worked out in a thread, in steps: a sort of all tokens would keep the GIL."""
-    steps, with_changes = [], Ring.with_changes
+    steps, of = [], Ordered.of
 
-    def stepping(ring, changes):
-        changes = list(changes)
-        steps.append(len(changes))
-        return with_changes(ring, changes)
+    def stepping(items):
+        items = list(items)
+        steps.append(len(items))
+        return of(items)
 
-    monkeypatch.setattr(Ring, "with_changes", stepping)
+    monkeypatch.setattr(Ordered, "of", staticmethod(stepping))
     stage = Stage(MembersPane(), state=recorded)
     async with stage.run_test(size=(160, 50)) as pilot:
         # Without the batch, the count would grow with each frame that is painted while it waits.
@@ -442,7 +443,8 @@ async def test_the_recorded_cluster_never_holds_up_the_screen(recorded, monkeypa
             await stage.workers.wait_for_complete()
         turns = [work.lines]
         await pilot.pause()
-        assert sum(steps) == len(recorded.members) and max(steps) <= 100
+        tokens = stage.pane._placement.ring.tokens
+        assert sum(steps) >= tokens > 10 * STEP_ITEMS and max(steps) <= 2 * STEP_ITEMS
         for at, name in enumerate(list(recorded.members)[:5]):
             stage.listener.state = after(stage.listener.state, MemberLeave(name))
             stage.pane._next_s = 0

@@ -126,7 +126,7 @@ async def test_a_backup_is_restored(tmp_path):
             await operator.kill(job)
         await operator.type("rm -r old/voter-? web")
         old = operator.dashboard
-        await operator.until_shown(lambda view: all(each.silent for each in view.voters))
+        await operator.until_shown(lambda view: view.is_in_gap)
         assert not old.view.trouble, "voters that are down are no other cluster"
 
         assert "green" in await operator.type(restore)
