@@ -54,16 +54,16 @@ format_voters(file, config)
 """
 
 WRITER = """
-import itertools, signal, sys, threading
+import itertools, signal, sys
 from trex_paxos import connect_blocking
 
-must_end = threading.Event()
-signal.signal(signal.SIGTERM, lambda *_: must_end.set())
+# No handler: one that sets an Event hangs if it interrupts that Event's wait, which has its lock.
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 with connect_blocking(deadline_s=90) as client:
     for count in itertools.count():
         key = f"load/{sys.argv[1]}/{count}"
         print("acknowledged", key, count, client.put(key, str(count)).slot)
-        if must_end.wait(0.02):
+        if signal.sigtimedwait([signal.SIGTERM], 0.02):
             break
 """
 
