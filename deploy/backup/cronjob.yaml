@@ -36,7 +36,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: trex:0.10.0
+              image: trex:0.11.0
               # 168 are those of one week.
               command: [sh, /etc/trex/script/trex-backup, /var/lib/trex, "168"]
               env:
