@@ -233,8 +233,10 @@ async def test_a_pause_ends_by_itself_and_the_copy_is_dropped(
         async def meanwhile():
             await listener.wait_stored(await apply("new"), 50)
 
-        with pytest.raises(SqlUnavailableError, match="could not pause until"):
+        # The later check of the copy's slot would refuse it too, but would blame the store's file.
+        with pytest.raises((SqlUnavailableError, StoreError)) as refused:
             await save_while(tmp_path, out / "copy", meanwhile)
+        assert refused.type is SqlUnavailableError and refused.match("could not pause until")
     assert content_of(out) == {}
 
 
