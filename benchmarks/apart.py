@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from benchmarks.links.__main__ import UNSHARE
-from tests.releases import LAST, ROOT, SIXTH, check_out, environment_of
+from tests.releases import LAST, ROOT, VERSIONS, check_out, environment_of
 
 Figures = dict[str, object]
-COMMITS = {"last": LAST, "0.5.0": SIXTH}
+COMMITS = {"last": LAST, **VERSIONS}
 
 
 def code_of(release: str, scratch: Path) -> str:

@@ -22,6 +22,7 @@ VERSIONS = {
     "0.8.0": "e4389e0",
     "0.9.0": "dfedbdb",
     "0.10.0": "20a1d86",
+    "0.11.0": "a71bf85",
 }
 """The commit of each later release, the oldest first. A new line extends the tests of upgrades."""
 _COMMITS = (FIRST, SECOND, *VERSIONS.values())
@@ -29,10 +30,11 @@ RELEASES = _COMMITS[:-1]
 """The releases before the last one."""
 LAST = _COMMITS[-1]
 """The last release."""
-THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH = _COMMITS[2:11]
+THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH, TWELFTH = _COMMITS[2:12]
 """THIRD is version 0.2.0, which knows feature levels up to 6. FOURTH is 0.3.0, which knows 7.
 FIFTH is 0.4.0, which knows 8. SIXTH is 0.5.0, which knows 9. SEVENTH is 0.6.0. EIGHTH is 0.7.0,
-the first with the agent and the engine. NINTH is 0.8.0. TENTH is 0.9.0. ELEVENTH is 0.10.0."""
+the first with the agent and the engine. NINTH is 0.8.0. TENTH is 0.9.0. ELEVENTH is 0.10.0.
+TWELFTH is 0.11.0."""
 WITH_SERVICES = "f08f2ac"
 """A release that runs services, and knows feature levels up to 5."""
 

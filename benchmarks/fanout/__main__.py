@@ -55,6 +55,7 @@ USUAL = (
 RELEASES = {
     "this": ("this", ["this"]),
     "last": ("last", ["last"]),
+    "0.10.0": ("0.10.0", ["0.10.0"]),
     "last-voters": ("last", ["this"]),
     "old-listeners": ("this", ["this", "last", "0.5.0"]),
 }

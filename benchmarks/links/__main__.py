@@ -52,12 +52,12 @@ from benchmarks.links.disks import make_disks
 from benchmarks.links.network import make_hosts
 from benchmarks.links.stage import Figures, Stage
 from benchmarks.links.systems import Engines, Etcd, Voters
-from tests.releases import EIGHTH, LAST, NINTH, ROOT, TENTH, check_out, environment_of
+from tests.releases import LAST, ROOT, VERSIONS, check_out, environment_of, versions_from
 
 UNSHARE = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
 """When the first process of these namespaces ends, the kernel ends all others."""
 OLD = "old-"
-RELEASES = {"0.7.0": EIGHTH, "0.8.0": NINTH, "0.9.0": TENTH}
+RELEASES = {number: VERSIONS[number] for number in versions_from("0.7.0")}
 KINDS = {"voters": Voters, "engines": Engines, "etcd": Etcd}
 SYSTEMS = ("voters", "old-voters", "engines", "old-engines", "etcd")
 SETTINGS = {

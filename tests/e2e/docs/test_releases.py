@@ -27,6 +27,7 @@ from tests.releases import (
     SIXTH,
     TENTH,
     THIRD,
+    TWELFTH,
     check_out,
 )
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -80,7 +81,7 @@ def test_the_commands_and_the_program_of_its_readme(releases, commit, tmp_path):
     assert shown in run_block("\n".join(blocks("sh", readme)[2:]), tmp_path)
 
 
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH, EIGHTH, NINTH, TENTH, ELEVENTH, TWELFTH])
 def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
     readme = releases[commit] / "README.md"
     (tmp_path / ".venv").symlink_to(VENV)
@@ -123,6 +124,7 @@ def test_its_replicated_stack(releases, commit, tmp_path):
         (NINTH, "examples/engine/README.md"),
         (TENTH, "examples/engine/README.md"),
         (ELEVENTH, "examples/engine/README.md"),
+        (TWELFTH, "examples/engine/README.md"),
     ],
 )
 def test_its_three_engines_in_one_loop(releases, commit, page, tmp_path):
