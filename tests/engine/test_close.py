@@ -87,6 +87,10 @@ class SlowSnapshot(Storage):
 
     on_snapshot = None
 
+    def append(self, records):
+        # The note of a commit may be appended after its answer, and must not pass for the snapshot.
+        super().replace([*self.records, *records])
+
     def replace(self, records):
         if self.on_snapshot:
             self.on_snapshot()
@@ -100,7 +104,7 @@ def interruptions(caplog):
 
 def test_a_second_signal_during_a_blocking_close_is_logged(caplog):
     storage, main = SlowSnapshot(), threading.get_ident()
-    storage.goes_on = threading.Event()
+    storage.goes_on, handled = threading.Event(), []
     voter = test_blocking.alone(storage)
     voter.submit(b"a", SOON_S)
 
@@ -110,19 +114,25 @@ def test_a_second_signal_during_a_blocking_close_is_logged(caplog):
 
     def interrupt():
         until(is_joining)
-        signal.pthread_kill(main, signal.SIGTERM)
+        # A signal that comes just before a wait begins does not interrupt it, so it is repeated.
+        until(lambda: handled or signal.pthread_kill(main, signal.SIGTERM))
+
+    def exit_once(number, _frame):
+        if not handled:
+            handled.append(number)
+            sys.exit()
 
     storage.on_snapshot = interrupt
-    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    before = signal.signal(signal.SIGTERM, exit_once)
     try:
         with pytest.raises(SystemExit):
             voter.close()
+        storage.goes_on.set()
+        assert voter.wait(SOON_S)  # first, since a late signal would end this process
     finally:
         signal.signal(signal.SIGTERM, before)
-        storage.goes_on.set()
     (line,) = interruptions(caplog)
     assert "no snapshot" in line
-    assert voter.wait(SOON_S)
 
 
 def test_the_end_of_the_loop_during_a_close_is_logged(caplog):
