@@ -21,6 +21,9 @@ from trex_paxos.dashboard.admin.ports import PortBlock
 pytestmark = [pytest.mark.e2e, pytest.mark.full, pytest.mark.timeout(1200)]
 
 FILE = '[files.list]\ntemplate = "list.j2"\nto = "list"'
+JOURNAL = {"snapshot_slots": 1024}
+"""A reloaded agent replays the log since the newest snapshot, and a request waits only 10 s for
+that. On a busy machine, the writers' log is longer and its replay slower."""
 
 
 def install(machine, version, name):
@@ -68,7 +71,7 @@ def use_dns_before_going_back(machine, old, port, name):
 @pytest.mark.parametrize("release", versions_from("0.7.0"))
 def test_a_cluster_is_upgraded_goes_back_and_is_upgraded_again(release, tmp_path, monkeypatch):
     monkeypatch.setenv("TREX_DEADLINE", str(DEADLINE_S))
-    with site_of(release, tmp_path) as site, ExitStack() as stack:
+    with site_of(release, tmp_path, JOURNAL) as site, ExitStack() as stack:
         short = stack.enter_context(tempfile.TemporaryDirectory())  # for the path of a socket
         monkeypatch.setenv("TREX_AGENT_RUN_DIR", f"{short}/run")
         monkeypatch.setenv("TREX_CONFIG", str(site.cluster.config_path))

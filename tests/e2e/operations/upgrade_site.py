@@ -120,11 +120,11 @@ def init_with(cluster, version):
 
 
 @contextmanager
-def site_of(number, folder):
+def site_of(number, folder, journal=None):
     """A site that the version ``number`` has made, with all its processes running."""
     oldest = released("0.5.0", folder)
     old = oldest if number == oldest.number else released(number, folder)
-    with LocalCluster(folder / "cluster", voters=3) as cluster:
+    with LocalCluster(folder / "cluster", voters=3, journal=journal) as cluster:
         init_with(cluster, old)
         credentials = cluster.credentials()
         with connect_blocking(cluster.config_path, credentials, deadline_s=DEADLINE_S) as admin:
