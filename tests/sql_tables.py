@@ -167,8 +167,8 @@ LOG = {
             "zone": "its zone then",
             "event": "`joined`, `left`, or its state afterwards: `up`, `down`, `draining` or "
             "`joining`",
-            "why": "as in [`member_health`](#member_health). For a member that left with its "
-            "lease: `lease expired` or `lease revoked`",
+            "why": "as in [`member_health`](#member_health). For `left`, it is the member's last "
+            "reason, or `lease expired` or `lease revoked` if the member left with its lease",
             "error": "the error of its check",
             "writer": _WHO_WROTE["writer"],
         },

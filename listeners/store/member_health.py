@@ -142,8 +142,8 @@ def member_events(writer: str) -> str:
             ELSE {new.field("state")} END AS event,
         CASE WHEN op = 'delete' AND list_contains(ended_leases, {old.field("lease")})
             THEN CASE WHEN is_expiry THEN 'lease expired' ELSE 'lease revoked' END
-            ELSE {new.why()} END AS why,
-        {new.error()} AS error, writer
+            WHEN op = 'delete' THEN {old.why()} ELSE {new.why()} END AS why,
+        CASE op WHEN 'delete' THEN {old.error()} ELSE {new.error()} END AS error, writer
     FROM changes LEFT JOIN ({_PREFIXES}) ON starts_with(id, prefix)
         AND CASE op WHEN 'delete' THEN slot - 1 ELSE slot END BETWEEN first_slot AND last_slot
     WHERE coalesce({new.field("node")}, {old.field("node")}) IS NULL AND CASE

@@ -159,10 +159,11 @@ class Story(Feed):
 
     def _event(self, slot, old, new):
         if new is None:
+            why, _, error = condition_of(old)
             if old.lease == 0 or old.lease in self.states[slot].leases:
-                return "left", None, None
+                return "left", why, error
             is_expiry = isinstance(self.commands[slot], LeaseExpire)
-            return "left", "lease expired" if is_expiry else "lease revoked", None
+            return "left", "lease expired" if is_expiry else "lease revoked", error
         why, _, error = condition_of(new)
         if old is None:
             return "joined", why, error
