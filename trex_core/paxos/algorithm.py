@@ -181,6 +181,8 @@ BACKOFF_DOUBLINGS_MAX: Final = 3
 """Limits the waits that double with each failure, so that recovery after a long outage is quick."""
 CHAIN_MARKS_MAX: Final = 4
 """How many of its own chain hashes a voter keeps, to compare with the reports of slower voters."""
+ROLLED_BACK: Final = 2
+"""The ``reason`` of a ``StaleJournal`` message to a voter whose disk was rolled back."""
 
 _ANSWERS: Final = (Promise, Accepted, PollAnswer, HeartbeatAck)
 """The replies that count towards a quorum."""
@@ -431,7 +433,7 @@ class _Turn:
         # R10: the message is late, or the sender's disk was rolled back and may have forgotten
         # votes. Only the sender can tell which, so the reply has the boot number known here.
         if event.boot < known:
-            self.send(sender, StaleJournal(2, known, incarnation))
+            self.send(sender, StaleJournal(ROLLED_BACK, known, incarnation))
             return False
         if event.boot > known:
             kept = tuple(heard for heard in self.state.boots if heard[1] != incarnation)
@@ -476,11 +478,11 @@ class _Turn:
 
     def on_stale_journal(self, message: StaleJournal) -> None:
         config = self.config
-        # R10: a rolled-back disk (reason 2) may have forgotten votes. But the message may be late,
-        # and meant for an earlier start or for a disk that this one has replaced. Older versions
-        # name no disk, and send 0.
+        # R10: a rolled-back disk may have forgotten votes. But the message may be late, and meant
+        # for an earlier start or for a disk that this one has replaced. Older versions name no
+        # disk, and send 0.
         if (
-            message.reason == 2
+            message.reason == ROLLED_BACK
             and message.expected > config.boot
             and message.incarnation in (0, config.incarnation)
         ):

@@ -13,7 +13,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -157,6 +157,8 @@ class Health(msgspec.Struct, frozen=True):
     """True if voters have diverged. A restart may then destroy the only correct state."""
     is_crowded: bool = False
     """True if a fleet is still connecting to some voter."""
+    is_link_full: bool = False
+    """True if writes fail, and the likely cause is that the leader's link is full."""
 
     @property
     def majority(self) -> int:
@@ -219,6 +221,13 @@ def judge(known: Sequence[Known]) -> Health:
     """Judge a cluster. ``known`` must have an entry for every voter."""
     differs = any(each.differs for each in known)
     return msgspec.structs.replace(_Judge(known).health(), differs=differs)
+
+
+class _Writes(NamedTuple):
+    succeed: bool | None
+    why: str
+    are_disks_stalled: bool = False
+    is_link_full: bool = False
 
 
 class _Judge:
@@ -476,7 +485,7 @@ class _Judge:
     # --- the result -------------------------------------------------------------------------
 
     def health(self) -> Health:
-        writes, why = self._writes()
+        writes, why, are_disks_stalled, is_link_full = self._writes()
         cuts = tuple(self._cuts())
         faults = cuts or any(self.causes.values())
         state: HealthState = "degraded" if faults or writes is None else "healthy"
@@ -485,7 +494,7 @@ class _Judge:
         elif self.leader == 0:
             state = "no quorum" if len(self.speaking) < self.majority else "no leader"
         elif writes is False and not _has_ended(self.known[self.leader]):
-            state = "disks stalled" if why.endswith(DISKS_STALLED) else "no quorum"
+            state = "disks stalled" if are_disks_stalled else "no quorum"
         goes = self.leader != 0 and writes is not False
         # FL8: a voter is a good successor only when the holders have their connections to it.
         is_crowded = any(each.is_crowded for each in self.speaking)
@@ -511,47 +520,59 @@ class _Judge:
             self.knows_eras,
             self.may_run,
             is_crowded=is_crowded,
+            is_link_full=is_link_full,
         )
 
-    def _writes(self) -> tuple[bool | None, str]:
-        """Whether a new client can write (None: unknown), and the reason unless the answer is
-        True."""
+    def _writes(self) -> _Writes:
+        """Whether a new client can write, and if not, why."""
         need = f"{self.majority} of {len(self.known)} are needed"
         if all(_has_ended(each) for each in self.known.values()):
-            return False, "the certificates of all voters have ended, so no new client can connect"
+            return _Writes(
+                False, "the certificates of all voters have ended, so no new client can connect"
+            )
         if not self.speaking:
-            return None, "no voter answers"
+            return _Writes(None, "no voter answers")
         if self.leader == 0:
             if len(self.speaking) < self.majority:
                 answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
                 why = f"only {len(self.speaking)} {answer}, and {need}"
-                return (None if self.may_run else False), why
-            return False, "no voter leads"
+                return _Writes(None if self.may_run else False, why)
+            return _Writes(False, "no voter leads")
         leader = self.known[self.leader]
         if leader.silent and not _has_ended(leader):
             others = [each.voter for each in self.speaking if each.ballot == self.ballot]
             follow = "follows" if len(others) == 1 else "follow"
-            return None, (f"{listed(others)} {follow} voter {self.leader}, which {leader.silent}")
+            return _Writes(
+                None, f"{listed(others)} {follow} voter {self.leader}, which {leader.silent}"
+            )
         if _has_ended(leader):
-            return False, (
+            return _Writes(
+                False,
                 f"the certificate of voter {self.leader}, which leads, has ended, so no new client "
-                "can connect to it"
+                "can connect to it",
             )
         if self.majority > 1 and not 0 <= leader.quorum_age_ms <= QUORUM_LATE_MS:
             since = _since(leader.quorum_age_ms)
-            return False, f"voter {self.leader} leads, but no majority has answered it{since}"
+            return _Writes(
+                False, f"voter {self.leader} leads, but no majority has answered it{since}"
+            )
         # A follower's sync begins after the proposal, and its report may be older.
         long_ms = LONG_SYNC_MS if leader.waits.commit_ms > STALL_MS else STALL_MS
         stalled = [each.voter for each in self.speaking if each.waits.sync_ms > long_ms]
         if stalled and len(self.alive.difference(stalled)) < self.majority:
-            return False, f"at {listed(stalled)}, {DISKS_STALLED}"
+            return _Writes(
+                False, f"at {listed(stalled)}, the disk has stalled", are_disks_stalled=True
+            )
         if leader.waits.commit_ms > STALL_MS:
             why = (
                 f"voter {self.leader} leads, but has committed none of its proposals"
                 f"{_since(leader.waits.commit_ms)}"
             )
             # A leader misses no vote for a proposal that it is still sending.
-            return False, why if any(self.causes.values()) else f"{why}: {LINK_IS_FULL}"
+            is_link_full = not any(self.causes.values())
+            if is_link_full:
+                why += ": its link is probably full, or too slow for these writes"
+            return _Writes(False, why, is_link_full=is_link_full)
         takes = {
             each: self._accepts(self.known[each])
             for each in self.linked[False][self.leader] & self.alive
@@ -559,15 +580,15 @@ class _Judge:
         }
         able = sum(accepts is not False for accepts in takes.values())
         if able < self.majority:
-            return False, f"only {_voters(able)} can accept writes, and {need}"
+            return _Writes(False, f"only {_voters(able)} can accept writes, and {need}")
         sure = sum(
             accepts is True and each in self.linked[True][self.leader]
             for each, accepts in takes.items()
         )
         if sure >= self.majority:
-            return True, ""
+            return _Writes(True, "")
         known = "is known" if sure == 1 else "are known"
-        return None, f"only {_voters(sure)} {known} to accept writes, and {need}"
+        return _Writes(None, f"only {_voters(sure)} {known} to accept writes, and {need}")
 
     def _accepts(self, voter: Known) -> bool | None:
         """True if ``voter`` accepts the leader's proposals; None if unknown, or if only some."""
@@ -576,8 +597,6 @@ class _Judge:
         return None if voter.voter in self.missing else voter.has_room
 
 
-DISKS_STALLED: Final = "the disk has stalled"
-LINK_IS_FULL: Final = "its link is probably full, or too slow for these writes"
 _NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
 REPAIR_CUT: Final = (
     "Check the network and the firewalls between them (peer_port, UDP). If another voter fails, "

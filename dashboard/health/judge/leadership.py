@@ -12,7 +12,6 @@ from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import claimants, heard_now
 from trex_paxos.dashboard.health.evidence.majority import (
-    LINK_IS_FULL,
     NO_MAJORITY,
     QUORUM_LATE_MS,
     Health,
@@ -71,7 +70,7 @@ def _how_to_write_again(judged: Health) -> str:
         )
     if not judged.has_majority:
         return NO_MAJORITY
-    if judged.why.endswith(LINK_IS_FULL):
+    if judged.is_link_full:
         return "Nothing is lost. Write less or smaller values, or give the voters faster links."
     return "Nothing is lost. Repair or start the voters that are named in this list."
 
