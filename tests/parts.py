@@ -151,6 +151,9 @@ PARTS = {
     "other pages": Part(("*.md",), PAGES),
     "what the gate checks": Part(
         # The core and pyproject.toml come here if no code and no dependency has changed.
-        (*CORE, *RUNTIME, "pyproject.toml", "tests/mutants/*", "tests/released/*", "*/times.txt")
+        (
+            *(*CORE, *RUNTIME, "pyproject.toml", "importlinter.toml"),
+            *("tests/mutants/*", "tests/released/*", "*/times.txt"),
+        )
     ),
 }

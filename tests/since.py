@@ -40,7 +40,7 @@ UPGRADES = ("tests/e2e/operations/test_upgrade_with_agent.py", "tests/engine/tes
 """These have a case for each version. The gate has the upgrade of voters and listeners."""
 FORKING = ("tests/voters/", "tests/service/voter/")
 """These stories get processes of their own. The recipe ``test-stories`` says why."""
-CHECKERS = ("importlinter", "mypy", "ruff")
+CHECKERS = ("mypy", "ruff")
 """The tools in ``pyproject.toml`` whose settings matter only to ``just check``."""
 
 

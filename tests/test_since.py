@@ -115,6 +115,7 @@ def test_what_selects_every_part(repository, path, old, new, reason):
 def test_words_in_the_core_and_settings_of_checkers_select_no_part(repository):
     edit(repository, "trex_core/code.py", 'A docstring."""', 'A better one."""  # and why')
     edit(repository, "pyproject.toml", "100", "99")
+    edit(repository, "importlinter.toml")
     edit(repository, "docs/versions.md", "journals", "the journals")
     assert choice(repository).commands == [UPGRADES, MUTANTS]
 
