@@ -37,8 +37,8 @@ REPORT_S_MAX: Final = 120.0
 REPORT_LAG_S: Final = 1.0
 """The report outlasts FL7 by this time, in which the leader ends the overdue leases. A join that
 asked in between would take a dead holder's lease for a living one."""
-LATE_LEASES: Final = 16
-"""This many late renewals within CROWDED_S show that further holders are probably on their way."""
+LATE_HOLDERS: Final = 16
+"""If this many connections renew late within CROWDED_S, more holders are probably on their way."""
 ASKERS: Final = 32
 ASKERS_S: Final = 5.0
 """Clients are few unless ASKERS of them have asked for a status in ASKERS_S. That is longer than
@@ -75,7 +75,7 @@ class Crowds:
         """``has_fleet`` says whether the voter's clients, waiting or not, are a fleet."""
         self._fleet = fleet
         self._has_fleet = has_fleet
-        self._late_leases = _Witnesses(LATE_LEASES, CROWDED_S)
+        self._late_holders = _Witnesses(LATE_HOLDERS, CROWDED_S)
         self._askers = _Witnesses(ASKERS, ASKERS_S)
         self._crowd_until_s = self._late_until_s = -math.inf
         self._fleet_since_s = self._fleet_until_s = -math.inf
@@ -93,10 +93,11 @@ class Crowds:
                 self._fleet_since_s = now_s
             self._fleet_until_s = now_s + CROWDED_S
 
-    def note_late(self, lease: int, now_s: float) -> None:
-        """Record that ``lease`` was renewed late. Leases count, and not their holders, because a
-        fleet may share one certificate, or a few connections."""
-        if self._has_fleet() and self._late_leases.suffice_with(lease, now_s):
+    def note_late(self, connection: int, now_s: float) -> None:
+        """Record a late renewal on ``connection``, which is one witness however many leases it
+        renews. Counting leases would let one slow program keep every dead holder's lock, and
+        counting certificates would miss a fleet that shares one."""
+        if self._has_fleet() and self._late_holders.suffice_with(connection, now_s):
             self._late_until_s = now_s + CROWDED_S
 
     def has_late_holders(self, now_s: float) -> bool:

@@ -189,8 +189,8 @@ class Leadership:
         self._lease_round = 0
         """The acknowledged heartbeat round at which the lease clock last advanced."""
         self._began_s = clock()
-        self._late_leases: list[int] = []
-        """The leases that were renewed late since the last call of :meth:`expired_leases`."""
+        self._late_callers: set[int] = set()
+        """The ``id`` of each caller that has renewed late since :meth:`expired_leases` last ran."""
         self._ticks_ms = deque([self._now_ms()], maxlen=READ_TICKS + 1)
         """The times of the latest ticks."""
         self._holders: dict[int, weakref.ref[Caller]] = {}
@@ -363,8 +363,9 @@ class Leadership:
                 detail = "this state machine has no leases"
                 self._refuse(caller, request.id, RefusalReason.MALFORMED, detail)
                 return
-            if self.leases is not None:
-                self._late_leases += self.leases.newly_late(request.leases, self._now_ms())
+            clock = self.leases
+            if clock is not None and clock.is_newly_late(request.leases, self._now_ms()):
+                self._late_callers.add(id(caller))
             # Renew even if the request is refused as busy: that is not the holder's fault.
             self._holders.update(dict.fromkeys(self._renew(request), weakref.ref(caller)))
         if isinstance(request, Await) and not self._replica.has_rows:
@@ -556,10 +557,10 @@ class Leadership:
             return ()
         # LC5: what had arrived by the oldest of these ticks has been read (READ_TICKS).
         due_ms = read_ms = self._ticks_ms[0]
-        while self._late_leases:
-            lease = self._late_leases.pop()
+        while self._late_callers:
+            connection = self._late_callers.pop()
             if crowds is not None:
-                crowds.note_late(lease, self._clock())
+                crowds.note_late(connection, self._clock())
         if crowds is not None and crowds.keeps_leases(self._clock(), self._began_s):
             # FL7: a live holder cannot renew while it waits in a crowd, here or on its way here. A
             # lease gains at most RECONNECT_S_MAX, or one crowd after another would keep a dead

@@ -166,11 +166,11 @@ class LeaseClock:
                 alive.append(lease)
         return tuple(alive)
 
-    def newly_late(self, leases: Iterable[int], now_ms: int) -> list[int]:
-        """Note that a renewal of ``leases`` arrives, before :meth:`renew`. Returns those for which
-        it is late, although the one before was not. A program that is always late thus shows no
-        trouble of the fleet (FL7)."""
-        late = []
+    def is_newly_late(self, leases: Iterable[int], now_ms: int) -> bool:
+        """Note that a renewal of ``leases`` arrives, before :meth:`renew`. True if it is late for a
+        lease whose previous renewal was on time. A program that is always late is no sign that the
+        fleet is in trouble (FL7)."""
+        is_late = False
         for lease in leases:
             if (term := self._terms.get(lease)) is None:
                 continue
@@ -178,8 +178,8 @@ class LeaseClock:
                 self._renewed_late.discard(lease)
             elif lease not in self._renewed_late:
                 self._renewed_late.add(lease)
-                late.append(lease)
-        return late
+                is_late = True
+        return is_late
 
     def expire(self, count_max: int, read_ms: int) -> tuple[int, ...]:
         """Return up to ``count_max`` leases that have run out and were not returned before,

@@ -6,7 +6,7 @@ from tests.simulator.fleets.world import (
     FLEET,
     HANDSHAKE_US,
     HOLDERS,
-    LATE_LEASES,
+    LATE_HOLDERS,
     WRITERS,
     FleetWorld,
 )
@@ -188,12 +188,12 @@ def stragglers(world):
 
     The rule needs witnesses, which are late but still have their leases. By chance there might be
     too few, so the first holders are cut just after a renewal, and before the others."""
-    for holder in world.tenants[:LATE_LEASES]:
+    for holder in world.tenants[:LATE_HOLDERS]:
         before_s = holder.lease.sure_until_s
         world.wait(4, lambda holder=holder, before_s=before_s: holder.lease.sure_until_s > before_s)
         _cut(world, [holder], world.voters.values(), 6.7)
     world.wait(2.5)
-    for number, holder in enumerate(world.tenants[LATE_LEASES:]):
+    for number, holder in enumerate(world.tenants[LATE_HOLDERS:]):
         _cut(world, [holder], world.voters.values(), 4 + 0.6 * number)
     world.wait(30)
     world.expect("ended", world.counts["leases_expired"], 0)

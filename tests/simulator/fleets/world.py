@@ -41,7 +41,7 @@ from trex_paxos.voters.net import crowds
 from trex_paxos.voters.server import leadership
 
 HOLDERS, WRITERS, FLEET = 16, 2, 4
-LATE_LEASES = 2
+LATE_HOLDERS = 2
 MACHINES, FEW_MACHINES = 300, 17
 HANDSHAKE_US, REQUEST_US = 3_000, 50
 """What one machine costs its voter."""
@@ -55,7 +55,7 @@ class QueueingVoter(Voter):
     def _forget(self):
         super()._forget()
         fleet = self.world.fleet
-        with patch.multiple(crowds, LATE_LEASES=LATE_LEASES, ASKERS=self.world.askers):
+        with patch.multiple(crowds, LATE_HOLDERS=LATE_HOLDERS, ASKERS=self.world.askers):
             self.crowds = crowds.Crowds(fleet, lambda: len(self.connections) >= fleet)
         self.queue, self.inbox = deque(), deque()
         self.busy_until = 0

@@ -1,6 +1,7 @@
 """Leadership: which commands of a batch are proposed, and how it keeps the time of leases."""
 
 import itertools
+from collections import defaultdict
 from types import SimpleNamespace
 
 import pytest
@@ -59,13 +60,16 @@ def test_each_command_of_a_batch_needs_a_session_of_its_sender():
         assert refused == expected, batch
 
 
-class Timekeeper:
-    """A leadership whose lease clock runs, on a replica that begins with ``count`` long leases."""
-
+class Connection:
     open = False
     holder = SimpleNamespace(serial="keeper")
 
+
+class Timekeeper(Connection):
+    """A leadership whose lease clock runs, on a replica that begins with ``count`` long leases."""
+
     def __init__(self, count):
+        self.connections = defaultdict(Connection)
         self.now_s = 0.0
         self.replica = Replica(MetadataMachine(), bytes(32))
         self.role = SimpleNamespace(ballot=BALLOT, barrier=0, next_slot=1, counted=0, beat_acked=0)
@@ -95,13 +99,15 @@ class Timekeeper:
     def refuse(self, _caller, _request_id, reason, _detail):
         self.refused.append(reason)
 
-    def renew(self, lease):
+    def renew(self, lease, connection=None):
         self.role.beat = self.role.beat_acked
-        self.leadership.take_read(SimpleNamespace(fixed=0), self.role, self, Renew(1, (lease,)))
+        request = Renew(1, lease if isinstance(lease, tuple) else (lease,))
+        self.leadership.take_read(SimpleNamespace(fixed=0), self.role, connection or self, request)
 
     def renew_and_answer(self, *leases):
+        """Renew each lease on its own connection. All connections have the same certificate."""
         for lease in leases:
-            self.renew(lease)
+            self.renew(lease, self.connections[lease])
         expired = self.beat()
         self.leadership.answer_renewals(self.role, lambda: False)
         return expired
@@ -218,7 +224,6 @@ def test_one_crowd_after_another_delays_no_lease_by_more_than_a_minute():
     ids=["late", "too few", "on time", "no fleet"],
 )
 def test_no_lease_ends_while_late_holders_come_back(count, after_s, is_fleet, ends_s):
-    """All renew over one connection, and so with one certificate."""
     keeper = Timekeeper(0)
     keeper.is_fleet = is_fleet
     silent, *others = keeper.grant(1 + count)
@@ -229,6 +234,16 @@ def test_no_lease_ends_while_late_holders_come_back(count, after_s, is_fleet, en
         pass
     assert keeper.now_s == pytest.approx(ends_s, abs=0.35)
     assert not keeper.crowds.has_late_holders(keeper.now_s)
+
+
+@pytest.mark.parametrize("how", ["together", "one by one"])
+def test_one_late_connection_delays_no_lease(how):
+    keeper = Timekeeper(0)
+    dead, *others = keeper.grant(41)
+    keeper.beat(70)
+    for leases in [tuple(others)] if how == "together" else others:
+        keeper.renew(leases)
+    assert keeper.beat(23) == [dead]
 
 
 @pytest.mark.parametrize(("connecting", "ended"), [(255, 64), (256, 8)])

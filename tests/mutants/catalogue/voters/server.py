@@ -56,9 +56,17 @@ MUTANTS = (
         "overload-late-holders-lose-leases",
         "no lease ends while late holders are still coming back",
         LEADERSHIP,
-        "crowds.note_late(lease, self._clock())",
+        "crowds.note_late(connection, self._clock())",
         "pass",
         "voters/server/test_leadership.py::test_no_lease_ends_while_late_holders_come_back[late]",
+    ),
+    one(
+        "overload-one-late-program-keeps-leases",
+        "a connection is one witness, however many leases it renews",
+        LEADERSHIP,
+        "self._late_callers.add(id(caller))",
+        "self._late_callers.update(request.leases)",
+        "voters/server/test_leadership.py::test_one_late_connection_delays_no_lease[together]",
     ),
     one(
         "overload-always-late-keeps-leases",
