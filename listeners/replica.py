@@ -238,6 +238,7 @@ class ListenerReplica:
 
             self.storage = Storage(store, lambda: self.kept.tip, self.network)
         self.source.begin(replica.applied, replica.chain)
+        self.network.freshness.begin(replica.applied)
         if handover.seats:
             self.network.use(voters)
         self._use_eras()
@@ -561,6 +562,7 @@ class ListenerReplica:
             self._derive(Reset(before, slot, changes), 0)
             self._advance()
             self.source.begin(slot, chain)
+            self.network.freshness.begin(slot)
             self.counters["resets"] += 1
             log(logging.INFO, "listener.reset", from_slot=before, to_slot=slot)
             if self.storage is not None:

@@ -64,6 +64,10 @@ NO_MAJORITY: Final = (
 BEHIND: Final = (
     "The listener is catching up. If that does not end, check the load and the disk of this machine"
 )
+AHEAD: Final = (
+    "The voters' log ends before this listener's copy begins, so they cannot confirm the copy. If "
+    "the voters were formatted again, stop this process, move its store away, and start it again"
+)
 SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS
 """A listener that is this many slots behind, or has no slot yet, starts from the newest
 snapshot.
@@ -278,7 +282,9 @@ class CatchingUp:
             return lost
         if self._freshness.unconfirmed_ms(now_ms) <= OLD_MS:
             return ""
-        return BEHIND if self._freshness.has_source(now_ms) else NO_MAJORITY
+        if not self._freshness.has_source(now_ms):
+            return NO_MAJORITY
+        return AHEAD if self._freshness.is_ahead else BEHIND
 
     @property
     def lacks_keys(self) -> bool:
@@ -288,7 +294,8 @@ class CatchingUp:
     def _log_trouble(self, applied: int) -> None:
         """Log :attr:`trouble` once the copy is old, or at once if keys are missing."""
         now_ms = clock_ms()
-        if self._freshness.has_source(now_ms) and not self.lacks_keys:
+        is_served = self._freshness.has_source(now_ms) and not self._freshness.is_ahead
+        if is_served and not self.lacks_keys:
             return
         case = (self._freshness.confirmed, self.is_lost, self.lacks_keys)
         is_due = self.lacks_keys or self._freshness.unconfirmed_ms(now_ms) > OLD_MS

@@ -146,6 +146,21 @@ class ListenerFreshness(Freshness):
         """When the feed was opened, and when the leader's multicast last arrived."""
         self.polled_voter = 0
         """The voter whose answer to a poll was the last to confirm the copy; 0: none."""
+        self._first_slot = 0
+        self.is_ahead = False
+        """True if the log of the voter that was heard last ends before this copy began."""
+
+    def begin(self, slot: int) -> None:
+        """Record that the copy begins at ``slot``, with the state of a store or a snapshot."""
+        self._first_slot = slot
+
+    def _confirm_by_tip(self, slot: int, at_ms: int) -> None:
+        """Confirm the copy with a voter's newest slot. A follower's tip often lags behind the copy,
+        and still counts. But a log that ends before the copy began may be a different log, for
+        example after all voters were formatted again."""
+        self.is_ahead = slot < self._first_slot
+        if not self.is_ahead:
+            self.confirm(slot, at_ms)
 
     def hear_tip(self, voter: int, tip: StreamTip, now_ms: int) -> int:
         """Take a verified heartbeat of ``voter``. Returns the present age of its slot, or NEVER."""
@@ -157,7 +172,7 @@ class ListenerFreshness(Freshness):
         if age_ms < 0:
             return NEVER
         at_ms = sent_ms - age_ms
-        self.confirm(tip.tip_slot, at_ms)
+        self._confirm_by_tip(tip.tip_slot, at_ms)
         self._stream_ms = max(self._stream_ms, at_ms)
         return now_ms - at_ms
 
@@ -173,7 +188,7 @@ class ListenerFreshness(Freshness):
         if age_ms < 0:
             return True
         at_ms = asked_ms - age_ms  # A3
-        self.confirm(slot, at_ms)
+        self._confirm_by_tip(slot, at_ms)
         if age_ms > self._stale_ms:
             return True
         self._poll_ms, self.polled_voter = max(self._poll_ms, at_ms), voter

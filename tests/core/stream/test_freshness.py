@@ -131,6 +131,19 @@ def test_an_answer_is_as_old_as_its_request(listener, age_ms, is_stale, later_ms
     assert listener.age_ms(5_500) == later_ms
 
 
+@pytest.mark.parametrize("way", ["heartbeat", "poll"])
+@pytest.mark.parametrize(("slot", "confirms"), [(99, False), (100, True), (110, True)])
+def test_a_log_that_ends_before_the_copy_began_confirms_nothing(listener, way, slot, confirms):
+    listener.begin(100)
+    listener.reached(120)
+    if way == "poll":
+        listener.hear_answer(1, slot, age_ms=0, asked_ms=5_000)
+    else:
+        listener.hear_tip(1, replace(tip(), tip_slot=slot), 5_000)
+    assert listener.age_ms(5_300) == (300 if confirms else NEVER)
+    assert listener.is_ahead != confirms
+
+
 def test_an_older_voter_is_not_stale_while_a_majority_confirms_the_copy(listener):
     listener.hear_answer(0, slot=0, age_ms=0, asked_ms=5_000)
     assert not listener.hear_answer(1, slot=0, age_ms=None, asked_ms=6_000)

@@ -7,6 +7,9 @@ LEARNER = "trex_core/stream/learner.py"
 UNICAST = "listeners/source/unicast.py"
 VOTER_AGE = "voters/server/voter_age.py"
 _TESTS = "simulation/test_staleness.py::"
+_SHORT_LOG = (
+    "core/stream/test_freshness.py::test_a_log_that_ends_before_the_copy_began_confirms_nothing"
+)
 
 MUTANTS = (
     one(
@@ -24,6 +27,22 @@ MUTANTS = (
         "return self._began_ms(ticks_ago=state.tick - role.quorum_tick)",
         "return now_ms - self._tick_ms * (state.tick - role.quorum_tick)",
         _TESTS + "test_a_voter_that_has_hung_does_not_take_old_datagrams_for_new[leader]",
+    ),
+    one(
+        "ring-age-from-a-shorter-log",
+        "a log that ends before the copy began confirms nothing",
+        FRESHNESS,
+        "self.is_ahead = slot < self._first_slot",
+        "self.is_ahead = False",
+        _SHORT_LOG + "[99-False-heartbeat]",
+    ),
+    one(
+        "ring-age-ignores-a-lagging-follower",
+        "a follower whose tip lags behind the copy still confirms it",
+        FRESHNESS,
+        "self.is_ahead = slot < self._first_slot",
+        "self.is_ahead = slot < self._slot",
+        _SHORT_LOG + "[110-True-poll]",
     ),
     one(
         "ring-age-of-a-slot-not-reached",
