@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable
 from typing import Final
@@ -50,6 +51,7 @@ class Reports:
         self._next_look_ms = 0
         self.keeps_files: bool | None = None
         """True if the voters are to warn when this listener falls silent."""
+        self._is_announced = False
         self.port_certificate = Standing()
         """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
@@ -122,6 +124,11 @@ class Reports:
         ring, or the nodes of a data store."""
         if plans_changed and self._is_awaited():
             self.soon()
+        if self.keeps_files and not self._is_announced and self._replica.news.led_s > -math.inf:
+            # The voters cannot miss a process that they have not heard from, and the program before
+            # a reload has reported a clean stop. A heartbeat shows that a report can reach them.
+            self._is_announced = True
+            self._report()
         if self.look_for_problems and self._confirmed_ms() >= self._next_look_ms:
             self._problems()  # among thousands of listeners, reports are too rare to time a problem
         member = self._replica.state.members.get(self._name)

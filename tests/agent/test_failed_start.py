@@ -87,6 +87,23 @@ def test_a_killed_agent_is_a_warning_unless_its_machine_is_unlisted(machine):
     machine.until(lambda: "silent_agent" not in faults())
 
 
+NO_REGULAR_REPORTS = """
+from trex_paxos.listeners.reports import Reports
+Reports._report_if_due = lambda _: None
+"""
+
+
+def test_an_agent_that_is_killed_right_after_a_reload_is_a_warning(machine):
+    """In a large fleet, the first regular report can take a minute."""
+    start_with_a_file(machine)
+    before = Ran("listeners", "--json").rows[0]["instance"]
+    machine.install("second", NO_REGULAR_REPORTS)
+    machine.do("reload")
+    machine.until(lambda: {row["instance"] for row in Ran("listeners", "--json").rows} - {before})
+    machine.process.kill()
+    machine.until(lambda: "silent_agent" in faults())
+
+
 @pytest.mark.parametrize(
     ("text", "name"),
     [
