@@ -16,6 +16,19 @@ def test_a_flaky_check_is_shown_and_logged(machine):
     assert machine.row("web")["state"] == "up"
 
 
+def test_a_failing_check_is_shown_without_a_majority(machine, trex_cluster):
+    command = "test ! -e broken || exit 2"
+    machine.member("web", check_command=command, check_interval="20ms", ttl=2)
+    machine.start()
+    machine.wait(web="up")
+    trex_cluster.stop(1)
+    machine.wait(web="waiting")
+    without_voters = machine.row("web")["error"]
+    (machine.files / "broken").touch()
+    machine.until(lambda: "also fails: the command ended with 2" in machine.row("web")["error"])
+    assert without_voters and without_voters in machine.row("web")["error"]
+
+
 def test_text_of_an_older_agent_forges_no_line(run_dir, monkeypatch):  # noqa: ARG001
     member = {"name": "a", "id": "a\nforged", "state": "up", "unlisted": False}
     answer = {

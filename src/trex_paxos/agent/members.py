@@ -259,7 +259,8 @@ class Members:
             elif state == "waiting":
                 error = error or "the voters have not confirmed its lease"
             result = holder.last_result or Result(Outcome.PASSED)
-            error = error or ". ".join(filter(None, (holder.failure, result.error)))
+            if failed := ". ".join(filter(None, (holder.failure, result.error))):
+                error = f"{error}. Its check also fails: {failed}" if error else failed
             output = result.output
         return {
             "name": name,
