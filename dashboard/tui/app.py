@@ -330,7 +330,7 @@ class DashApp(App[None]):
         late_ms = self.delay.late_ms
         panes = self._panes()
         self._tabs.empty -= {at for at in self._tabs.empty if panes[at].has_content(view, feed)}
-        shows_copy = not isinstance(self.pane, Overview | ListenersPane)  # those show heartbeats
+        shows_copy = not isinstance(self.pane, ListenersPane)  # that tab shows only heartbeats
         copy_age = judgement.copy_age(view) if shows_copy else ""
         rights = right_sides(age_ms, stale=stale, replay=replay, late_ms=late_ms, copy_age=copy_age)
         self._tabs.show(rights)

@@ -236,7 +236,7 @@ async def test_the_tabs_of_the_copy_give_its_age_without_a_majority(age_ms, word
     stage.app.view = heard({1: tip(1, age_ms=age_ms)})
     async with test as pilot:
         await settled(stage, pilot)
-        assert stage.app.query_one(Tabs).text().rstrip().endswith("live")
+        assert stage.app.query_one(Tabs).text().rstrip().endswith(words), "the Overview"
         await pilot.press("5")
         await settled(stage, pilot)
         assert stage.app.query_one(Tabs).text().rstrip().endswith(words)
