@@ -11,6 +11,7 @@ import re
 import shutil
 import signal
 import sys
+import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -80,6 +81,18 @@ class CallerSignals(NamedTuple):
         signal.pthread_sigmask(signal.SIG_SETMASK, self.blocked)
 
 
+def _fork() -> int:
+    """Fork the child that becomes the command. ``posix_spawn`` cannot make the child wait, or set
+    its parent-death signal.
+
+    Python warns that the child of a process with threads could wait forever for a lock that another
+    thread held. This child takes no lock: it makes a few system calls, and then executes or exits.
+    """
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".* is multi-threaded", DeprecationWarning)
+        return os.fork()
+
+
 def start(command: list[str], variables: dict[str, str], signals: CallerSignals) -> int:
     """Start the command in this process group, leave that group, and return the command's process
     id. ``variables`` are added to the command's environment, and ``signals`` is the signal handling
@@ -90,7 +103,7 @@ def start(command: list[str], variables: dict[str, str], signals: CallerSignals)
     """
     environment = {**_caller_environment(), **variables}
     gate, opener = os.pipe()
-    if pid := os.fork():
+    if pid := _fork():
         os.setsid()
         os.write(opener, b"\0")
         os.close(opener)
@@ -110,7 +123,7 @@ def start_apart(command: list[str], variables: dict[str, str], signals: CallerSi
     ``variables`` and ``signals`` are as for :func:`start`.
     """
     environment = {**_caller_environment(), **variables}
-    if not (pid := os.fork()):
+    if not (pid := _fork()):
         with _exiting(command):
             os.setsid()
             adopt_orphans()

@@ -374,3 +374,24 @@ def test_a_closed_terminal_ends_the_command_and_frees_the_lock(client, terminal)
     os.close(null)
     with client.lock("l", deadline_s=SOON_S):
         assert not state(grandchild)
+
+
+WARNS_AT_A_FORK = """
+import os, threading, warnings
+from trex_paxos.commands import trex
+
+def fork(real=os.fork):
+    pid = real()
+    if pid and threading.active_count() > 1:  # as Python does from 3.12 on
+        warnings.warn("This process (pid=1) is multi-threaded, use of fork()", DeprecationWarning)
+    return pid
+
+os.fork = fork
+trex()
+"""
+
+
+@pytest.mark.usefixtures("client")
+def test_a_command_runs_when_warnings_are_errors():
+    ran = run(sys.executable, "-W", "error", "-c", WARNS_AT_A_FORK, "lock", "l", "--", "echo", "hi")
+    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "hi\n", "")
