@@ -1,7 +1,10 @@
 """The doctor and the kernel's tables of neighbours. No test changes a setting of the machine."""
 
 import re
+import shutil
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -48,7 +51,9 @@ def test_the_advice_and_the_manual_name_the_same_settings_of_the_kernel():
 
 
 @on_a_host
-def test_the_tables_are_read_as_proc_has_them():
+def test_the_tables_are_read_as_proc_has_them(monkeypatch):
+    monkeypatch.setattr(neighbours, "_exempt", lambda _: 0)
+
     def in_proc(protocol, cache):
         entries = Path("/proc/net/stat", cache).read_text().splitlines()[1].split()[0]
         limit = Path("/proc/sys/net", protocol.lower(), "neigh/default/gc_thresh3").read_text()
@@ -61,3 +66,33 @@ def test_the_tables_are_read_as_proc_has_them():
 def test_a_family_without_a_table_is_left_out(monkeypatch):
     monkeypatch.setattr(neighbours, "FAMILIES", {"none": socket.AF_UNIX})
     assert neighbours.neighbour_tables() == ()
+
+
+COUNT_ENTRIES = """
+import socket, subprocess
+from trex_paxos.dashboard.health.gather.neighbours import _exempt
+commands = ["link add one up type veth peer name two"]
+for host in range(900):  # more than fit into one answer of the kernel
+    state = ("permanent", "stale extern_learn", "permanent")[host % 3] if host > 2 else "stale"
+    address = f"10.0.{host // 250}.{host % 250 + 1}"
+    commands.append(f"neigh add {address} dev one lladdr 02:00:00:00:00:01 nud {state}")
+subprocess.run(["ip", "-batch", "-"], input="\\n".join(commands), text=True, check=True)
+print(_exempt(socket.AF_INET), _exempt(socket.AF_INET6))
+"""
+
+
+def test_entries_that_the_limit_ignores_are_found():
+    apart = ["unshare", "--net", "--map-root-user"]
+    if not shutil.which("ip") or subprocess.run([*apart, "true"]).returncode:
+        pytest.skip("needs iproute2 and a network namespace")
+    counted = subprocess.check_output([*apart, sys.executable, "-c", COUNT_ENTRIES], text=True)
+    assert counted.split() == ["897", "0"]
+
+
+@on_a_host
+def test_entries_that_the_limit_ignores_are_not_counted(monkeypatch):
+    def entries(exempt):
+        monkeypatch.setattr(neighbours, "_exempt", lambda _: exempt)
+        return neighbours.neighbour_tables()[0].entries
+
+    until(lambda: entries(0) - entries(7) == 7)
