@@ -12,6 +12,7 @@ import msgspec
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes import faults, notes, words
 from trex_paxos.core.metadata.nodes.copying import Obstacle, no_source
+from trex_paxos.core.metadata.nodes.layout import Kind
 from trex_paxos.core.metadata.nodes.status import NodeStatus, state_of_node, status_of
 from trex_paxos.core.metadata.nodes.steps import fetching, obstacle_of, waiting, why_not_removed
 from trex_paxos.core.metadata.nodes.view import NodeRing, named
@@ -109,19 +110,26 @@ def _current(view: NodeRing) -> set[str]:
 def _tokens_by_copies(view: NodeRing, current: set[str]) -> Counter[int]:
     """For each number of ``current`` owners, how many tokens have so many."""
     tokens: Counter[int] = Counter()
-    for owners, count in view.layout.shares.items():
-        tokens[len(owners & current)] += count
+    if view.nodes:
+        for owners, count in view.layout.shares.items():
+            tokens[len(owners & current)] += count
+    else:
+        for zones, count in _tokens_by_zones(view, current).items():
+            tokens[len(zones)] += count
     return tokens
 
 
-def _tokens_by_zones(view: NodeRing, among: set[str]) -> Counter[tuple[str | None, ...]]:
-    """How many tokens have their owners ``among`` these members in which zones. A large ring has
-    far fewer such combinations than sets of owners."""
-    zone_of = {each.id: each.zone for each in view.own_members}
+def _tokens_by_zones(view: NodeRing, current: set[str]) -> Counter[tuple[str | None, ...]]:
+    """How many tokens have their ``current`` owners in which zones."""
     tokens: Counter[tuple[str | None, ...]] = Counter()
-    for owners, count in view.layout.shares.items():
-        tokens[tuple(map(zone_of.get, owners & among))] += count
+    for kinds, count in _tokens_by_kinds(view, current).items():
+        tokens[tuple(zone for zone, is_current in kinds if is_current)] += count
     return tokens
+
+
+def _tokens_by_kinds(view: NodeRing, current: set[str]) -> dict[tuple[Kind, ...], int]:
+    kind_of = {each.id: (each.zone, each.id in current) for each in view.own_members}
+    return view.layout.shares_by_kinds(kind_of, keeps_shares=bool(view.nodes))
 
 
 def _copies_by_zone(zones: tuple[str | None, ...]) -> Counter[str]:
@@ -148,8 +156,8 @@ def crowded_share(view: NodeRing) -> float:
     if all(size <= most for size in sizes):
         return 0.0
     crowded = 0
-    for holders, count in _tokens_by_zones(view, {each.id for each in view.own_members}).items():
-        if max(_copies_by_zone(holders).values(), default=0) > most:
+    for kinds, count in _tokens_by_kinds(view, _current(view)).items():
+        if max(_copies_by_zone(tuple(zone for zone, _ in kinds)).values(), default=0) > most:
             crowded += count
     return crowded / ALL_TOKENS
 

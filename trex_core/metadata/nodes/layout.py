@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Mapping
 from functools import cached_property
+from math import comb
 from typing import Final, TypeAlias
 
 from trex_paxos.core.metadata.commands import Change, Member
@@ -15,6 +17,8 @@ OUTCOMES_MAX: Final = 64
 """Maximum number of plans whose outcome is kept."""
 
 Owners: TypeAlias = frozenset[str]
+Kind: TypeAlias = tuple[str | None, bool]
+"""A member's zone, and whether the member is current."""
 
 
 class PlanOutcome:
@@ -72,6 +76,7 @@ class RingLayout:
         self.ring: Final = ring
         self._outcomes: dict[object, PlanOutcome] = {}
         self._owned: dict[str, list[Range]] = {}
+        self._by_kinds: tuple[Mapping[str, Kind], dict[tuple[Kind, ...], int]] | None = None
 
     def outcome(self, plan: Plan) -> PlanOutcome:
         """What ``plan`` does to the ring."""
@@ -88,6 +93,29 @@ class RingLayout:
         if member not in self._owned:
             self._owned[member] = self.ring.ranges_of(member)
         return self._owned[member]
+
+    def shares_by_kinds(
+        self, kind_of: Mapping[str, Kind], *, keeps_shares: bool
+    ) -> dict[tuple[Kind, ...], int]:
+        """How many tokens have owners of which kinds. A large ring has far fewer combinations of
+        kinds than sets of owners. ``keeps_shares`` says that :attr:`shares` is needed anyway."""
+        if (known := self._by_kinds) is not None and known[0] == kind_of:
+            return known[1]
+        ring = self.ring
+        kinds = [(None, False), *set(kind_of.values()) - {(None, False)}]  # 0: unknown members
+        numbers = {kind: at for at, kind in enumerate(kinds)}  # numbers are faster to hash
+        by_name = defaultdict(int, {name: numbers[kind] for name, kind in kind_of.items()})
+        number_of = by_name.__getitem__
+        tokens: dict[tuple[int, ...], int] = defaultdict(int)
+        if keeps_shares or comb(ring.members, ring.settings.replication_factor) < ring.tokens:
+            for owners, count in self.shares.items():
+                tokens[tuple(map(number_of, owners))] += count
+        else:  # almost every range has its own set of owners, so keeping them would save nothing
+            for each in ring.ranges():
+                tokens[tuple(map(number_of, each.replicas))] += each.end - each.start + 1
+        found = {tuple(kinds[at] for at in key): count for key, count in tokens.items()}
+        self._by_kinds = kind_of, found
+        return found
 
     @cached_property
     def shares(self) -> dict[Owners, int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Final
 
 from trex_paxos.core.levels import NODES_LEVEL
@@ -64,11 +65,16 @@ def owned_ranges(view: NodeRing) -> dict[str, list[int]]:
     The result has every node of a data store, and every other member that has a place on the ring.
     """
     owned = {each.id: [0, 0] for each in view.own_members if each.node or place_of(each)}
-    for span in view.layout.ring.ranges():
-        if span.replicas:
-            sums = owned[span.replicas[0]]
+    # A range's first owner is the member of the token at its end, so no search for replicas is
+    # needed. The range above the highest token belongs to the member of the lowest.
+    entries, before = view.layout.ring.entries, -1
+    wrapped = [(ALL_TOKENS - 1, name, zone) for _, name, zone in islice(entries, 1)]
+    for end, name, _ in chain(entries, wrapped):
+        if end != before:
+            sums = owned[name]
             sums[0] += 1
-            sums[1] += span.end - span.start + 1
+            sums[1] += end - before
+            before = end
     return owned
 
 

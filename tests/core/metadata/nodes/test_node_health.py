@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from tests.core.metadata.applied import member
@@ -65,6 +66,35 @@ def test_what_the_loss_of_each_zone_would_cost():
     wanted = {zone: health.short_shares(log.view, names) for zone, names in zones.items()}
     assert health.zone_losses(log.view) == wanted and len(set(wanted.values())) == 3
     assert health.zone_losses(NodeLog().view) == {}
+
+
+@pytest.mark.parametrize("spread", ["zone", "none", "balanced"])
+@pytest.mark.parametrize("members", [4, 30])
+def test_the_shares_of_a_ring_without_nodes_are_those_of_its_ranges(spread, members):
+    log = NodeLog("", spread=spread)
+    for at in range(members):
+        log.must(c.MemberJoin(str(at), zone=(None, "x", "y", "y")[at % 4]))
+    log.must(c.MemberUpdate("1", state="down"))
+    view = log.view
+
+    def without(zone):
+        up = {m.id for m in view.own_members if m.state == "up" and m.zone != zone}
+        sizes = [
+            (len(up.intersection(row.replicas)), row.end - row.start + 1)
+            for row in view.layout.ring.ranges()
+        ]
+        return ShortShares(
+            *(
+                sum(size for copies, size in sizes if copies < least) / health.ALL_TOKENS
+                for least in (3, view.min_current, 1)
+            )
+        )
+
+    assert health.short_shares(view) == without("nowhere")
+    assert health.zone_losses(view) == {zone: without(zone) for zone in "xy"}
+    in_y = [m.id for m in view.own_members if m.zone == "y"]
+    assert health.short_shares(view, in_y) == without("y")
+    assert ("shares" in vars(view.layout)) == (members == 4), "only few sets of owners are kept"
 
 
 def test_a_zone_is_crowded_only_if_it_holds_more_than_it_must():
