@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from trex_paxos.core.levels import RINGS_LEVEL
@@ -22,6 +22,11 @@ from trex_paxos.listeners.store.schema import (
     settings_json,
 )
 
+REWRITE_MEMBERS_MIN: Final = 32
+REWRITE_SHARE: Final = 4
+"""If more than REWRITE_MEMBERS_MIN members and more than one in REWRITE_SHARE change their places
+in one transaction, replacing all rows of the ring is cheaper than finding those that differ."""
+
 
 class StoredRings(NamedTuple):
     """The ``rings`` of a state by name, and the lines of the table ``rings`` (``listed``)."""
@@ -38,14 +43,15 @@ class StoredRings(NamedTuple):
         """What ``changes``, which led to ``state``, do to the rings. The cost depends on the ranges
         that they change, not on the size of the rings."""
         rings = {name: ring for name, ring in self.rings.items() if not name or name in state.rings}
-        deltas = {}
+        deltas, rewritten = {}, []
         for name, some in changes_by_ring(state.rings, changes).items():
-            if name in rings:
+            if name in rings and not _moves_many(rings[name], some):
                 rings[name], deltas[name] = rings[name].updated(some)
             else:
-                rings[name] = ring_of(state, name)
-                deltas[name] = RingDelta(tuple(rings[name].ranges()))
-        return RingEdits(self, StoredRings(rings, _listed(state)), deltas)
+                ring = rings.get(name)
+                rings[name] = ring_of(state, name) if ring is None else ring.with_changes(some)
+                rewritten.append(name)
+        return RingEdits(self, StoredRings(rings, _listed(state)), deltas, rewritten)
 
     def statements(self) -> Iterator[Statement]:
         """Statements that fill the empty tables."""
@@ -58,15 +64,17 @@ NO_RINGS_STORED: Final = StoredRings({"": EMPTY_RING})
 
 
 class RingEdits(NamedTuple):
-    """The step from ``before`` to ``after``. ``deltas`` has the ranges that differ, by ring."""
+    """The step from ``before`` to ``after``. ``deltas`` has the ranges that differ, by ring.
+    All ranges of the rings in ``rewritten`` are written."""
 
     before: StoredRings
     after: StoredRings
     deltas: Mapping[str, RingDelta]
+    rewritten: Sequence[str]
 
     @property
     def ranges(self) -> int:
-        """How many ranges are removed or written."""
+        """About how many stored ranges are removed or replaced."""
         edited = sum(len(delta.removed) + len(delta.put) for delta in self.deltas.values())
         return edited + sum(self.before.rings[name].tokens + 1 for name in self._deleted())
 
@@ -75,13 +83,26 @@ class RingEdits(NamedTuple):
         if self.before.listed != self.after.listed:
             yield Statement(RINGS.clear, ())
             yield from inserts(RINGS, self.after.listed)
-        yield from deletes(NAMED_RANGES, self._deleted())
+        yield from deletes(NAMED_RANGES, [name for name in self._deleted() if name])
+        if "" in self.rewritten:
+            yield Statement(RING.clear, ())
+        yield from _range_inserts(
+            {name: self.after.rings[name].ranges() for name in self.rewritten}
+        )
         for name, delta in self.deltas.items():
             yield from range_deletes(name, [*delta.removed, *(row.end for row in delta.put)])
         yield from _range_inserts({name: delta.put for name, delta in self.deltas.items()})
 
     def _deleted(self) -> list[str]:
-        return [name for name in self.before.rings if name not in self.after.rings]
+        """The rings whose stored ranges are all removed."""
+        kept = self.after.rings.keys() - self.rewritten
+        return [name for name in self.before.rings if name not in kept]
+
+
+def _moves_many(ring: Ring, changes: Iterable[Change]) -> bool:
+    newest = {change.key: change.new for change in changes if change.kind == "member"}
+    moved = sum(not ring.keeps_place(name, row) for name, row in newest.items())
+    return moved > max(REWRITE_MEMBERS_MIN, ring.members / REWRITE_SHARE)
 
 
 def _listed(state: MetadataState) -> tuple[bytes, ...]:

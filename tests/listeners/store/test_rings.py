@@ -17,7 +17,7 @@ from trex_paxos.core.metadata.commands import (
     MemberUpdate,
 )
 from trex_paxos.core.metadata.rings import members_of, ring_of, settings_in
-from trex_paxos.listeners.store import database
+from trex_paxos.listeners.store import database, rings
 from trex_paxos.listeners.store.rings import StoredRings
 
 PREFIXES = ("cache/", "c%_'", "é")
@@ -78,16 +78,18 @@ def some(feed):
     return [feed.command(command) for command in commands]
 
 
-@pytest.mark.parametrize("way", ["batches", "snapshots", "written afresh"])
+@pytest.mark.parametrize("way", ["batches", "snapshots", "written afresh", "rewritten"])
 def test_the_tables_follow_rings_that_come_and_go(tmp_path, monkeypatch, way):
     if way == "written afresh":
         monkeypatch.setattr(database, "GARBAGE_BYTES_MIN", 0)
         monkeypatch.setattr(database, "GARBAGE_RATIO", 0)
+    if way == "rewritten":
+        monkeypatch.setattr(rings, "REWRITE_MEMBERS_MIN", 0)
     feed, past = Feed(3), {}
     slots = [*feed.start(), feed.command(LevelRaise(5))]
     for _ in range(2):
         with opened(tmp_path) as store:
-            for size in (1, 2, 3, 12, 1, 20, 4) if way == "batches" else (12, 20):
+            for size in (1, 2, 3, 12, 1, 20, 4) if way in ("batches", "rewritten") else (12, 20):
                 slots += [slot for _ in range(size) for slot in some(feed)]
                 if way == "snapshots":
                     store.reset(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
@@ -150,3 +152,21 @@ def test_a_join_writes_only_the_ranges_near_its_tokens():
     tokens = edits.after.rings["x"].tokens_held("x/new")
     assert tokens > 200 and edits.ranges < 5 * tokens
     assert len([*edits.statements()]) == 2 and edits.after.rings[""] is before.rings[""]
+
+
+@pytest.mark.parametrize("prefix", ["", "x/"])
+def test_many_moves_rewrite_a_ring_and_other_changes_do_not(prefix):
+    feed = Feed()
+    feed.start()
+    for command in (LevelRaise(5), ConfigPut("ring/x/prefix", "x/")):
+        feed.command(command)
+
+    def edits(commands):
+        before = StoredRings.of(feed.metadata)
+        changes = [each for command in commands for each in feed.command(command).changes]
+        return before.after(changes, feed.metadata)
+
+    ids = [f"{prefix}{at}" for at in range(40)]
+    joins = edits(map(MemberJoin, ids))
+    assert joins.rewritten == [prefix[:1]] and not joins.deltas
+    assert not [*edits(MemberUpdate(each, state="down") for each in ids).statements()]

@@ -82,7 +82,7 @@ MUTANTS = (
         "listener-rings-ranges-stay",
         "the ranges of a deleted ring leave the store",
         "listeners/store/rings.py",
-        "        yield from deletes(NAMED_RANGES, self._deleted())\n",
+        "        yield from deletes(NAMED_RANGES, [name for name in self._deleted() if name])\n",
         "",
         "listeners/store/test_rings.py::test_the_tables_follow_rings_that_come_and_go",
     ),
