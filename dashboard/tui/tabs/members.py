@@ -72,6 +72,8 @@ FINDINGS_LINES_MIN: Final = 5
 """The findings may take this many lines, or a quarter of the tab if that is more."""
 WIDE_COLUMNS: Final = 110
 """From this screen width on, zones and shares come before the picture, too."""
+SETTLE_S: Final = 1.0
+"""While the listener catches up, a state is laid out only once it has lasted this long."""
 PICTURE_COLUMNS: Final = 26
 """The least width of the picture. It grows up to two fifths of the screen."""
 ADDRESS_COLUMNS: Final = 24
@@ -272,6 +274,12 @@ adds up to the replication factor. For nodes it is called **stores**.
         self._left_width = self._right_width = PICTURE_COLUMNS
         self._why_down = ""
         self._working = False
+        self._was_ready = False
+        """True once the listener has caught up for the first time."""
+        self._settled_s = 0.0
+        """The monotonic time before which the state is likely to be replaced by the next one."""
+        self._is_early = True
+        """True if the layout is of a state that the listener only passed while it caught up."""
         self._thread: Final = Workers("trex-placement")
         self._next_s = 0.0
         """The monotonic time before which no new layout is computed."""
@@ -309,7 +317,10 @@ adds up to the replication factor. For nodes it is called **stores**.
                 self._chosen = next((name for name in rings if rings[name].is_sick), None)
             self._rings = rings
             self._draw_ring_list()
+        self._was_ready |= feed.listener.ready
         if last_state(feed.listener) is not self._state:
+            is_behind = not self._was_ready and feed.listener.status.lag > 0
+            self._settled_s = time.monotonic() + SETTLE_S if is_behind else 0.0
             had_rings, self._state = bool(self._state.rings), last_state(feed.listener)
             if had_rings != bool(self._state.rings):
                 self.refresh_bindings()
@@ -357,15 +368,21 @@ adds up to the replication factor. For nodes it is called **stores**.
     def _work(self) -> None:
         """Compute the layout of the newest state in a thread, if the state has changed."""
         name = self._ring_name
-        if self._working or current(self._placement, self._state, name):
+        if self._working or time.monotonic() < self._settled_s:
             return
-        if time.monotonic() < self._next_s and name == self._placement.name:
+        was_early, self._is_early = self._is_early, not self._was_ready
+        if current(self._placement, self._state, name):
             return
+        may_pause = name == self._placement.name and was_early == self._is_early
+        if may_pause and time.monotonic() < self._next_s:
+            return
+        # Catching up moves no data, and listing its moves takes far longer than a new layout.
+        before = None if was_early or self._placement is NOWHERE else self._placement
         self._working = True
-        self.run_worker(self._place(self._state, name), group="placement", exit_on_error=True)
+        placing = self._place(self._state, before, name)
+        self.run_worker(placing, group="placement", exit_on_error=True)
 
-    async def _place(self, state: MetadataState, name: str) -> None:
-        before = None if self._placement is NOWHERE else self._placement
+    async def _place(self, state: MetadataState, before: ShownRing | None, name: str) -> None:
         began_s = time.monotonic()
         try:
             self._placement = await self._thread.run(

@@ -368,6 +368,22 @@ async def test_the_last_change_is_told_with_its_slot():
         assert told == "No move is in progress.\nLast change: new in slot 6."
 
 
+async def test_moves_are_skipped_only_until_the_listener_has_caught_up():
+    stage = Stage(MembersPane(), state=joined(5))
+    stage.listener.ready = False
+    async with stage.run_test(size=(160, 50)) as pilot:
+        await shown(stage, pilot)
+        stage.listener.state, stage.listener.lag, stage.pane._next_s = joined(20), 30, 0
+        stage.draw()
+        assert not stage.pane._working, "a state that the listener only passes"
+        stage.listener.state, stage.listener.lag, stage.listener.ready = joined(50), 0, True
+        await shown(stage, pilot)
+        assert stage.pane.placement.ring.members == 50 and stage.pane.placement.newest is None
+        stage.listener.state, stage.listener.ready, stage.pane._next_s = joined(400), False, 0
+        await shown(stage, pilot)
+        assert stage.pane.placement.newest.members == 350
+
+
 async def test_a_setting_changes_the_ring_too():
     async with on_stage(MembersPane(), state=joined(5), size=(160, 50)) as (stage, pilot):
         stage.listener.state = after(joined(5), ConfigPut("ring/replication_factor", "2"))
