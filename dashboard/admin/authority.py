@@ -356,18 +356,28 @@ class Authority:
     ) -> list[tuple[Path, Holder]]:
         """Issue new certificates into the credentials folders ``names`` in ``base``. Without names,
         renew all certificates that are not revoked. Returns each renewed folder with the holder of
-        its new certificate. ``days`` and the errors are as in :meth:`issue`; a name without a
-        folder also raises :class:`ConfigError`."""
+        its new certificate. ``days`` and the errors are as in :meth:`issue`, but without ``days``
+        a certificate keeps a lifetime that is longer than the default. A name without a folder also
+        raises :class:`ConfigError`."""
         with self._turn():
-            due = self._to_renew(base, names)
-            return [(folder, self._issue(holder.grant, folder, days)) for folder, holder in due]
+            renewed = []
+            for folder, old in self._to_renew(base, names):
+                new_days = self._kept_days(old) if days is None else days
+                renewed.append((folder, self._issue(old.grant, folder, new_days)))
+            return renewed
+
+    def _kept_days(self, old: Holder) -> int | None:
+        """The lifetime of ``old`` if that is longer than the default; otherwise None."""
+        days = lifetime_days(old)
+        return min(days, AUTHORITY_DAYS) if days > round(self._lifetime(old.grant) / DAY) else None
 
     def _to_renew(self, base: Path, names: Sequence[str]) -> list[tuple[Path, Holder]]:
         revoked = self.revoked()
         held = read_holders(base, self._cluster_id)
         known = {path.parent.name for path, _ in held}
         if missing := [name for name in names if name not in known]:
-            advice = self.advice_for_absent(base).get(missing[0], "`trex cert show` lists them")
+            absent = self.absent(base).get(missing[0])
+            advice = self.how_to_renew(absent) if absent else "`trex cert show` lists them"
             raise ConfigError(f"there is no folder {missing[0]!r} in {base / FOLDER}. {advice}")
         return [
             (path.parent, holder)
@@ -375,19 +385,26 @@ class Authority:
             if (path.parent.name in names if names else holder.serial not in revoked)
         ]
 
-    def advice_for_absent(self, base: Path) -> dict[str, str]:
-        """Advice on how to renew each unrevoked certificate that has no folder in ``base``, by the
-        holder's name. Such a certificate was issued with ``--out``, or the folder was moved away.
-        """
+    def absent(self, base: Path) -> dict[str, Holder]:
+        """The newest unrevoked certificate of each name that has no folder in ``base``. Such a
+        certificate was issued with ``--out``, or the folder was moved away."""
         here = {holder.grant.name for _, holder in read_holders(base, self._cluster_id)}
         revoked = self.revoked()
         oldest_first = sorted(_issued(base, self._cluster_id), key=lambda each: each.not_before_s)
         return {
-            each.grant.name: f"To renew {each.grant.name!r}, run `{issue_command(each.grant)}`, "
-            "with --out if its folder is elsewhere on this machine"
+            each.grant.name: each
             for each in oldest_first
             if each.grant.name not in here and each.serial not in revoked
         }
+
+    def how_to_renew(self, absent: Holder) -> str:
+        """Advice on how to renew a certificate of :meth:`absent`."""
+        days = self._kept_days(absent)
+        command = issue_command(absent.grant) + (f" --days {days}" if days else "")
+        return (
+            f"To renew {absent.grant.name!r}, run `{command}`, with --out if its folder is "
+            "elsewhere on this machine"
+        )
 
     def _lifetime(self, grant: Grant) -> dt.timedelta:
         voters = sorted(self.keys.public)
@@ -557,6 +574,11 @@ class Authority:
         """Save ``keys`` as the datagram keys to issue from now on. Raises ``OSError``."""
         _write_private(self.folder / KEYS_FILE, keys_text(keys))
         self.keys = keys
+
+
+def lifetime_days(holder: Holder) -> int:
+    """For how many days the certificate was issued, to the nearest day."""
+    return round((holder.not_after_s - holder.not_before_s - BACKDATED_S) / DAY.total_seconds())
 
 
 def _why_reserved(grant: Grant) -> str:

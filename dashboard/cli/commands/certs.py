@@ -174,23 +174,48 @@ def cert_renew(
     """Issue new certificates for the same holders and roles. Run this where `trex init` made the
     cluster. The cluster need not run, and its certificates may have expired.
 
+    Without --days, a certificate keeps a lifetime that is longer than the default. A shorter one
+    gets the default, and the command lists it.
+
     Then copy each folder to its machine. Running processes use the new files within seconds;
     nothing is restarted. The authority's own certificate is renewed in time, too.
     """
     from trex_paxos.core.credentials import FOLDER
-    from trex_paxos.dashboard.admin.authority import read_authority
+    from trex_paxos.dashboard.admin.authority import lifetime_days, read_authority, read_holders
+    from trex_paxos.dashboard.fmt import plural
 
     if bool(names) == everybody:
         end(USAGE, "name the certificates to renew, or give --all")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
+    before = {path.parent: old for path, old in read_holders(base, cluster.cluster_id_bytes)}
     renewed = authority.renew(base, names or (), days)
     rows = [_certificate_row(call, folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
         say("Now copy each folder to the machine of its holder.")
-    for advice in authority.advice_for_absent(base).values() if everybody else ():
-        say(f"Not renewed, for lack of a folder in {base / FOLDER}. {advice}.")
+    lengthened = [
+        f"{folder.name} ({plural(old_days, 'day')})"
+        for folder, new in renewed
+        if (old_days := lifetime_days(before.get(folder, new))) < lifetime_days(new)
+    ]
+    if lengthened and days is None:
+        say(
+            f"These had a shorter lifetime, and now have the default: {', '.join(lengthened)}. To "
+            "keep one short, run `trex cert renew NAME --days N` before you copy its folder."
+        )
+    skipped, expired = f"Not renewed, for lack of a folder in {base / FOLDER}", []
+    absent = authority.absent(base).values() if everybody else ()
+    for old in sorted(absent, key=lambda each: -each.not_after_s):
+        if old.not_after_s > time.time():
+            say(f"{skipped}. {authority.how_to_renew(old)}.")
+        else:
+            expired.append(old.grant.name)
+    if expired:
+        say(
+            f"{skipped}: {plural(len(expired), 'expired certificate')}, most recently "
+            f"{expired[0]!r}. If you still need one, `trex cert renew NAME` shows what to run."
+        )
 
 
 @cert_app.command("show")

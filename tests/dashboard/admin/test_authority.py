@@ -29,12 +29,14 @@ from trex_paxos.dashboard.admin import cluster_init
 from trex_paxos.dashboard.admin.authority import (
     AUTHORITY_FOLDER,
     Authority,
+    lifetime_days,
     make_authority,
     read_authority,
     read_holders,
     serials_of,
 )
 from trex_paxos.dashboard.admin.cluster_init import cluster_file, init_cluster
+from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import Credentials, other_end
 
 CLUSTER = parse_cluster(cluster_file("own", ["127.0.0.1"] * 3, range(7100, 7111)))
@@ -251,6 +253,40 @@ def test_a_certificate_that_was_issued_elsewhere_is_renewed_by_the_advised_comma
     assert f"`trex {command}`" in refused.err and f"`trex {command}`" in skipped.err
     assert Ran(*config, *shlex.split(command)).code == 0
     assert "Not renewed" not in Ran(*config, "cert", "renew", "--all").err
+
+
+def test_renewal_keeps_a_long_lifetime_and_names_the_short_ones(tmp_path):
+    assert Ran("init", str(tmp_path), "--voters", "3").code == 0
+    cert = ("--config", str(tmp_path / "cluster.toml"), "cert")
+
+    def renew(*words):
+        err = Ran(*cert, "renew", *words).err
+        held = read_holders(tmp_path, read_cluster(cert[1])[0].cluster_id_bytes)
+        days = {holder.grant.name: lifetime_days(holder) for _, holder in held}
+        return [days[name] for name in ("long", "visitor", "admin", "voter-2", "voter-3")], err
+
+    for words in ("long --days 1825", "visitor --days 7", f"far --days 900 --out {tmp_path}/far"):
+        assert Ran(*cert, "issue", "--role", "reader", *words.split()).code == 0
+    days, err = renew("--all")
+    assert days == [1825, 365, 365, 358, 350]
+    assert "the default: visitor (7 days). " in err and "reader far --days 900`" in err
+    days, err = renew("long", "admin", "--days", "400")
+    assert days == [400, 365, 400, 358, 350] and "the default" not in err
+
+
+def test_expired_names_without_a_folder_take_one_line(tmp_path, monkeypatch):
+    assert Ran("init", str(tmp_path), "--voters", "1").code == 0
+    renew = ("--config", str(tmp_path / "cluster.toml"), "cert", "renew")
+    authority = read_authority(tmp_path, read_cluster(renew[1])[0])
+    earlier = SimpleNamespace(now=lambda zone: dt.datetime.now(zone) - dt.timedelta(days=9))
+    with monkeypatch.context() as patched:
+        patched.setattr(authority_module, "dt", SimpleNamespace(**vars(dt) | {"datetime": earlier}))
+        for days in (1, 3, 2, 20):
+            authority.issue(Grant(f"m{days}", "reader"), tmp_path / f"m{days}", days)
+    err = Ran(*renew, "--all").err
+    assert err.count("Not renewed") == 2 and "reader m20`" in err
+    assert "3 expired certificates, most recently 'm3'" in err
+    assert "reader m1`" in Ran(*renew, "m1").err
 
 
 def test_the_authority_is_renewed_before_it_would_cut_a_certificate_short(
