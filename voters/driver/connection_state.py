@@ -36,8 +36,9 @@ class ConnectionState(StrEnum):
     has its session and the renewed leases.
     """
     LOST = "LOST"
-    """The session is gone, a lease that the client renews is gone or may have expired, or the
-    client is closed. After a loss, the state is CONNECTED as soon as the leader answers again."""
+    """A lease that the client renews is gone or may have expired, the session of a client that
+    renews no lease is gone, or the client is closed. After a loss, the state is CONNECTED as soon
+    as the leader answers again."""
 
 
 class StateRecord:

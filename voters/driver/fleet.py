@@ -94,6 +94,11 @@ class Fleet:
         else:
             self._leases_until = min(self._leases_until, now + LINGER_S)
 
+    @property
+    def has_leases(self) -> bool:
+        """True if the lease keeper renews any lease."""
+        return self._shortest_lease_s < math.inf
+
     def note_renewal(self) -> None:
         """Count an answered renewal of the lease keeper."""
         self._renewals += 1

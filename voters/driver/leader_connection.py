@@ -486,7 +486,11 @@ class LeaderConnection:
             return None  # the caller gave up, or the driver itself has asked
         expired = self._pipeline.expired
         bounced = not self._pipeline.receive(reply, now)
-        if self._pipeline.expired != expired:
+        # No lease depends on the session, and the pipeline opens another unless it is pinned. So
+        # LOST would make a program give up leases that are alive. Their keeper reports a real loss.
+        if self._pipeline.expired != expired and (
+            self._pipeline.pinned or not self._contact.fleet.has_leases
+        ):
             # The program sees LOST, until a status from after this moment confirms the leader.
             self._contact.states.lost()
             self.confirm_leader()

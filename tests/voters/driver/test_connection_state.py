@@ -195,6 +195,18 @@ async def test_who_waited_long_for_a_grant_has_all_of_its_time(fake, monkeypatch
         assert not gone.held
 
 
+async def test_an_expired_session_is_no_loss_while_a_lease_is_alive(fake):
+    async with opened(fake) as client, client.lease(60_000) as lease:
+        await client.put("a", "b")
+        states = client.states()
+        await reaches(states, CONNECTED)
+        fake.expire_sessions()
+        await client.put("a", "c")
+        assert lease.held and [submit.kind for submit in fake.log].count(Kind.OPEN) == 2
+        fake.cut(1)
+        await reaches(states, SUSPENDED, CONNECTED)  # a LOST would have come first
+
+
 async def test_an_expired_session_is_a_loss_when_it_is_used_again(fake):
     async with opened(fake) as client:
         await client.put("a", "b")
