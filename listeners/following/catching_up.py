@@ -48,7 +48,7 @@ from trex_paxos.listeners.machines import (
     metadata_in,
 )
 from trex_paxos.listeners.read_barrier import ReadBarrier
-from trex_paxos.listeners.source.catchup import CatchupError
+from trex_paxos.listeners.source.catchup import CatchupAnswer, CatchupError
 from trex_paxos.listeners.source.detours import Detours
 from trex_paxos.listeners.source.network import (
     Archives,
@@ -132,6 +132,17 @@ class CatchingUp:
         self._wanted: CatchupFrom | None = None
         self._wanted_event = asyncio.Event()
         self._logged_trouble: tuple[Confirmation | None, bool, bool] | None = None
+        self._expected = 0
+        """The slot that the running catch-up should reach, judging by its latest answer."""
+        self._untried: set[int] = set()
+        """The voters that have not been asked since slots last arrived. They may have the rest."""
+
+    @property
+    def is_receiving(self) -> bool:
+        """True during a catch-up that needs several answers, so that the state is known to be old
+        and will soon be newer. False once a request has timed out, or no voter has brought more."""
+        state = self._learning.state
+        return state.catching is not None and state.slot < self._expected and bool(self._untried)
 
     def want(self, wanted: CatchupFrom) -> None:
         """Ask for a catch-up. The request replaces an earlier one that has not begun, which is out
@@ -153,6 +164,9 @@ class CatchingUp:
                 event = await self._fetch(wanted.helper, wanted.first)
             except (CatchupError, SnapshotError) as error:
                 self._network.counters["catchup_failed"] += 1
+                self._untried.discard(wanted.helper)
+                if isinstance(error.__cause__, TimeoutError):  # the others may take as long
+                    self._untried.clear()
                 log(
                     logging.INFO,
                     "listener.catchup.failed",
@@ -177,6 +191,7 @@ class CatchingUp:
         if isinstance(found.answer, SnapshotOffer) and not skip:  # it loses the single changes
             found = await self.detours.from_a_log(found, first)
         archives, sender, answer = found
+        self._expect(helper, answer)
         match answer:
             case AskOther():
                 return CatchupIn(helper, answer, self._now_ms())
@@ -185,8 +200,26 @@ class CatchingUp:
             case SnapshotOffer():
                 if answer.machine:
                     self._machine.hear(answer.machine)
-                data = await self._download(archives, sender, answer)
-                return await self._prepare_jump(helper, answer, data, skips=skip)
+                try:
+                    data = await self._download(archives, sender, answer)
+                    return await self._prepare_jump(helper, answer, data, skips=skip)
+                except (CatchupError, SnapshotError):
+                    self._untried.clear()  # the download has tried every voter
+                    raise
+
+    def _expect(self, helper: int, answer: CatchupAnswer) -> None:
+        """Update :attr:`is_receiving` with the ``answer`` to a request that was for ``helper``."""
+        match answer:
+            case SnapshotOffer():  # only the next answer shows how far the log goes beyond it
+                self._expected, self._untried = answer.slot + 1, set(self._network.voters.ids)
+            case CatchupEntries() if answer.end.slot < answer.tip.slot or self.is_receiving:
+                self._expected = max(answer.tip.slot, self._learning.state.tip)
+                if answer.values:
+                    self._untried = set(self._network.voters.ids)
+                else:
+                    self._untried.discard(helper)
+            case _:
+                self._untried.discard(helper)
 
     def _on_entries(
         self, helper: int, sender: int, answer: CatchupEntries, asked_ms: int

@@ -184,7 +184,7 @@ class ListenerThread:
 
     def state(self) -> MetadataState:
         """The listener's copy of the state; empty while there is none."""
-        view = self._dns_view()
+        view = self._view()
         return view.state if view else EMPTY
 
     async def catch_up(self) -> None:
@@ -199,7 +199,7 @@ class ListenerThread:
         """True if the listener has a state but cannot reach the voters, so a new listener would get
         no state. This blocks."""
         listener = self._listener
-        view = self._dns_view() if self._settings.dns else None  # it may come from the store
+        view = self._view() if self._settings.dns else None  # it may come from the store
         if listener is None or not (listener.ready or (view and view.applied)):
             return False
         try:
@@ -267,7 +267,17 @@ class ListenerThread:
         return {"listen": table.addresses(), "domains": table.domains} | notes
 
     def _dns_view(self) -> ListenerView | None:
-        """What DNS answers from. Until the listener has caught up, only a store's state will do."""
+        """What DNS answers from. In the middle of the first catch-up, the state is a past whose
+        machines may be long gone, so there is none."""
+        if (listener := self._listener) and not listener.ready:
+            from trex_paxos.listeners.listener import replica_of
+
+            if replica_of(listener).catching_up.is_receiving:
+                return None
+        return self._view()
+
+    def _view(self) -> ListenerView | None:
+        """The listener's copy. Until the listener has caught up, only a store's state will do."""
         if (listener := self._listener) is None:
             return None
         try:

@@ -32,6 +32,7 @@ MUTANTS = (
     one("dns-allows-all", ASKERS, DNS + "port.py", "address.is_loopback or", "True or", OF_DNS + "test_port.py::test_only_loopback_and_allow_may_ask"),
     one("dns-answers-the-refused", ASKERS, DNS + "answers.py", "not is_allowed or ", "", OF_DNS + "test_answers.py::test_what_is_refused"),
     one("dns-denies-from-store", "a stored state proves no absence", DNS + "answers.py", "if not view.confirmed:", "if False:", OF_DNS + "test_answers.py::test_a_stored_state_denies_nothing"),
+    one("dns-answers-while-catching-up", "a downloaded past is not served", "src/trex_paxos/agent/following.py", "if replica_of(listener).catching_up.is_receiving:", "if False:", OF_DNS + "test_catching_up.py::test_no_downloaded_past_is_served"),
     one("agent-uses-foreign-store", "an agent never answers from another cluster's store", STORE + "file.py", "if row[1] != cluster_id and self.optional is not None:", "if self.optional and not (cluster_id := row[1]):", FOREIGN),
     one("agent-moves-store-early", "only its voters show that a store is the wrong one", STORE + "file.py", "may_replace = self.optional.has_reached_voters()", "may_replace = True", FOREIGN),
     one("agent-overwrites-old-store", "no old store is deleted", STORE + "optional.py", "if not any(Path(name + end).exists() for end in files)", "if name", OPTIONAL + "no_earlier_file_is_overwritten_and_a_crash_parts_no_files"),
