@@ -24,7 +24,7 @@ from tests.waiting import SOON_S, until
 from trex_paxos.dashboard.local import Child
 from trex_paxos.testing import open_cluster_blocking
 
-FILE, CONSUL, AT_BRIDGE = blocks("toml", PAGE)
+FILE, AT_LINK, CONSUL, AT_BRIDGE = blocks("toml", PAGE)
 LINK_UNIT, DNSMASQ, DNSMASQ_AT_BRIDGES = blocks("ini", PAGE)
 (UNBOUND,) = blocks("yaml", PAGE)
 DIG, CURL = blocks("sh", PAGE)
@@ -150,6 +150,22 @@ def dead(*hosts):
     shell("nft delete table ip zone")
 
 
+@contextmanager
+def losing_first_packets(port):
+    """Each new connection to ``port`` loses its first packet, which TCP resends after a second."""
+    rules = f"""table ip loss {{
+        set seen {{ typeof ip daddr . tcp sport; flags dynamic; }}
+        chain in {{
+            type filter hook input priority 0
+            ip daddr . tcp sport @seen accept
+            tcp dport {port} tcp flags syn add @seen {{ ip daddr . tcp sport }} drop
+        }}
+    }}"""
+    shell(f"nft '{rules}'")
+    yield
+    shell("nft delete table ip loss")
+
+
 def add_container(bridge, network):
     shell(f"""
         ip link add name {bridge} up type bridge
@@ -194,10 +210,10 @@ def _resolved(folder):
 
 
 @contextmanager
-def _dnsmasq(folder):
+def _dnsmasq(folder, *more):
     cover(folder, "resolv.conf", f"nameserver {BRIDGE}\n")
     site = f"server={SITE}", "rebind-domain-ok=/site.example/"
-    with dnsmasq(folder, DNSMASQ, DNSMASQ_AT_BRIDGES, *site) as forwarder:
+    with dnsmasq(folder, DNSMASQ, DNSMASQ_AT_BRIDGES, *site, *more) as forwarder:
         forwarder.wait_for_line("started", SOON_S)
         for bridge, network in CONTAINERS.items():
             add_container(bridge, network)
@@ -224,9 +240,17 @@ forward-zone:
 
 
 @contextmanager
+def _dnsmasq_beside_unbound(folder):
+    (line,) = re.findall("Add the line `(.*?)`", PAGE.read_text())
+    with _unbound(folder), _dnsmasq(folder, line):
+        yield
+
+
+@contextmanager
 def resolver(folder, name):
     """The machine's resolver, with the guide's recipe. 10.8.0.0/24 is free for servers."""
     recipes = {"systemd-resolved": _resolved, "dnsmasq": _dnsmasq, "unbound": _unbound}
+    recipes["dnsmasq unbound"] = _dnsmasq_beside_unbound
     shell("ip route add local 10.8.0.0/24 dev lo")
     with _site(folder), recipes[name](folder):
         yield

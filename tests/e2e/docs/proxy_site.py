@@ -53,7 +53,7 @@ PROXIES = {
         file="haproxy.cfg",
         template=HAPROXY_TEMPLATE,
         commands=HAPROXY_COMMANDS,
-        retries_on="retries 2\n    option redispatch 1",
+        retries_on="retries 5\n    option redispatch 1",
         retries_off="retries 0",
     ),
 }

@@ -1,7 +1,7 @@
 """Each recipe of the guide to DNS on each bad day, with the real programs.
 
-The days are a crashed server, a dead zone, an empty ring, and an agent that reloads, freezes or
-answers SERVFAIL. Each story runs on a machine of its own.
+The days are a crashed server, a dead zone, packet loss, an empty ring, and an agent that reloads,
+freezes or answers SERVFAIL. Each story runs on a machine of its own.
 """
 
 import re
@@ -13,8 +13,10 @@ from functools import partial
 import pytest
 
 from tests.agent.dns.asking import lookup
+from tests.command import trex as run_trex
 from tests.e2e.docs.dns_machine import (
     AT_BRIDGE,
+    AT_LINK,
     BRIDGE,
     CONSUL,
     CONTAINERS,
@@ -25,6 +27,7 @@ from tests.e2e.docs.dns_machine import (
     add_container,
     agent,
     dead,
+    losing_first_packets,
     need,
     on_own_machine,
     printed,
@@ -39,7 +42,9 @@ from tests.e2e.docs.dns_site import (
     served_by,
     web_server,
 )
+from tests.e2e.docs.proxy_site import HAPROXY_TEMPLATE, NGINX_TEMPLATE
 from tests.waiting import SOON_S, until
+from trex_paxos.testing import open_cluster_blocking
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 NGINX, HAPROXY, PRIMARY, CONTROL = 8080, 8081, 8082, 8083
@@ -89,6 +94,8 @@ def servers_fail_behind_proxies(folder):
             until(lambda: served(NGINX) == served(HAPROXY) == set(hosts))
 
         wait_for(HOSTS)
+        with losing_first_packets(8000):
+            assert served(HAPROXY) | served(NGINX) <= set(HOSTS)
         with dead(*HOSTS[:3]):
             assert served(HAPROXY) | served(NGINX) <= set(HOSTS[3:])
         wait_for(HOSTS)
@@ -118,6 +125,8 @@ def agent_fails_behind_proxies(folder):
             assert (served(HAPROXY), served(NGINX)) == (hosts, {""})
 
         until(lambda: by_all() == hosts)
+        with losing_first_packets(8000):
+            assert by_all() == hosts
         assert during_a_reload(trex, by_all) == hosts
         for trouble in (trex.frozen, trex.answering_servfail):
             with trouble():
@@ -165,8 +174,47 @@ def a_primary_changes(folder):
         until(lambda: served(PRIMARY) == {old})
 
 
+def servers_fail_behind_rendered_files(folder):
+    """The templates of the guide to proxies, which use no DNS."""
+    hosts = HOSTS[:3]
+    with open_cluster_blocking() as cluster, ExitStack() as stack:
+        servers, client = start_servers(stack, hosts), cluster.client()
+        client.rings.create("web", prefix="web/")
+        for host in hosts:
+            client.join(f"web/{host}", address=f"{host}:8000")
+        for name, port, text in (
+            ("nginx", NGINX, "daemon off;" + NGINX_TEMPLATE),
+            ("haproxy", HAPROXY, HAPROXY_TEMPLATE),
+        ):
+            template, file = folder / f"{name}.j2", folder / f"{name}.conf"
+            template.write_text(text.replace(":8000", f":{port}"))
+            ran = run_trex(
+                "render", template, "--to", file, "--once", "--config", cluster.config_path
+            )
+            assert ran.returncode == 0, ran.stderr
+            words = ["-p", folder, "-e", "stderr", "-c"] if name == "nginx" else ["-db", "-f"]
+            stack.enter_context(running(folder, name, *words, file))
+
+        until(lambda: served(NGINX) == served(HAPROXY) == set(hosts))
+        with losing_first_packets(8000):
+            assert served(HAPROXY) | served(NGINX) <= set(hosts)
+        with dead(*hosts):
+            assert served(NGINX) == {""}
+        assert served(NGINX) <= set(hosts), "nginx still avoids all servers after the loss"
+        with dead(hosts[0]):
+            assert {served_by(port, SOON_S) for port in [NGINX, HAPROXY] * 3} <= set(hosts[1:])
+        servers[hosts[0]].close()
+        assert {served_by(port, SOON_S) for port in [NGINX, HAPROXY] * 3} <= set(hosts[1:])
+
+
 @pytest.mark.parametrize(
-    "story", [servers_fail_behind_proxies, agent_fails_behind_proxies, a_primary_changes]
+    "story",
+    [
+        servers_fail_behind_proxies,
+        agent_fails_behind_proxies,
+        a_primary_changes,
+        servers_fail_behind_rendered_files,
+    ],
 )
 def test_proxies(tmp_path, story):
     need("nginx", "haproxy")
@@ -196,7 +244,8 @@ def bad_days_behind(folder, name):
         """
         for host in hosts
     )
-    places = ["", *CONTAINERS] if name == "dnsmasq" else [""]
+    places = ["", *CONTAINERS] if "dnsmasq" in name else [""]
+    file = FILE.replace("[dns]", AT_LINK) if name == "systemd-resolved" else FILE
 
     def found():
         return {addresses("web.service.trex.internal", place) for place in places}
@@ -210,8 +259,10 @@ def bad_days_behind(folder, name):
 
     with resolver(folder, name), ExitStack() as stack:
         servers = start_servers(stack, hosts)
-        trex = stack.enter_context(agent(folder, FILE + tables))
+        trex = stack.enter_context(agent(folder, file + tables))
         wait_for(hosts)
+        with losing_first_packets(8000):
+            assert printed(CURL) in hosts
         assert sorted(printed(DIG).split()) == hosts
         assert printed(CURL) in hosts
         assert all(printed(f"ip netns exec {place} {CURL}") in hosts for place in places[1:])
@@ -239,9 +290,10 @@ def bad_days_behind(folder, name):
         wait_for(hosts[1:])
 
 
-@pytest.mark.parametrize("name", ["systemd-resolved", "dnsmasq", "unbound"])
+@pytest.mark.parametrize("name", ["systemd-resolved", "dnsmasq", "unbound", "dnsmasq unbound"])
 def test_resolvers(tmp_path, name):
-    need(name, "dnsmasq", *(["resolvectl", "dbus-daemon"] if name == "systemd-resolved" else []))
+    helpers = ["resolvectl", "dbus-daemon"] if name == "systemd-resolved" else []
+    need(*name.split(), "dnsmasq", *helpers)
     on_own_machine(bad_days_behind, tmp_path, name)
 
 

@@ -56,7 +56,8 @@ SPECIAL = [
     *("\nserver 127.0.0.1:9;", "\nserver more 127.0.0.1:9", "\ndisabled", "{{ 1 }}", "${HOME}"),
 ]
 SERVER_LINES = {
-    "nginx": r"^ +server (\S+):(\d+) weight=(\d+); # (\S+)[ -~]*\n",
+    "nginx": r"^ +server (\S+):(\d+) weight=(\d+); # (\S+)[ -~]*\n"
+    r" +server \1:\2 weight=\3 backup max_fails=0;\n",
     "haproxy": r"^ +server s\d+ (\S+):(\d+) id \d+ weight (\d+) # (\S+)[ -~]*\n",
 }
 
