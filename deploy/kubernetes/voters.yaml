@@ -94,6 +94,11 @@ spec:
           securityContext: *container
           ports:
             - {name: health, containerPort: 9080}
+          # A voter answers only after it has loaded its state. Allow ten minutes for a large one.
+          startupProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 2
+            failureThreshold: 300
           readinessProbe:
             httpGet: {path: /readyz, port: health}
             periodSeconds: 2

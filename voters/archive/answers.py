@@ -34,6 +34,7 @@ from trex_paxos.voters.archive.downloads import Downloads
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.logs import log
 from trex_paxos.voters.storage.reader import BASE_SLOTS, Cursor, DamagedError, Files
+from trex_paxos.voters.storage.segments import segment_name
 from trex_paxos.voters.storage.snapshots import snapshot_name
 
 OFFER_S: Final = 3.0
@@ -105,24 +106,33 @@ class Archive:
         if the journal cannot be read.
         """
         async with self._tip_lock:
-            self.files.refresh()
             for _ in range(2):
-                cursor = self._tip_cursor
-                if cursor is None:
-                    base = self.files.base_below(1 << 63)
-                    if base is None:
-                        raise DamagedError("no segment of the journal can be read")
-                    cursor = Cursor(self.files, base)
-                    cursor.keeps_runs = False
+                if corrupt := self.files.refresh():
+                    names = ", ".join(map(segment_name, corrupt))
+                    self.log_error("archive.journal.damaged", f"corrupt header in {names}")
+                cursor = self._cursor_near_the_end()
                 try:
                     await _read_until(cursor, _to_the_end)
                 except FileNotFoundError:
                     self._tip_cursor = None  # the cursor's segment was deleted: begin again
-                    self.files.refresh()
                     continue
                 self._tip_cursor = cursor
                 return cursor
             raise DamagedError("the journal is deleted faster than it is read")
+
+    def _cursor_near_the_end(self) -> Cursor:
+        """The cursor of the last request, unless a new one can begin in a later segment. After
+        weeks without a request, the old one would need minutes to reach the end."""
+        cursor, heads = self._tip_cursor, self.files.heads
+        if cursor is not None and heads and cursor.segment == heads[-1].number:
+            return cursor
+        base = self.files.base_below(1 << 63)
+        if cursor is None or (base is not None and base.number > cursor.segment):
+            if base is None:
+                raise DamagedError("no segment of the journal can be read")
+            cursor = Cursor(self.files, base)
+            cursor.keeps_runs = False
+        return cursor
 
     def log_error(self, event: str, why: str) -> None:
         """Log an error, at most once in LOG_S seconds for each event."""
@@ -209,7 +219,15 @@ class Archive:
         if cursor is not None:
             bytes_max = min(max(1, request.bytes_max), RUN_BYTES_MAX)
             read = partial(_take, cursor, first, bytes_max)
-            taken = await (read() if request.past else self._chunks.get((first, bytes_max), read))
+            key = (first, bytes_max)
+            try:
+                taken = await (read() if request.past else self._chunks.get(key, read))
+            except DamagedError as error:
+                # A voter starts despite damage in the segments that its snapshot replaces.
+                self.log_error("archive.journal.damaged", str(error))
+                if (offer := await self._offer(first, oldest=request.past)) is None:
+                    raise
+                return offer, None
             if taken is not None:
                 chain_before, values, chain = taken
                 end = self._signer.signed_tip(first + len(values) - 1, chain)

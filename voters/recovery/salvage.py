@@ -39,7 +39,7 @@ from trex_paxos.voters.server.startup import FENCED_FILE
 from trex_paxos.voters.storage.journal import verify
 from trex_paxos.voters.storage.machine_file import machine_of_log, machine_of_state, read_machine
 from trex_paxos.voters.storage.results import ResultFiles
-from trex_paxos.voters.storage.segments import JournalError, Survey, records_of, segment_name
+from trex_paxos.voters.storage.segments import KEEP, JournalError, Survey, records_of, segment_name
 from trex_paxos.voters.storage.snapshots import (
     decode_named,
     snapshot_name,
@@ -53,13 +53,15 @@ CHAINS_MAX: Final = SNAPSHOT_SLOTS
 class Salvaged(msgspec.Struct, frozen=True):
     """The result of salvaging: the newest ``fixed`` (committed) slot, the number of accepted slots
     above that slot, and the damage of each newer snapshot that could not be used. ``doubt`` says
-    why the saved state may differ from the voter's; "" if nothing suggests that.
+    why the saved state may differ from the voter's; "" if nothing suggests that. ``warning``
+    describes damage in a part of the journal that was not needed.
     """
 
     fixed: int
     accepted: int
     damaged: tuple[str, ...]
     doubt: str = ""
+    warning: str = ""
 
 
 def salvage(
@@ -75,10 +77,10 @@ def salvage(
     start. Returns how far the saved data reaches, and any damage or doubt. ``machine`` is as in
     ``open_voter``, and may be left to the restore. A fenced voter has an outdated copy of the disk,
     so such a voter's seed does not count towards a majority. Raises :class:`JournalError` if the
-    voter is running or the journal is missing or damaged, ``OSError`` if a file cannot be read or
-    written, ``MachineNeeded`` if ``machine`` is not the data's, ``ResultsDifferError`` if replayed
-    commands give other results (unless ``accept_new_results``), and whatever the state machine
-    raises.
+    voter is running or the journal is missing or damaged after the snapshot, ``OSError`` if a file
+    cannot be read or written, ``MachineNeeded`` if ``machine`` is not the data's,
+    ``ResultsDifferError`` if replayed commands give other results (unless ``accept_new_results``),
+    and whatever the state machine raises.
     """
     state = first_state(cluster.cluster_id_bytes)
     nothing = Snapshot(0, state.chain, NOT_FORMED, NO_SESSIONS, b"")
@@ -95,7 +97,7 @@ def salvage(
             )
         chains = deque([(state.fixed, state.chain)], maxlen=CHAINS_MAX)
         try:
-            survey = verify(paths.journal, cluster.cluster_id_bytes, voter)
+            survey, warning = verify_all(cluster, voter, paths)
             for after, runs in _replayed(survey, paths.journal, state):
                 state = after
                 for run in runs:
@@ -145,7 +147,26 @@ def salvage(
         results,
     )
     write_file(out, encode_seed(pieces, tail), write_whole)
-    return Salvaged(state.fixed, len(accepted), damaged, doubt)
+    return Salvaged(state.fixed, len(accepted), damaged, doubt, warning)
+
+
+def verify_all(cluster: ClusterConfig, voter: int, paths: VoterPaths) -> tuple[Survey, str]:
+    """Validate the whole journal. Returns the findings, and a description of damage in the segments
+    that the newest intact snapshot replaces ("" if there is none). Raises :class:`JournalError` for
+    any other damage."""
+    try:
+        return verify(paths.journal, cluster.cluster_id_bytes, voter), ""
+    except JournalError as error:
+        snapshot, _ = _newest(paths.snapshots)
+        if snapshot is None:
+            raise
+        found = verify(paths.journal, cluster.cluster_id_bytes, voter, snapshot.slot)
+        if error.path.name >= segment_name(found.segments[0].number):
+            raise  # a running voter has changed that segment between the two readings
+        return found, (
+            f"{str(error).removesuffix(KEEP)}The snapshot at slot {snapshot.slot} replaces this "
+            "segment, so the voter has lost only old history"
+        )
 
 
 def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:

@@ -60,7 +60,7 @@ from trex_paxos.voters.storage.machine_file import (
 )
 from trex_paxos.voters.storage.results import ResultFiles
 from trex_paxos.voters.storage.segments import JournalError
-from trex_paxos.voters.storage.snapshots import Snapshots
+from trex_paxos.voters.storage.snapshots import Snapshots, snapshot_slots
 
 FENCED_FILE: Final = "FENCED"
 """The marker file in a voter's directory, which holds the reason why the voter must not run
@@ -343,12 +343,14 @@ async def open_voter(
     if not held.keys.signing:
         raise StartError(f"{folder}: keys.toml holds no key to sign with")
     with advising(paths.directory, paths.journal):
+        slots = snapshot_slots(path.name for path in paths.snapshots.glob("*"))
         journal = Journal.open(
             paths.journal,
             cluster.cluster_id_bytes,
             voter_id,
             segment_bytes=limits.segment_bytes,
             retain_bytes=limits.retain_bytes,
+            snapshot_slot=max(slots, default=0),
         )
     voter: Voter | None = None
     is_clean = False

@@ -42,6 +42,11 @@ class Disk:
         """Read a whole file."""
         return path.read_bytes()
 
+    def read_start(self, path: Path, size_bytes: int) -> bytes:
+        """Read the first bytes of a file."""
+        with path.open("rb", buffering=0) as file:
+            return file.read(size_bytes)
+
     def create(self, path: Path) -> int:
         """Create a file that must not exist yet, for reading and writing by the owner only. Returns
         the open descriptor. Raises ``FileExistsError`` if the file exists.

@@ -35,7 +35,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from queue import Empty
 from typing import Final
@@ -63,6 +63,7 @@ from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.runtime.portable import Wakeup
 from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
+    HEAD_BYTES,
     KEEP,
     JournalError,
     Stop,
@@ -287,6 +288,8 @@ class Journal:
         self._locks = locks
         self._segment_bytes = SEGMENT_BYTES
         self._retain_bytes = RETAIN_BYTES
+        self._snapshot_slot = 0
+        """The slot of the snapshot for which ``survey`` was made."""
         self._identity = found.identity
         self._tail: Tail | None = None
         self._fd = -1
@@ -332,20 +335,24 @@ class Journal:
         *,
         segment_bytes: int = SEGMENT_BYTES,
         retain_bytes: int = RETAIN_BYTES,
+        snapshot_slot: int = 0,
         disk: Disk | None = None,
     ) -> Journal:
         """Lock, read and validate the journal, and make what was read durable. No byte is changed
         yet. ``survey`` holds the findings. Raises :class:`JournalError` if the journal is missing,
-        in use, foreign or damaged, and ``OSError``, which names a file."""
+        in use, foreign or damaged, and ``OSError``, which names a file.
+
+        The segments that a snapshot at ``snapshot_slot`` replaces are skipped. That snapshot need
+        not be intact: :meth:`replay` validates more if it is given an older state.
+        """
         disk = disk or Disk()
         with ExitStack() as locks:
             locks.callback(disk.close, _lock(disk, directory))
             if segment_numbers(disk.names(directory)):  # create nothing if the disk is not mounted
                 locks.callback(disk.close, _lock(disk, directory, file=True))
             # Listed again: until the second lock, a voter on another machine could add segments.
-            numbers = segment_numbers(disk.names(directory))
-            read = lru_cache(maxsize=2)(_reader(disk, directory))
-            found = survey(numbers, read, cluster_id, voter, directory)
+            read = lru_cache(maxsize=2)(_reader(disk.read, directory))
+            found = _survey(disk, directory, read, cluster_id, voter, snapshot_slot)
             last = directory / segment_name(found.last.number)
             with naming(last):
                 # These are the validated bytes, still cached: survey() reads this segment last or
@@ -354,15 +361,22 @@ class Journal:
             journal = cls(directory, disk, locks.pop_all(), found)
         journal._segment_bytes = segment_bytes
         journal._retain_bytes = retain_bytes
+        journal._snapshot_slot = snapshot_slot
         return journal
 
     def replay(self, state: State) -> Iterator[tuple[State, tuple[FixedRun, ...]]]:
         """Replay the journal on ``state``, which is ``first_state`` or has the slot, the log's hash
         and the first voters of a snapshot. Each step yields the state so far and the newly
         committed runs, which the caller applies. Raises :class:`JournalError` if the records
-        contradict each other or the snapshot.
+        contradict each other or the snapshot, or are damaged.
         """
-        read = _reader(self._disk, self.directory)
+        read = _reader(self._disk.read, self.directory)
+        if self.survey.skipped and state.fixed < self._snapshot_slot:
+            who = self._identity
+            self.survey = _survey(
+                self._disk, self.directory, read, who.cluster_id, who.sender, state.fixed
+            )
+            self._snapshot_slot = state.fixed
         genesis = self.survey.last.header.genesis
         for number, offset, record in records_of(self.survey, read, state.fixed, self.directory):
             try:
@@ -385,12 +399,16 @@ class Journal:
         file or folder.
         """
         assert self._tail is None, "start once"
+        found = self.survey
+        sizes = [
+            (number, (self.directory / segment_name(number)).stat().st_size, last_slot_before)
+            for number, last_slot_before in found.skipped
+        ]
         with naming(self.directory):
             tail = self._open_next(state)
             self._free_bytes = self._disk.free_bytes(self.directory)
-        found = self.survey
         self._before, self._tail = state, tail
-        sizes = [(s.number, s.size_bytes, s.header.last_slot) for s in found.segments[:-1]]
+        sizes += [(s.number, s.size_bytes, s.header.last_slot) for s in found.segments[:-1]]
         sizes.append((found.last.number, found.last.end, found.last.header.last_slot))
         sizes.append((tail.number, self._segment_bytes, found.last.last_slot))
         self._kept = tuple(_Kept(*size) for size in sizes)
@@ -786,11 +804,11 @@ class Journal:
             self._disk.sync_directory(self.directory)
 
 
-def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
+def _reader(read_file: Callable[[Path], bytes], directory: Path) -> Callable[[int], bytes]:
     def read(number: int) -> bytes:
         path = directory / segment_name(number)
         try:
-            return disk.read(path)
+            return read_file(path)
         # These are no sign of damage, so the advice to replace the voter would be wrong.
         except (FileNotFoundError, PermissionError):
             raise
@@ -800,11 +818,23 @@ def _reader(disk: Disk, directory: Path) -> Callable[[int], bytes]:
     return read
 
 
-def verify(directory: Path, cluster_id: bytes, voter: int) -> Survey:
+def _survey(
+    disk: Disk,
+    directory: Path,
+    read: Callable[[int], bytes],
+    cluster_id: bytes,
+    voter: int,
+    slot: int,
+) -> Survey:
+    numbers = segment_numbers(disk.names(directory)) if directory.is_dir() else []
+    head = _reader(partial(disk.read_start, size_bytes=HEAD_BYTES), directory)
+    return survey(numbers, read, cluster_id, voter, directory, snapshot_slot=slot, read_head=head)
+
+
+def verify(directory: Path, cluster_id: bytes, voter: int, snapshot_slot: int = 0) -> Survey:
     """Read and validate a journal without locks or changes (``trex-voter verify``). Returns the
     findings: the segments, and any torn write. Raises :class:`JournalError` if the journal is
-    missing, foreign or damaged.
+    missing, foreign or damaged. Only with ``snapshot_slot`` are any segments skipped.
     """
     disk = Disk()
-    numbers = segment_numbers(disk.names(directory)) if directory.is_dir() else []
-    return survey(numbers, _reader(disk, directory), cluster_id, voter, directory)
+    return _survey(disk, directory, _reader(disk.read, directory), cluster_id, voter, snapshot_slot)

@@ -12,10 +12,12 @@ this disk keeps the slot, and a partial entry fails the checksum and counts as "
 
 from __future__ import annotations
 
+import errno
 import os
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -36,9 +38,9 @@ from trex_paxos.core.snapshot import HEADER_BYTES, SnapshotError
 from trex_paxos.core.snapshot import read_header as read_snapshot_header
 from trex_paxos.core.wire.frames import FrameError, Identity
 from trex_paxos.core.wire.messages import NO_BALLOT, RUN_SLOTS_MAX
-from trex_paxos.runtime.durable import SECTOR_BYTES
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.storage.segments import (
+    HEAD_BYTES,
     Batch,
     Entry,
     SegmentHeader,
@@ -57,11 +59,12 @@ This bounds how much a seek reads before reaching the wanted slot.
 """
 READ_BYTES: Final = 1 << 17
 """Minimum number of bytes read from a segment at a time."""
+_NUMBER: Final = attrgetter("number")
 
 
 class DamagedError(BaseTrexError):
-    """A part of the journal that must be readable cannot be read. The voter reports the damage at
-    the next start.
+    """A part of the journal that must be readable cannot be read. ``trex-voter verify`` reports
+    the damage too.
     """
 
 
@@ -99,18 +102,30 @@ class Files:
         """(slot, chain) of the snapshots, ascending."""
         self._noted: list[Base] = []
 
-    def refresh(self) -> None:
-        """Rescan the directories for new and deleted segments and snapshots."""
+    def refresh(self) -> list[int]:
+        """Rescan the directories for new and deleted segments and snapshots. Returns the numbers of
+        the new segments whose header is corrupt. They are left out of ``heads``."""
         numbers = segment_numbers(_names(self.paths.journal))
         present = set(numbers)
         self.heads = [head for head in self.heads if head.number in present]
         newest = self.heads[-1].number if self.heads else 0
-        for number in numbers:
-            if number > newest:
+        added: list[Head] = []
+        corrupt = []
+        # Newest first: a header may still be unwritten, but not once a later one has been read.
+        for number in reversed(numbers[bisect_right(numbers, newest) :]):
+            try:
                 head = self._head(number)
-                if head is None:
-                    break
-                self.heads.append(head)
+            except FileNotFoundError:
+                continue
+            except DamagedError:
+                if not added:
+                    raise  # the tip may be in this segment
+                head = None
+            if head is not None:
+                added.append(head)
+            elif added:
+                corrupt.append(number)
+        self.heads += reversed(added)
         if self.heads and self._noted and self._noted[0].number < self.heads[0].number:
             oldest = self.heads[0].number
             self._noted = [base for base in self._noted if base.number >= oldest]
@@ -124,12 +139,13 @@ class Files:
             for slot in slots
             if (chain := known.get(slot) or self._snapshot_chain(slot)) is not None
         ]
+        return corrupt
 
     def _head(self, number: int) -> Head | None:
         try:
-            data = self.read(number, 0, 8 * SECTOR_BYTES)
+            data = self.read(number, 0, HEAD_BYTES)
             identity, header, end = read_header(data, number)
-        except (FileNotFoundError, UnreadableError, FrameError):
+        except (UnreadableError, FrameError):
             return None
         return Head(number, identity, header, end) if self._is_ours(identity) else None
 
@@ -145,9 +161,14 @@ class Files:
 
     def read(self, number: int, offset: int, size_bytes: int) -> bytes:
         """Read from segment ``number`` of the journal. Returns fewer bytes at the end of the
-        file.
+        file. Raises :class:`DamagedError` for a bad sector.
         """
-        return _read(f"{self.paths.journal}/{segment_name(number)}", offset, size_bytes)
+        try:
+            return _read(f"{self.paths.journal}/{segment_name(number)}", offset, size_bytes)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            raise DamagedError(f"{segment_name(number)}: {error.strerror}") from error
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
         """Read from a snapshot. Returns fewer bytes at the end of the file."""
@@ -155,8 +176,8 @@ class Files:
 
     def head(self, number: int) -> Head | None:
         """The start of a segment; None when the segment is not (or no longer) there."""
-        index = number - self.heads[0].number if self.heads else -1
-        if not 0 <= index < len(self.heads) or self.heads[index].number != number:
+        index = bisect_left(self.heads, number, key=_NUMBER)
+        if index == len(self.heads) or self.heads[index].number != number:
             return None
         return self.heads[index]
 
@@ -177,18 +198,16 @@ class Files:
     def base_below(self, first: int) -> Base | None:
         """The nearest position in the journal from which a replay reaches slot ``first``; None if
         there is none."""
-        best = -1
         found: Base | None = None
         index = bisect_right(self._noted, first - 1, key=lambda held: held.fixed)
         if index:
             found = self._noted[index - 1]
-            best = found.fixed
         marks = [(head.header.fixed, head.header.chain) for head in self.heads]
         for fixed, chain in (*reversed(marks), *reversed(self.snapshots)):
-            if best < fixed < first:
+            if fixed < first and (found is None or found.fixed <= fixed):
                 start = self._first_with_all_above(fixed)
-                if start is not None:
-                    best = fixed
+                # At the same slot the later segment wins: the end of the earlier may be corrupt.
+                if start and (found is None or (found.fixed, found.number) < (fixed, start.number)):
                     found = Base(fixed, chain, start.number, start.end)
         return found
 
@@ -249,6 +268,11 @@ class Cursor:
     def next_slot(self) -> int:
         """The slot that ``take`` returns next."""
         return self._ready[0].first if self._ready else self._state.fixed + 1
+
+    @property
+    def segment(self) -> int:
+        """The number of the segment that is being read."""
+        return self._number
 
     def is_at_the_end(self) -> bool:
         """True if all entries written so far were certainly read: the two places at which the next
@@ -328,6 +352,8 @@ class Cursor:
                 return entry
             following = self._files.head(self._number + 1)
             if following is None:
+                if self._number < self._files.heads[-1].number:
+                    raise DamagedError(f"{segment_name(self._number + 1)} is missing or corrupt")
                 return None
             if self._offset < following.header.previous_end:
                 # The entry was written before the next segment, so the entry must be readable by

@@ -45,6 +45,10 @@ last segment must have the size given in the header, and only a batch that exten
 can be cut off by the end of the file. If the file is shorter, the file's end or all later segments
 are lost. Also, a prepared segment proves that the previous segment exists and has a header.
 
+A start skips the oldest segments if its snapshot replaces them, which means that they hold no slot
+above it. They are kept only for catch-up, which checks what it reads. The start reads their headers
+to see who wrote them, and ignores any damage in them.
+
 Some damage cannot be detected. In the very last write, two kinds look like a torn write: a sector
 that was turned to zeros, and any damage to a frame whose values contain an aligned sector of zeros.
 And if the last segment is zero from the start of some entry on, or is missing together with the
@@ -86,6 +90,8 @@ from trex_paxos.core.wire.messages import TCP_BODY_BYTES_MAX, Ballot, Genesis
 from trex_paxos.runtime.durable import SECTOR_BYTES, has_zero_sector
 
 SEGMENT_SUFFIX: Final = ".journal"
+HEAD_BYTES: Final = 8 * SECTOR_BYTES
+"""A segment's header lies within this many bytes."""
 
 _GUARD_BYTES: Final = 4
 _END: Final = b"\xff"
@@ -432,12 +438,14 @@ class Cut(msgspec.Struct, frozen=True):
 
 class Survey(msgspec.Struct, frozen=True):
     """The result of reading a journal: the segments, the torn write to discard (None: none), and
-    the number of the segment that was prepared but not used (0: none).
+    the number of the segment that was prepared but not used (0: none). ``skipped`` has the older
+    segments that a snapshot replaces: the number of each, and a slot that no earlier one exceeds.
     """
 
     segments: tuple[Segment, ...]
     cut: Cut | None
     unused: int
+    skipped: tuple[tuple[int, int], ...] = ()
 
     @property
     def identity(self) -> Identity:
@@ -518,11 +526,15 @@ def survey(
     cluster_id: bytes,
     voter: int,
     directory: str | Path = "journal",
+    *,
+    snapshot_slot: int = 0,
+    read_head: Callable[[int], bytes] | None = None,
 ) -> Survey:
-    """Read and validate a whole journal by the rules in this module's docstring. ``numbers`` are
-    the journal's segments, ascending. Returns the findings: the segments, and any torn write. The
-    only I/O is ``read``, which returns the bytes of a segment. Raises :class:`JournalError` if the
-    journal is missing, foreign or damaged.
+    """Read and validate a journal by the rules in this module's docstring, except the segments that
+    a snapshot at ``snapshot_slot`` (0: none) replaces. ``numbers`` are the journal's segments,
+    ascending. Returns the findings: the segments, and any torn write. The only I/O is ``read``,
+    which returns the bytes of a segment, and ``read_head``, which may stop after HEAD_BYTES. Raises
+    :class:`JournalError` if the journal is missing, foreign or damaged.
     """
     directory = Path(directory)
     if not numbers:
@@ -544,7 +556,8 @@ def survey(
             raise JournalError(
                 directory / segment_name(unused - 1), f"this segment is missing. {KEEP}"
             )
-    for number in numbers:
+    skipped = _replaced(numbers, read_head or read, cluster_id, voter, directory, snapshot_slot)
+    for number in numbers[len(skipped) :]:
         path = directory / segment_name(number)
         is_last = number == numbers[-1]
         if found and number != found[-1].number + 1:
@@ -571,7 +584,33 @@ def survey(
             segment = torn.segment
         _check_order(found, segment, cluster_id, voter, path)
         found.append(segment)
-    return Survey(tuple(found), cut, unused)
+    return Survey(tuple(found), cut, unused, skipped)
+
+
+def _replaced(
+    numbers: Sequence[int],
+    read_head: Callable[[int], bytes],
+    cluster_id: bytes,
+    voter: int,
+    directory: Path,
+    snapshot_slot: int,
+) -> tuple[tuple[int, int], ...]:
+    """The oldest segments, as in ``Survey.skipped``. A segment is replaced only if the intact
+    header of a later one says so, and that header also repeats the promise."""
+    bounds: list[int] = []
+    before: Identity | None = None
+    for index, number in enumerate(numbers if snapshot_slot else ()):
+        try:
+            who, header, _ = read_header(read_head(number), number)
+        except (UnreadableError, FrameError, JournalError):
+            continue  # unless a later header replaces this segment, the survey reports it
+        _check_writer(before, who, cluster_id, voter, directory / segment_name(number))
+        # By `last_slot`, for the reason in `first_needed`.
+        if header.last_slot > snapshot_slot:
+            break
+        before = who
+        bounds += [header.last_slot] * (index + 1 - len(bounds))
+    return tuple(zip(numbers, bounds[:-1], strict=False))
 
 
 class _TornError(Exception):
@@ -624,10 +663,9 @@ def _check_size(data: bytes, filled_bytes: int, path: Path) -> None:
         )
 
 
-def _check_order(
-    found: list[Segment], segment: Segment, cluster_id: bytes, voter: int, path: Path
+def _check_writer(
+    before: Identity | None, who: Identity, cluster_id: bytes, voter: int, path: Path
 ) -> None:
-    who = segment.identity
     if who.cluster_id != cluster_id:
         raise JournalError(
             path,
@@ -642,14 +680,20 @@ def _check_order(
             "Check --id and the voter's directory",
             0,
         )
+    # Each formatting gives a new incarnation, and each start a higher boot number. So this file is
+    # from another journal of this voter, or from an older copy of its folder.
+    if before is not None and (who.incarnation != before.incarnation or who.boot < before.boot):
+        raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
+
+
+def _check_order(
+    found: list[Segment], segment: Segment, cluster_id: bytes, voter: int, path: Path
+) -> None:
+    _check_writer(found[-1].identity if found else None, segment.identity, cluster_id, voter, path)
     # The oldest segment can have any number, since those before it may have been deleted.
     if not found:
         return
     before = found[-1]
-    # Each formatting gives a new incarnation, and each start a higher boot number. So this file is
-    # from another journal of this voter, or from an older copy of its folder.
-    if who.incarnation != before.identity.incarnation or who.boot < before.identity.boot:
-        raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
     # A segment that has lost whole entries at its end looks intact. Only its successor shows that.
     if segment.header.previous_end != before.end or segment.header.last_slot != before.last_slot:
         raise JournalError(

@@ -144,9 +144,9 @@ def test_two_survivors_the_longer_journal_knows_less_to_be_fixed(cluster, tmp_pa
 
 def test_where_the_journal_is_damaged_the_newest_snapshot_is_named(cluster, tmp_path):
     disk = Disk(cluster, tmp_path / "2", 2).holds((ONE, 1, LOG), fixed=5)
-    first = next(disk.paths.journal.glob("*1.journal"))
+    first = next(disk.paths.journal.glob("*2.journal"))
     first.write_bytes(bytes(100) + first.read_bytes()[100:])
-    with pytest.raises(JournalError, match=r"1\.journal"):
+    with pytest.raises(JournalError, match=r"2\.journal"):
         disk.salvaged()
     _, whole = Disk(cluster, tmp_path / "3", 3).holds((ONE, 1, LOG), fixed=4).salvaged()
     data = (tmp_path / "3.seed").read_bytes()
@@ -154,6 +154,26 @@ def test_where_the_journal_is_damaged_the_newest_snapshot_is_named(cluster, tmp_
     with pytest.raises(JournalError, match=r"holds all up to slot 4.*trex init --seed"):
         disk.salvaged()
     assert not disk.seed.exists()
+
+
+@pytest.mark.parametrize("offset", [70, 200], ids=["header", "entry"])
+def test_damage_in_a_segment_that_the_snapshot_replaces_is_a_warning(cluster, tmp_path, offset):
+    disk = Disk(cluster, tmp_path / "2", 2).holds((ONE, 1, LOG[:4]), fixed=4)
+    disk.salvaged()
+    Snapshots(disk.paths.snapshots).save(4, [split_seed(disk.seed.read_bytes())[0]])
+    journal, state = disk.open()
+    chain = chain_run(state.chain, 5, LOG[4:])[0]
+    journal.append([AcceptRecord(ONE, 5, LOG[4:]), FixedRecord(5, chain)])
+    journal.submit(state)
+    journal.close()
+    intact, seed = disk.salvaged()
+    path = disk.paths.journal / "0000000002.journal"
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+    found, same = disk.salvaged()
+    assert (found.fixed, found.accepted, same, intact.warning) == (5, 2, seed, "")
+    assert path.name in found.warning
 
 
 # --- the new life ---------------------------------------------------------------------------------

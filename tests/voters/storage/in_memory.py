@@ -13,5 +13,5 @@ def recover(
     boot opens segment ``survey.last.number + 1`` with ``open_segment``. Pure.
     Raises :class:`JournalError`."""
     held = dict(segments)
-    found = survey(sorted(held), held.__getitem__, cluster_id, voter)
+    found = survey(sorted(held), held.__getitem__, cluster_id, voter, snapshot_slot=base_slot)
     return found, tuple(r for _, _, r in records_of(found, held.__getitem__, base_slot))

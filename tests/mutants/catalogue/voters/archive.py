@@ -136,4 +136,20 @@ MUTANTS = (
         "near_tip",
         "voters/archive/test_archive.py::test_a_new_disk_gets_a_snapshot_however_old",
     ),
+    one(
+        "skipped-segment-stalls-a-follower",
+        "an archive offers a snapshot in place of a corrupt entry",
+        ANSWERS,
+        "                    raise\n                return offer, None\n",
+        "                    pass\n                raise\n",
+        "voters/archive/test_old_segments.py::test_a_snapshot_is_offered_for_a_corrupt_segment[True-entry]",
+    ),
+    one(
+        "tip-cursor-never-skips",
+        "an archive does not read all that was written since its last request",
+        ANSWERS,
+        "if cursor is None or (base is not None and base.number > cursor.segment):",
+        "if cursor is None:",
+        "voters/archive/test_old_segments.py::test_the_first_request_after_a_long_time_reads_only_the_newest_segments",
+    ),
 )

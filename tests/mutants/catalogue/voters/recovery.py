@@ -129,4 +129,13 @@ MUTANTS = (
         "",
         "voters/recovery/test_restore.py::test_a_new_life_has_no_revision_of_the_old_one",
     ),
+    one(
+        "salvage-never-skips",
+        "damage in a segment that the snapshot replaces loses no newer slot",
+        SALVAGE,
+        "voter, snapshot.slot)\n",
+        "voter)\n",
+        "voters/recovery/test_salvage.py::test_damage_in_a_segment_that_the_snapshot_replaces_is_a_warning[entry]",
+        dies_of="JournalError",
+    ),
 )
