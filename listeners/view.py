@@ -10,17 +10,19 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.core.metadata.members.placing import Placing
 from trex_paxos.core.metadata.members.routing import Pick, TableRouting
 from trex_paxos.core.metadata.members.stamps import Past, Stamps
 from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.owners import Owner, as_owner
+from trex_paxos.core.metadata.rings import settings_in
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.listeners.following.built_rings import BuiltRings
-from trex_paxos.listeners.following.ring_versions import RingVersions
+from trex_paxos.listeners.following.ring_versions import RingVersions, Version
 
 StepsLeft: TypeAlias = Callable[["ListenerView", str], Iterator[None] | None]
-""":func:`routing_steps` or :func:`ring_steps`."""
+""":func:`routing_steps`, :func:`owner_steps` or :func:`ring_steps`."""
 
 
 class NoRingError(KeyError, BaseTrexError):
@@ -36,6 +38,7 @@ class ListenerView:
     __slots__ = (
         "_built",
         "_past",
+        "_placings",
         "_rings",
         "_routings",
         "_stamps",
@@ -68,6 +71,7 @@ class ListenerView:
         self._versions = _versions or RingVersions()
         self._stamps: dict[str, Stamps] = {}
         self._rings: dict[str, Ring] = {}
+        self._placings: dict[str, Placing | Ring] = {}
 
     @property
     def ring(self) -> Ring:
@@ -81,8 +85,8 @@ class ListenerView:
 
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
         """As :meth:`Listener.owners`, also if the view is not confirmed."""
-        members = self.state.members
-        return tuple([as_owner(members[name]) for name in self._ring(ring).replicas(key)])
+        members, placing = self.state.members, self._placings.get(ring) or self._placing(ring)
+        return tuple([as_owner(members[name]) for name in placing.replicas(key)])
 
     def pick(self, key: str | bytes, ring: str = "") -> Pick | None:
         """As :meth:`Listener.pick`, also if the view is not confirmed. In such a view, an unknown
@@ -110,6 +114,14 @@ class ListenerView:
         routing = self._built.routing(self.state, name, self._versions.of(name))
         return self._routings.setdefault(ring, routing)
 
+    def _placing(self, ring: str) -> Placing | Ring:
+        name = known_ring(self, ring)
+        settings = settings_in(self.state, name)
+        if settings.spread == "balanced" or self._built.has_only_ring(name):
+            return self._placings.setdefault(ring, self._ring(name))
+        routing = self._built.routing(self.state, name, self._versions.of(name), for_owners=True)
+        return self._placings.setdefault(ring, Placing(routing.table, settings))
+
     def _ring(self, name: str) -> Ring:
         ring = self._rings.get(name)
         if ring is None:
@@ -127,7 +139,7 @@ def unconfirmed(view: ListenerView) -> ListenerView:
     )
 
 
-def version_of(view: ListenerView, name: str) -> object:
+def version_of(view: ListenerView, name: str) -> Version:
     """An object that two views share only if the ring ``name`` is the same in both."""
     return view._versions.of(name)  # noqa: SLF001 - same module
 
@@ -141,8 +153,20 @@ def routing_steps(view: ListenerView, name: str) -> Iterator[None] | None:
     return built.routing_steps(view.state, name, version)
 
 
+def owner_steps(view: ListenerView, name: str) -> Iterator[None] | None:
+    """As :func:`routing_steps`, for ``owners`` in a ring whose routing is built."""
+    if name and name not in view.state.rings:
+        return None
+    if settings_in(view.state, name).spread == "balanced":
+        return ring_steps(view, name)
+    built, version = view._built, version_of(view, name)  # noqa: SLF001 - same module
+    if built.known_routing(name, version, for_owners=True):
+        return None
+    return built.routing_steps(view.state, name, version, for_owners=True)
+
+
 def ring_steps(view: ListenerView, name: str) -> Iterator[None] | None:
-    """As :func:`routing_steps`, for the ranges and owners of the ring."""
+    """As :func:`routing_steps`, for the ``Ring``."""
     built, version = view._built, version_of(view, name)  # noqa: SLF001 - same module
     if (name and name not in view.state.rings) or built.known_ring(view.state, name, version):
         return None

@@ -45,6 +45,7 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, object]]:
         ):
             with suppress(DeadlineError):  # without voters, go on with the last known ring
                 await listener.wait_ready(5)
+            await listener.prepare_ring()  # so that the first request does not block the others
             yield {"listener": listener, "peers": peers}
     except Exception:
         signal.raise_signal(signal.SIGTERM)  # end this worker, rather than route by an old ring

@@ -24,10 +24,11 @@ from trex_paxos.core.metadata.members.table import EMPTY_TABLE
 from trex_paxos.core.metadata.nodes.layout import RingLayout
 from trex_paxos.core.metadata.ordered import finished
 from trex_paxos.core.metadata.plans import KeptPlans, Plan
-from trex_paxos.core.metadata.rings import members_of, settings_in
+from trex_paxos.core.metadata.rings import members_of, ring_name_of, settings_in
 from trex_paxos.core.metadata.rings.ring import STEP_TOKENS, TOUCHED_SHARE, Ring, building
 from trex_paxos.core.metadata.state import EMPTY, MetadataState
 from trex_paxos.listeners.following.ring_turns import RingTurns
+from trex_paxos.listeners.following.ring_versions import Version
 
 
 class BuiltRings:
@@ -35,7 +36,7 @@ class BuiltRings:
 
     def __init__(self) -> None:
         self._rings: dict[str, tuple[MetadataState, object, Ring]] = {}
-        self._routings: dict[str, tuple[object, TableRouting]] = {}
+        self._routings: dict[str, tuple[Version, TableRouting]] = {}
         self._stamps: dict[str, Stamps] = {}
         self._locks: dict[tuple[int, str, str], threading.RLock] = {}
         self._layouts: Final[dict[str, RingLayout]] = {}
@@ -79,27 +80,49 @@ class BuiltRings:
         self.keep(state, name, ring, version)
         return ring
 
-    def routing(self, state: MetadataState, name: str, version: object) -> TableRouting:
-        """The routing of the ring ``name``, which ``state`` must have."""
-        if routing := self.known_routing(name, version):
+    def has_only_ring(self, name: str) -> bool:
+        """True if readers have built the ``Ring`` of this name, but not its routing."""
+        return name in self._rings and name not in self._routings
+
+    def routing(
+        self, state: MetadataState, name: str, version: Version, *, for_owners: bool = False
+    ) -> TableRouting:
+        """The routing of the ring ``name``, which ``state`` must have. A search for owners cannot
+        skip former members as cheaply as a pick, so ``for_owners`` removes their tokens."""
+        if routing := self.known_routing(name, version, for_owners=for_owners):
             return routing
         with self._lock("routing", name):
-            routing = self.known_routing(name, version)
-            return routing or finished(self.routing_steps(state, name, version))
+            routing = self.known_routing(name, version, for_owners=for_owners)
+            steps = self.routing_steps(state, name, version, for_owners=for_owners)
+            return routing or finished(steps)
 
-    def known_routing(self, name: str, version: object) -> TableRouting | None:
+    def known_routing(
+        self, name: str, version: Version, *, for_owners: bool = False
+    ) -> TableRouting | None:
         """As :meth:`routing`; None if that would take work."""
-        known_version, routing = self._routings.get(name, (None, None))
-        return routing if known_version is version else None
+        known = self._routings.get(name)
+        if known is None or known[0] is not version:
+            return None
+        return None if for_owners and known[1].table.tokens.former else known[1]
 
     def routing_steps(
-        self, state: MetadataState, name: str, version: object
+        self, state: MetadataState, name: str, version: Version, *, for_owners: bool = False
     ) -> Generator[None, None, TableRouting]:
         """As :meth:`routing`, but takes no lock, and yields after each short step."""
-        _, known = self._routings.get(name, (None, None))
-        table = known.table if known else EMPTY_TABLE
+        table, changed = EMPTY_TABLE, None
+        if known := self._routings.get(name):
+            table, changed = known[1].table, version.members_changed(known[0])
         per_weight = settings_in(state, name).tokens_per_weight
-        table = yield from table.with_only(members_of(state, name), per_weight)
+        if changed is None:
+            table = yield from table.with_only(members_of(state, name), per_weight)
+        else:
+            rows = {
+                each: state.members.get(each) if ring_name_of(state.rings, each) == name else None
+                for each in changed
+            }
+            table = yield from table.with_rows(rows, per_weight)
+        if for_owners:
+            table = yield from table.without_former()
         routing = TableRouting(table)
         self._routings[name] = version, routing
         return routing

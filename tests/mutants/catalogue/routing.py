@@ -11,6 +11,16 @@ EVERY = CORE + "every_ring_of_three"
 NAMES = CORE + "each_change_has_its_name"
 STAMPS = "trex_core/metadata/members/stamps.py"
 BREAK = "core/metadata/members/test_stamps.py::test_every_short_history"
+PLACING = "trex_core/metadata/members/placing.py"
+TOKENS = "trex_core/metadata/members/tokens.py"
+TABLE = "trex_core/metadata/members/table.py"
+VERSIONS = "listeners/following/ring_versions.py"
+OWNERS = "core/metadata/members/test_placing.py::test_"
+CHANGING = OWNERS + "owners_stay_those_of_a_ring_while_it_grows_and_shrinks"
+LIGHT = OWNERS + "light_members_are_found_without_passing_all_tokens_of_a_heavy_one"
+NO_BUILD = OWNERS + "replacing_growing_and_shrinking_build_no_new_index"
+LARGE = "listeners/test_large_rings.py::test_"
+HISTORY = LARGE + "lookups_are_those_of_a_new_ring_after_any_history"
 
 _EDITS = (
     ("half", "SV2: a half is not enough", SERVING, ">= 2 * up", ">= up", EVERY),
@@ -27,6 +37,21 @@ _EDITS = (
     ("stamp-suspect", "CS2: a suspect member depends on the others", STAMPS, " or not pick.surely_serves", "", BREAK),
     ("stamp-absence", "CS3: an absence ends a member's stamps", STAMPS, "past.changed.get(member, 0)", "0", BREAK),
     ("stamp-visitor", "CS4: a member that came and left ends the stamps of its keys", STAMPS, ", self._last_removal(key, member)", "", BREAK),
+    ("owners-one-zone", "owners are in different zones", PLACING, "zone is None or zone not in zones", "True", CHANGING),
+    ("owners-zoneless", "a member without a zone is its own zone", PLACING, "zone is None or ", "", CHANGING),
+    ("owners-give-up-late", "the index gives up on a zone where a ring does", PLACING, "or looked >= SPREAD", "or looked > SPREAD", OWNERS + "a_walk_gives_up_on_a_zone_at_the_same_token"),
+    ("owners-jump-wrap", "a walk that jumps meets members clockwise", PLACING, "(token - start) % 2**64", "token", LIGHT),
+    ("owners-no-jump", "a walk jumps to light members", PLACING, "self._rare(token, looked, chosen + fill) or ", "", LIGHT),
+    ("owners-empty-zone", "a zone ends with its last member", TABLE, "gained[old.zone] -= 1", "pass", CHANGING),
+    ("index-equal-tokens", "of equal tokens, the lower id is first", TOKENS, "names[place] < name", "False", CHANGING),
+    ("index-split-edge", "a split keeps the last token of a bucket", TOKENS, "bisect_right(old_tokens, last)", "bisect_left(old_tokens, last)", CHANGING),
+    ("index-drops-returned", "a member that has returned keeps its tokens", TOKENS, "former.delete(name) if name in former else former", "former", CHANGING),
+    ("index-shared-buckets", "a change leaves older indexes as they were", TOKENS, "index.buckets.copy()", "index.buckets", CHANGING),
+    ("index-piles-up", "a new member displaces a former one", TOKENS, "list(islice(former, len(lacking)))", "()", NO_BUILD),
+    ("version-too-far", "a reader that is far behind compares all members", VERSIONS, " or distance > len(recent)", "", HISTORY),
+    ("version-other-origin", "versions of different origins are not compared", VERSIONS, "self.origin is not other.origin or ", "", HISTORY),
+    ("version-backwards", "an older view undoes the newer changes", VERSIONS, "self.recent if self.count > other.count else other.recent", "self.recent", HISTORY),
+    ("prepare-no-takeover", "a caller of prepare_ring outlasts all that are cancelled", "listeners/listener.py", "async with self._preparing[name]:", "if True:", LARGE + "the_last_caller_builds_the_ring_if_all_others_are_cancelled"),
 )  # fmt: skip
 
 MUTANTS = tuple(one(f"routing-{name}", *rest) for name, *rest in _EDITS)

@@ -1,15 +1,15 @@
 """The tokens of a ring's members, in a form that is small and fast to search.
 
-A ``Ring`` needs about 140 bytes for a token, because it also places copies. Routing needs only the
-token and its member, which take 16 bytes here. The first bits of a token name its *bucket*.
+A ``Ring`` keeps several objects for each token. A lookup needs only the token and its member, which
+take 16 bytes here. The first bits of a token name its *bucket*.
 """
 
 from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Iterable, Iterator
-from itertools import takewhile
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
+from itertools import islice, takewhile
 from typing import Final, TypeAlias
 
 import msgspec
@@ -21,6 +21,8 @@ from trex_paxos.core.metadata.rings.ring import Ring, member_tokens
 
 BUCKET_TOKENS: Final = 128
 """A new index has between half as many and this many tokens in its average bucket."""
+EDIT_COST: Final = 2
+"""Adding or removing a token costs about as much as this many tokens of a new index."""
 Bucket: TypeAlias = tuple["array[int]", tuple[str, ...]]
 """Ascending tokens, and the name of each. Of equal tokens, the lower name is first."""
 
@@ -89,8 +91,10 @@ class MemberTokens(msgspec.Struct, frozen=True):
     index: TokenIndex
     members: Map[str, Member]
     per_weight: int
-    added: int
-    """How many tokens have been put into the index."""
+    size: int
+    """How many tokens the index has."""
+    former: Map[str, Member] = Map()
+    """Those of ``members`` that have left, but whose tokens are still in the index."""
 
     def covering(
         self, members: Map[str, Member], changed: Iterable[str], per_weight: int
@@ -98,45 +102,91 @@ class MemberTokens(msgspec.Struct, frozen=True):
         """The tokens of ``members``, of which only the ``changed`` names may be new or different.
 
         The result may still have tokens of other names, which the reader skips. So a leave costs
-        nothing, and neither does a return. Yields after each short step."""
+        nothing, and neither does a return. Each new member displaces a former one, so replacing
+        members does not grow the index. Yields after each short step."""
         if members and per_weight != self.per_weight:
             return (yield from _built(members, per_weight))
-        lacking = {
-            name: members[name]
-            for name in changed
-            if name in members and not has_same_tokens(self.members.get(name), members[name])
-        }
+        lacking, former = {}, self.former
+        for name in changed:
+            old, new = self.members.get(name), members.get(name)
+            if new is not None:
+                former = former.delete(name) if name in former else former
+                if not has_same_tokens(old, new):
+                    lacking[name] = new
+            elif old is not None:
+                former = former.set(name, old)
+        tokens = MemberTokens(self.index, self.members, self.per_weight, self.size, former)
         if not lacking:
-            return self
-        added = self.added + sum(token_count(each, per_weight) for each in lacking.values())
-        is_crowded = _shift_for(added // 2) < self.index.shift
-        is_mostly_unused = len(self.members) > 2 * len(members)
-        if is_crowded or is_mostly_unused or len(lacking) > 1 + len(members) // 4:
+            return tokens
+        if len(self.members) > 2 * len(members):  # a reader would skip most tokens
             return (yield from _built(members, per_weight))
-        index = TokenIndex(self.index.shift, self.index.buckets.copy())
-        for name, member in lacking.items():
-            old = member_tokens(self.members[name], per_weight) if name in self.members else ()
-            yield from _replace(index, name, set(old), set(member_tokens(member, per_weight)))
-        return MemberTokens(index, self.members.update(lacking), per_weight, added)
+        return (yield from tokens.edited(members, lacking, list(islice(former, len(lacking)))))
+
+    def edited(
+        self, members: Map[str, Member], new: Mapping[str, Member], dropped: Collection[str]
+    ) -> Generator[None, None, MemberTokens]:
+        """The tokens of ``members``: these tokens with the ``new`` rows, and without the former
+        members that are ``dropped``. Yields after each short step."""
+        per_weight, kept, former = self.per_weight, self.members.update(new), self.former
+        old = {name: self.members[name] for name in (*new, *dropped) if name in self.members}
+        removed = sum(token_count(member, per_weight) for member in old.values())
+        added = sum(token_count(member, per_weight) for member in new.values())
+        size = self.size + added - removed
+        if EDIT_COST * (added + removed) > size:
+            return (yield from _built(members, per_weight))
+        for name in dropped:
+            kept, former = kept.delete(name), former.delete(name)
+        index = yield from _replaced(self.index, old, new, per_weight)
+        if not _shift_for(4 * size) <= index.shift <= _shift_for(size // 2):
+            index = yield from _resized(index, _shift_for(size))
+        return MemberTokens(index, kept, per_weight, size, former)
 
 
-def _replace(index: TokenIndex, name: str, old: set[int], new: set[int]) -> Iterator[None]:
-    """Give ``name`` the ``new`` tokens. Other indexes share the buckets, so those are copied."""
-    edits: dict[int, list[int]] = {}
-    for token in old ^ new:
-        edits.setdefault(token >> index.shift, []).append(token)
-    for at, edited in edits.items():
-        tokens, names = index.buckets[at][0][:], list(index.buckets[at][1])
-        for token in edited:
-            equal_tokens = bisect_left(tokens, token), bisect_right(tokens, token)
-            place = bisect_left(names, name, *equal_tokens)
-            if token in old:
-                del tokens[place], names[place]
-            else:
+def _replaced(
+    index: TokenIndex, old: Mapping[str, Member], new: Mapping[str, Member], per_weight: int
+) -> Generator[None, None, TokenIndex]:
+    """``index`` with the tokens of the ``new`` rows in place of those of the ``old`` rows. Other
+    indexes share the buckets, so each edited bucket is copied."""
+    edits: dict[int, list[tuple[int, str, bool]]] = {}
+    for name in old.keys() | new.keys():
+        had = set(member_tokens(old[name], per_weight) if name in old else ())
+        has = set(member_tokens(new[name], per_weight) if name in new else ())
+        for token in had ^ has:
+            edits.setdefault(token >> index.shift, []).append((token, name, token in has))
+        yield
+    buckets = index.buckets.copy()
+    while edits:
+        at, edited = edits.popitem()
+        tokens, names = buckets[at][0][:], list(buckets[at][1])
+        for token, name, is_added in edited:
+            place = bisect_left(tokens, token)
+            while place < len(names) and tokens[place] == token and names[place] < name:
+                place += 1
+            if is_added:
                 tokens.insert(place, token)
                 names.insert(place, name)
-        index.buckets[at] = tokens, tuple(names)
+            else:
+                del tokens[place], names[place]
+        buckets[at] = tokens, tuple(names)
         yield
+    return TokenIndex(index.shift, buckets)
+
+
+def _resized(index: TokenIndex, shift: int) -> Generator[None, None, TokenIndex]:
+    """``index`` with its buckets split or merged. That derives and sorts no token."""
+    buckets = {}
+    for at in range(2**64 >> shift):
+        first, last = at << shift, ((at + 1) << shift) - 1
+        tokens = array("Q")
+        names: list[str] = []
+        for old in range(first >> index.shift, (last >> index.shift) + 1):
+            old_tokens, old_names = index.buckets[old]
+            inside = slice(bisect_left(old_tokens, first), bisect_right(old_tokens, last))
+            tokens += old_tokens[inside]
+            names += old_names[inside]
+        buckets[at] = tokens, tuple(names)
+        yield
+    return TokenIndex(shift, buckets)
 
 
 def _built(members: Map[str, Member], per_weight: int) -> Generator[None, None, MemberTokens]:

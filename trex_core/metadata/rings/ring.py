@@ -295,11 +295,9 @@ class Ring:
         self._given: Final = given
         self._zones: Final = zones
         """For each zone, the number of members that own ranges."""
-        self._want: Final = min(settings.replication_factor, len(placed))
-        zoneless = len(placed) - sum(zones.values()) if len(zones) < self._want else self._want
-        self._want_zones: Final = (
-            min(self._want, len(zones) + zoneless) if settings.spread == "zone" else 0
-        )
+        want, want_zones = wanted(settings, len(placed), zones)
+        self._want: Final = want
+        self._want_zones: Final = want_zones
         self._balanced: BalancedWalk | None = None
         if settings.spread == "balanced" and self._want:
             self._balanced = BalancedWalk(entries, placed, zones, self._want)
@@ -312,9 +310,9 @@ class Ring:
         spread: str = DEFAULT_SETTINGS.spread,
         tokens_per_weight: int = DEFAULT_SETTINGS.tokens_per_weight,
     ) -> Ring:
-        """The ring of these members; only members that are up or down own ranges. Costs about 1 µs
-        for each token: for changes use :meth:`updated`. Raises ``ValueError`` for settings out of
-        range."""
+        """The ring of these members; only members that are up or down own ranges. The cost grows
+        with the number of tokens, so use :meth:`updated` for changes. Raises ``ValueError`` for
+        settings out of range."""
         settings = RingSettings(replication_factor, spread, tokens_per_weight)
         if not 1 <= replication_factor <= REPLICATION_FACTOR_MAX:
             raise ValueError(f"replication_factor must be 1 to {REPLICATION_FACTOR_MAX}")
@@ -415,7 +413,7 @@ class Ring:
         """The ring after ``changes``, and exactly the ranges that differ from before. The changes
         are of one or more slots, in order. Only changes of members and ring settings are used.
 
-        Costs about 100 µs for a join or leave of 8 tokens, however large the ring is. All ranges
+        The cost of a join or leave depends on that member's tokens, not on the ring's. All ranges
         are recomputed only if a setting changes, or if the number of members or zones crosses the
         replication factor, because then every range may change. With the spread "balanced", the
         same holds if the number of copies that a zone may hold changes.
@@ -497,11 +495,11 @@ class Ring:
             if old is not None:
                 gone.extend(old.entries)
                 placed = placed.delete(name)
-                zones = _counted(zones, old.zone, -1)
+                zones = counted(zones, old.zone, -1)
             if new is not None:
                 came.extend(new.entries)
                 placed = placed.set(name, new)
-                zones = _counted(zones, new.zone, 1)
+                zones = counted(zones, new.zone, 1)
         if settings.tokens_per_weight != self.settings.tokens_per_weight:
             return built(settings, given.values()), [], []
         if not gone and not came and settings == self.settings:
@@ -775,11 +773,20 @@ def _placing(member: Member, count: int) -> Generator[None, None, _Placed]:
     return _Placed(tuple(entries.values()))
 
 
-def _counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
+def counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
+    """The numbers of members in ``zones``, with that of ``zone`` changed ``by`` so many."""
     if zone is None:
         return zones
     count = zones.get(zone, 0) + by
     return zones.set(zone, count) if count else zones.delete(zone)
+
+
+def wanted(settings: RingSettings, members: int, zones: Map[str, int]) -> tuple[int, int]:
+    """How many owners a walk picks among so many ``members``, and in how many different zones.
+    ``zones`` has the number of members in each zone."""
+    want = min(settings.replication_factor, members)
+    zoneless = members - sum(zones.values()) if len(zones) < want else want
+    return want, min(want, len(zones) + zoneless) if settings.spread == "zone" else 0
 
 
 def built(settings: RingSettings, members: Iterable[Member]) -> Ring:

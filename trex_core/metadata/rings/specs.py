@@ -294,7 +294,7 @@ def with_advice(detail: str) -> str:
 
 
 def ring_of(state: _Rings, name: str = "") -> Ring:
-    """Build a ring from scratch (about 1 µs per token). Raises ``KeyError`` for an unknown name."""
+    """Build a ring from scratch. Raises ``KeyError`` for an unknown name."""
     return built(settings_in(state, name), members_of(state, name))
 
 
