@@ -91,7 +91,7 @@ def test_light_members_are_found_without_passing_all_tokens_of_a_heavy_one():
 
 def test_a_long_walk_goes_on_while_the_other_members_have_more_tokens():
     start = key_token("k")
-    runs = [range(start + (n << 60), start + ((n + 1) << 60), 1 << 52) for n in range(3)]
+    runs = [range(start + (n << 62), start + ((n + 1) << 62), 1 << 54) for n in range(3)]
     members = [member(str(n), tokens=tuple(t % 2**64 for t in run)) for n, run in enumerate(runs)]
     check(members, keys=["k"])
 
