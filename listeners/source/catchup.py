@@ -351,10 +351,11 @@ class CatchupClient(CatchupConnection):
         trust.use(Voters(self._cluster, told=self._trust.voters.told))  # keys.toml may be newer
         return client
 
-    async def newest(self, voter: int, first: int) -> CatchupAnswer:
-        """Like :meth:`entries`, but prefer a snapshot beyond slot ``first``."""
+    async def newest(self, voter: int, first: int, before: int = 0) -> CatchupAnswer:
+        """Like :meth:`entries`, but prefer a snapshot beyond slot ``first``. For ``before``, see
+        :class:`CatchupRequest`."""
         return await self._entries(
-            voter, CatchupRequest(self._name, first, state=True, past=self._past)
+            voter, CatchupRequest(self._name, first, state=True, past=self._past, before=before)
         )
 
     async def entries(self, helper: int, first: int) -> CatchupAnswer:

@@ -210,7 +210,10 @@ class Archive:
             # A new disk takes even an old snapshot: the log lacks what a machine began with.
             is_new = request.state and first == 1
             near_tip = max(first, tip_slot - self._far_behind_slots)
-            offer = await self._offer(first if is_new else near_tip)
+            start = first if is_new else near_tip
+            if request.before:
+                start = max([first, *(s for s, _ in self.files.snapshots if s < request.before)])
+            offer = await self._offer(start, oldest=request.before > 0)
             if offer is not None:
                 return offer, None
         if cursor is None or cursor.next_slot != first:

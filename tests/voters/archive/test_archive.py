@@ -460,6 +460,21 @@ def test_the_accepted_slot_is_found_in_this_segment_and_in_the_next(tmp_path: Pa
     play(story())
 
 
+def test_a_follower_can_ask_for_an_earlier_snapshot(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with scene(tmp_path) as stage:
+            voter, follower = stage.voter, await stage.follower()
+            voter.fix(40)
+            for slot in (10, 20, 30):
+                voter.snapshot(slot)
+            for before, slot in {0: 30, 5: 10, 20: 10, 21: 20, 99: 30}.items():
+                request = CatchupRequest("test", 1, state=True, past=True, before=before)
+                answer = await follower.ask(request)
+                assert isinstance(answer, SnapshotOffer) and answer.slot == slot
+
+    play(story())
+
+
 def test_a_new_disk_gets_a_snapshot_however_old(tmp_path: Path) -> None:
     async def story() -> None:
         async with scene(tmp_path, far_behind_slots=10) as stage:
