@@ -482,12 +482,14 @@ async def open_feed(
     directory: Path,
     record: Path | None = None,
     keep: Keep | None = None,
+    only_recent: bool = False,
 ) -> AsyncIterator[Feed]:
     """Follow ``cluster`` live, as a listener called ``name``.
 
     The listener's DuckDB file is in ``directory``, and the certificate and keys are in
     ``credentials``. With ``record``, everything received is also written to that file. ``keep`` is
-    a test hook, which drops a received datagram by returning False.
+    a test hook, which drops a received datagram by returning False. With ``only_recent``, the
+    history of a new store begins at a recent snapshot.
 
     Opens at once, even if no voter is reachable. Raises ``ConfigError`` for a bad name,
     ``SourceError`` if the multicast group cannot be joined, ``StoreError`` if the directory cannot
@@ -509,6 +511,8 @@ async def open_feed(
         options=ListenerOptions(helps=False, history=HISTORY_SIZE),
     )
     async with following(opened, inbox) as (listener, tasks):
+        if (storage := replica_of(listener).storage) and storage.backfill:
+            storage.backfill.only_recent = only_recent  # it starts only after a snapshot is stored
         recorder: Recorder | None = None
         if tap is not None and record is not None:
             header = Header(product_version(), cluster, name, clock.start_ms)

@@ -83,7 +83,8 @@ def dash(
         typer.Option(
             "--dir",
             envvar="TREX_DASH_DIR",
-            help="Keep its store here (default: a temporary place, removed at the end).",
+            help="Keep its store here, and fetch all history that the voters have (default: a "
+            "temporary store with only the recent history).",
         ),
     ] = None,
     record: Annotated[
@@ -180,7 +181,7 @@ def dash(
                     folder = reading_credentials(base, credentials)
                 called = name or default_name(kept=directory is not None)
                 record = record and _opened_early(record, streams)
-                opened = _live(cluster, folder, called, place, record)
+                opened = _live(cluster, folder, called, place, record, kept=directory is not None)
                 act = performer(folder) if admin else None
             if piped and sys.stderr.isatty():
                 os.dup2(sys.stderr.fileno(), 0)  # read key presses from the screen's terminal
@@ -292,11 +293,19 @@ def performer(credentials: Path) -> Act:
 
 
 def _live(
-    cluster: ClusterConfig, credentials: Path, name: str, place: Path, record: Path | None
+    cluster: ClusterConfig,
+    credentials: Path,
+    name: str,
+    place: Path,
+    record: Path | None,
+    *,
+    kept: bool,
 ) -> Callable[[], AbstractAsyncContextManager[Feed]]:
     from trex_paxos.dashboard.tui.feed import open_feed
 
-    return lambda: open_feed(cluster, credentials, name=name, directory=place, record=record)
+    return lambda: open_feed(
+        cluster, credentials, name=name, directory=place, record=record, only_recent=not kept
+    )
 
 
 def _replayed(

@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import CatchupEntries, SnapshotOffer
+from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS, AskOther, CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.machines import metadata_in
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
@@ -69,6 +69,14 @@ took.
 PAUSE_S: Final = 0.1
 PAUSE_S_MAX: Final = 5.0
 """First and longest pause when no archive could help, in seconds. The pause doubles each time."""
+RECENT_SLOTS: Final = SNAPSHOT_SLOTS
+"""A backfill of only the recent past wants a snapshot at least this many slots behind the tip."""
+RECENT_SLOTS_MIN: Final = RECENT_SLOTS // 2
+"""It settles for this many, since a snapshot on request may have displaced the older one."""
+YOUNG_SLOTS: Final = 3 * RECENT_SLOTS
+"""It replays a log of up to this many slots from the beginning."""
+RECENT_PAUSE_S: Final = 1.0
+"""Its pause when no archive could offer a snapshot, in seconds."""
 
 _RESTING: Final = threading.Lock()
 """The backfills of a process pause one after the other, so together they use about half a core."""
@@ -120,6 +128,8 @@ class Backfill:
         self._turn = random.randrange(1 << 16)  # noqa: S311 - spreads listeners over voters
         self._save_s = 0.0
         """When the state is saved next, on the monotonic clock."""
+        self.only_recent = False
+        """If True, the history of a new store begins at a recent snapshot."""
 
     async def run(self) -> None:
         """Fill history whenever slots are missing, until cancelled. Raises ``StoreError`` if the
@@ -192,6 +202,8 @@ class Backfill:
     async def _nearer(self, past: Stored) -> Stored:
         """The state from which to replay the log: that of a later snapshot if no history up to that
         snapshot is wanted, and else ``past``."""
+        if self.only_recent and not past.slot:
+            return await self._recent() or past
         if self._writer.wanted_from > past.slot + 1:
             voters = self._voters()
             voter = voters[self._turn % len(voters)]
@@ -201,6 +213,26 @@ class Backfill:
                 if isinstance(offer, SnapshotOffer) and offer.slot < self._writer.wanted_from:
                     return await self._downloaded(offer)
         return past
+
+    async def _recent(self) -> Stored | None:
+        """The state in a recent snapshot. None if the log is short, or if the voters' snapshots are
+        all so new that they would leave too little history."""
+        while True:
+            newest = await self._ask(self._writer.stored + 1)
+            tip = newest.slot if isinstance(newest, Stored) else newest.tip.slot
+            if tip <= YOUNG_SLOTS:
+                return None
+            voters, has_answer = self._voters(), False
+            for turn in range(self._turn, self._turn + len(voters)):
+                with suppress(CatchupError, SnapshotError):
+                    voter = voters[turn % len(voters)]
+                    offer = await self._archives.newest(voter, 1, before=tip - RECENT_SLOTS)
+                    if isinstance(offer, SnapshotOffer) and offer.slot <= tip - RECENT_SLOTS_MIN:
+                        return await self._downloaded(offer)
+                    has_answer |= not isinstance(offer, AskOther)
+            if has_answer:
+                return None
+            await anyio.sleep(RECENT_PAUSE_S)
 
     async def _downloaded(self, offer: SnapshotOffer) -> Stored:
         data = await self._archives.snapshot(offer, self._voters())

@@ -271,9 +271,10 @@ class KeyDetail(Vertical):
         if self._failure or past is None:
             return self._failure or "Reading the history…"
         if len(past.versions) >= VERSIONS_MAX:
-            return f"The newest {VERSIONS_MAX} changes. SQL has all."
+            since = f" from slot {count(past.from_slot)} on" if past.from_slot > 1 else ""
+            return f"The newest {VERSIONS_MAX} changes. SQL has all{since}."
         if past.from_slot > 1:
-            return f"No history before slot {count(past.from_slot)}: this listener has none."
+            return f"This dashboard's history begins at slot {count(past.from_slot)}."
         return "" if past.versions else "It has never been written."
 
     def _version_cells(self, version: KeyVersion) -> tuple[Cell, ...]:

@@ -151,6 +151,7 @@ _SCHEMA_FUNCTIONS: Final = (
     " AND regexp_full_match(function_name, '[a-z][a-z0-9_]+')"
     f" ORDER BY length(function_name), function_name LIMIT {SCHEMA_FUNCTIONS}"
 )
+_TIME_TITLE: Final = "Time: the slot that $slot stands for"
 _OLDEST: Final = "SELECT history_from_slot FROM listener"
 _MOMENT: Final = "SELECT slot, time, ballot, kind, key FROM commits WHERE slot = $slot"
 
@@ -231,8 +232,9 @@ class SqlPane(Pane):
 
     TITLE = "SQL"
     HELP = """
-Ask the store of the dashboard's own listener: it holds everything the voters committed, and a query
-costs them nothing. One SELECT at a time; a query can only read, and is interrupted after 10 s.
+Ask the store of the dashboard's own listener: a query costs the voters nothing. One SELECT at a
+time; a query can only read, and is interrupted after 10 s. On an old cluster, the store has only
+the recent history, unless you start `trex-dash` with `--dir`.
 
 - as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
 - all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`, `member_health`
@@ -289,7 +291,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
         self._thread = Workers("trex-history")
         self._listener: Listener | None = None
         self._oldest = 1
-        self._resets = 0
+        self._stage = 0, False, False
         self._last: str | None = None
         """The last query, as it was typed."""
         self._work: Worker[None] | None = None
@@ -308,7 +310,7 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     def compose(self) -> ComposeResult:
         """Create the prompt, the slider, the status line, the result and the cell, from the top."""
         yield Panel("Query", Prompt(self._past), id="sql-query")
-        yield Panel("Time: the slot that $slot stands for", SlotSlider(), id="sql-time")
+        yield Panel(_TIME_TITLE, SlotSlider(), id="sql-time")
         words, cell = Lines(id="sql-words"), Lines(id="sql-cell")
         yield Panel("Result", Lines(id="sql-status"), ResultTable(), words, cell)
 
@@ -334,11 +336,13 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     def show(self, view: View, feed: Feed) -> None:
         """Update the slider to the newest stored slot. This does not run the query again."""
         listener = feed.listener
-        resets = listener.counters.get("resets", 0)
-        if listener is not self._listener or resets != self._resets:
+        # Where the history begins is known only once a snapshot is stored and backfilled.
+        status = listener.status
+        stage = status.counters.get("resets", 0), bool(status.stored), status.filled is None
+        if listener is not self._listener or stage != self._stage:
             if listener is not self._listener and self._listener is not None:
                 self._slider.action_now()
-            self._listener, self._resets = listener, resets
+            self._listener, self._stage = listener, stage
             self.run_worker(
                 self._load_schema(listener), group="schema", exclusive=True, exit_on_error=False
             )
@@ -367,11 +371,13 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     # --- what is known of the store
 
     async def _load_schema(self, listener: Listener) -> None:
-        """Load the schema and the oldest slot of the history, once."""
+        """Load the schema and the oldest slot of the history."""
         with suppress(*_FAILURES):
             found = await _rows_of(listener, _OLDEST)
             if found.rows and isinstance(found.rows[0][0], int):
                 self._oldest = found.rows[0][0]
+            begins = f". History begins at slot {count(self._oldest)}" if self._oldest > 1 else ""
+            self.query_one("#sql-time", Panel).name_as(_TIME_TITLE + begins)
             self._prompt.schema = await _schema_of(listener)
             self._draw_status()
 

@@ -52,7 +52,7 @@ from trex_paxos.dashboard.tui import feed as feeds
 from trex_paxos.dashboard.tui import member_watch, past_events
 from trex_paxos.dashboard.tui import recording as recordings
 from trex_paxos.dashboard.tui.feed import PENDING_MAX, Feed, last_state, open_feed
-from trex_paxos.dashboard.tui.main import default_name
+from trex_paxos.dashboard.tui.main import _live, default_name
 from trex_paxos.dashboard.tui.recording import (
     EventFrame,
     Header,
@@ -64,6 +64,7 @@ from trex_paxos.dashboard.tui.replay import GRID_MS, SPEED_MAX, open_replay
 from trex_paxos.dashboard.tui.state.member_moves import MemberMoved
 from trex_paxos.dashboard.tui.state.past import PastRead
 from trex_paxos.dashboard.tui.state.view import SLOTS_MAX, Did, Event, Fixed, Jumped
+from trex_paxos.listeners.listener import replica_of
 from trex_paxos.listeners.source.network import SourceError
 
 DEADLINE_S = 90
@@ -714,3 +715,10 @@ async def test_recorded_real_runs_play_whole(name, tmp_path):
         case _:
             assert (leaderships, boots) == (1, 1)
             assert names == {f"cache-{at}" for at in range(1, 7)}
+
+
+@pytest.mark.parametrize("kept", [False, True])
+async def test_only_a_temporary_store_skips_the_distant_past(backbone, tmp_path, kept):
+    opened = _live(backbone.cluster, folder(backbone.cluster), "dash", tmp_path, None, kept=kept)
+    async with opened() as feed:
+        assert replica_of(feed.listener).storage.backfill.only_recent is not kept

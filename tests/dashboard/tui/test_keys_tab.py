@@ -158,7 +158,7 @@ async def test_it_says_what_is_missing():
         listener.stored, listener._answer = 1, answer
         await sees("1 key, outdated: slot 1", "cannot be read now: history is filled up to")
         outcome = ((7, None, None, None, None),)
-        await sees("No history before slot 7")
+        await sees("history begins at slot 7")
 
 
 async def test_values_that_are_too_large_to_read_together_are_still_listed():

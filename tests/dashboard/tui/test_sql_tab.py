@@ -703,6 +703,7 @@ async def test_history_that_begins_late_bounds_the_slider():
         at.slider.focus()
         await at.press("home")
         assert at.slider.slot == 99
+        assert "History begins at slot 100" in str(at.slider.parent.border_title)
 
 
 # --- the prompt: history, completion -------------------------------------------------------------

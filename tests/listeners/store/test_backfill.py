@@ -111,8 +111,9 @@ class Log:
         slot = min(slot for slot in self.snapshots if slot >= first)
         return self.offer(slot)
 
-    async def newest(self, voter: int, first: int):
+    async def newest(self, voter: int, first: int, before: int = 0):
         self.asked.append((voter, first))
+        first = max([first, *(slot for slot in self.snapshots if slot < before)])
         later = [slot for slot in self.snapshots if slot >= first]
         return self.offer(later[0]) if later else AskOther(0, "none")
 
@@ -158,10 +159,11 @@ def replayed(path, log: Log, **options) -> dict[str, list[tuple]]:
 
 
 @asynccontextmanager
-async def filling(store: Store, log: Log, **options):
+async def filling(store: Store, log: Log, *, only_recent=False, **options):
     """A writer and a filler at work; ended in the middle of whatever they do."""
     writer = StoreWriter(store)
     filler = Backfill(CLUSTER_ID, writer, log, lambda: (1, 2, 3), store.path.parent, **options)
+    filler.only_recent = only_recent
     async with anyio.create_task_group() as storing:
         storing.start_soon(writer.run)
         async with anyio.create_task_group() as tasks:
@@ -225,6 +227,43 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
         with anyio.fail_after(DEADLINE_S):
             await writer.wait_filled()
     assert content(store) == replayed(tmp_path / "b", log)
+    store.close()
+
+
+@pytest.mark.parametrize(
+    ("only_recent", "snapshots", "begin"),
+    [
+        (True, [100, 200, 300, 400], 301),
+        (True, [350, 450], 351),  # a snapshot on request has displaced an older one
+        (True, [440, 450], 1),
+        (True, [100, 200], 1),  # a young cluster
+        (False, [300, 400], 1),
+    ],
+)
+async def test_recent_history_begins_at_a_snapshot_that_is_old_enough(
+    tmp_path, monkeypatch, only_recent, snapshots, begin
+):
+    for name, value in {"SLOTS": 100, "SLOTS_MIN": 50, "PAUSE_S": 0}.items():
+        monkeypatch.setattr(backfill, f"RECENT_{name}", value)
+    monkeypatch.setattr(backfill, "YOUNG_SLOTS", 300)
+    log = Log()
+    for slot in (*snapshots, snapshots[-1] + 10):
+        log.more(slot - len(log.slots))
+    log.snapshots, newest, busy = snapshots, log.newest, [AskOther(0, "busy")] * 4
+
+    async def busy_at_first(*arguments, **options):
+        return busy.pop() if busy else await newest(*arguments, **options)
+
+    log.newest = busy_at_first
+    store = open_store(tmp_path, fills=True)
+    async with filling(store, log, only_recent=only_recent) as writer:
+        writer.reset(log.states[snapshots[-1]])
+        await writer.wait_missing()
+        with anyio.fail_after(DEADLINE_S):
+            await writer.wait_filled()
+    held = rows(store, "SELECT min(slot), max(slot), count(*) FROM commits")
+    assert held == [(begin, snapshots[-1], snapshots[-1] - begin + 1)]
+    assert store.history_from_slot == begin and not rows(store, "FROM history_gaps")
     store.close()
 
 
