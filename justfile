@@ -146,6 +146,10 @@ bench-crowd *args:
 bench-fanout *args:
     .venv/bin/python -m benchmarks.fanout {{args}}
 
+# starts and first answers with a full journal, against a new cluster with the same state
+bench-aged *args:
+    .venv/bin/python -m benchmarks.aged {{args}}
+
 # build wheel and source archive into dist/, install each elsewhere, and run the demo there
 dist:
     .venv/bin/python -m tests.distribution
