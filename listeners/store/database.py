@@ -130,6 +130,8 @@ RECENT_BYTES_MAX: Final = 8 << 20
 SURPLUS_SLOTS: Final = 1024
 """If history is limited to a number of slots, the oldest rows are removed once the surplus is an
 eighth of that number, and at least this many slots."""
+SLOT_BYTES: Final = 300
+"""The history that a small write adds, for comparing a number of slots with a size."""
 GARBAGE_RATIO: Final = 4
 """The state is written afresh once its deleted rows are this many times its size. A deleted row
 stays in the file until all rows of its row group are deleted."""
@@ -186,9 +188,9 @@ class Store:
         self._in_files: Final = {seat.id: seat for seat in voters}
         self._slot = 0
         self._chain = b""
-        self._history_slots: Final = history_slots
-        self._history_bytes: Final = history_bytes
-        self._is_default: Final = is_default
+        self._history_slots = history_slots
+        self._history_bytes = history_bytes
+        self._is_default = is_default
         self._has_default: bool | None = None
         """As in ``internal.retention``; None if the file lacks that table."""
         self._space: Final = Space(file, journal)
@@ -199,9 +201,10 @@ class Store:
         """The approximate size of the rows deleted from the state since the state was last written
         whole.
         """
-        self.keeps_history: Final = history_slots != 0
+        self.keeps_history = history_slots != 0
         """True if any rows of ``commits`` and ``history`` are wanted."""
-        self.fills: Final = fills and self.keeps_history
+        self._may_fill = fills
+        self.fills = fills and self.keeps_history
         """True if a backfill calls :meth:`fill`."""
         self.held = Held()
         """Which slots ``commits`` and ``history`` hold."""
@@ -290,6 +293,7 @@ class Store:
                 store._define()
             if file.refusal is not None and file.refusal.by_hand:
                 raise file.refusal
+        store._may_fill = store.fills  # the caller starts a backfill now or never
         if is_default and store.slot and store._space.history_bytes is None:
             why = (
                 f"{path} keeps all history, as it did before, and so grows without a bound. Set "
@@ -666,6 +670,7 @@ class Store:
         cursor = load_cursor(self._file)
         slot = cursor.slot
         self._read_history()
+        self._protect_history()
         self._read_limit()
         if slot == self._slot:
             return
@@ -689,6 +694,25 @@ class Store:
         self._session_names = frozenset(stored.sessions.open)
         self._loaded = stored
         self._stored = stored if self.fills else None
+
+    def _protect_history(self) -> None:
+        """Use the default limit in place of a lower one, if an agent has got the store of a
+        listener that is no agent. That history may be an audit trail."""
+        slots = self._history_slots
+        limit_bytes = self._history_bytes if slots is None else slots * SLOT_BYTES
+        if not self.is_optional or limit_bytes is None or limit_bytes >= HISTORY_BYTES:
+            return
+        ((owner,),) = self._file.rows("SELECT name FROM internal.identity")
+        is_agents = owner == self._file.name or owner.startswith("agent-")
+        if is_agents or not self._file.rows("FROM main.commits LIMIT 1"):
+            return
+        self._history_slots = self._history_bytes = None
+        self._is_default, self.keeps_history, self.fills = True, True, self._may_fill
+        why = (
+            f"{self.path} holds the history of listener {owner!r}, so the agent ignores its lower "
+            "`history` setting and uses the default. To keep less, give the agent its own directory"
+        )
+        log_event(_log, logging.WARNING, "listener.history.kept", {"why": why})
 
     def _read_limit(self) -> None:
         """Choose the limit on the size of history. A store of an older version loses no row that

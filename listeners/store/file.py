@@ -151,7 +151,7 @@ class StoreFile:
         self.written_bytes = 0
         """The approximate size of all statements so far."""
         self._cluster_id: Final = cluster_id
-        self._name: Final = name
+        self.name: Final = name
         self._threads: Final = threads
         self._wal: Final = _wal_of(path)
         self._replaces_damaged: Final = replaces_damaged
@@ -285,7 +285,7 @@ class StoreFile:
                 with translating_errors(self.path):
                     self._lock.take()
                     if not self.path.exists():
-                        _make(self.path, self._cluster_id, self._name)
+                        _make(self.path, self._cluster_id, self.name)
                     self._inode = _inode_of(self.path)
                     self._root = self._attach()
             except StoreDiskError as error:  # the file may still be readable
@@ -459,7 +459,7 @@ class StoreFile:
     def _identify(self) -> None:
         """Read the format. Raises :class:`StoreError` unless this is a usable store of this
         listener."""
-        cluster_id, name = self._cluster_id, self._name
+        cluster_id, name = self._cluster_id, self.name
         found = self.rows("SELECT schema_name, table_name FROM duckdb_tables()")
         if ("internal", "identity") not in found:
             raise StoreError(f"{self.path} is a DuckDB file, but no store of TRex. {MOVE_AWAY}")

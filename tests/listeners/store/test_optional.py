@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 from tests.listeners.feed import CLUSTER_ID, Feed
+from tests.listeners.store.reading import rows
 from tests.waiting import until_async
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners.sql.queries import SqlUnavailableError
@@ -55,6 +56,31 @@ def test_the_store_of_another_name_is_used(path):
     optional = OptionalStore((), lambda: False)
     with closing(Store.open(path, CLUSTER_ID, "two", optional=optional)) as store:
         assert store.refusal is None and "audit" in store.load().metadata.config
+
+
+@pytest.mark.parametrize(
+    ("owner", "before", "limit", "is_ignored"),
+    [
+        ("audit", None, {"history_slots": 0}, True),
+        ("audit", None, {"history_slots": 1}, True),
+        ("audit", None, {"history_bytes": 1 << 20}, True),
+        ("audit", None, {"history_slots": 10**9}, False),
+        ("audit", 0, {"history_slots": 0}, False),
+        ("agent-old", None, {"history_slots": 0}, False),
+        ("mine", None, {"history_slots": 0}, False),
+    ],
+)
+def test_an_agent_keeps_a_listeners_history(tmp_path, caplog, owner, before, limit, is_ignored):
+    feed, path, optional = Feed(), tmp_path / FILE, OptionalStore((), bool)
+    with closing(Store.open(path, CLUSTER_ID, owner, history_slots=before)) as store:
+        store.write(feed.batch([*feed.start(), feed.command(ConfigPut("audit", "trail"))]))
+    agents = Store.open(path, CLUSTER_ID, "mine", fills=True, optional=optional, **limit)
+    with closing(agents) as store:
+        store.write(feed.batch([feed.command(ConfigPut("audit", "later"))]))
+        is_kept = is_ignored or limit.get("history_slots") != 0
+        assert len(rows(store, "FROM history WHERE key = 'audit'")) == (2 if is_kept else 0)
+        assert store.fills == is_kept
+    assert ("listener.history.kept" in caplog.text) == is_ignored
 
 
 def test_another_clusters_store_is_never_read_and_stays_until_the_voters_answer(path):

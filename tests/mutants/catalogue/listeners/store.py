@@ -31,6 +31,14 @@ MUTANTS = (
         "listeners/store/test_gaps.py::test_time_travel_refuses_to_cross_a_gap_without_a_bridge",
     ),
     one(
+        "agent-erases-history",
+        "an agent's low limit deletes no history of another listener",
+        DATABASE,
+        "        self._protect_history()\n",
+        "",
+        "listeners/store/test_optional.py::test_an_agent_keeps_a_listeners_history",
+    ),
+    one(
         "every-store-gets-the-default",
         "an existing store loses no row by the upgrade",
         DATABASE,
