@@ -369,7 +369,8 @@ MACROS: Final = (
     """CREATE OR REPLACE VIEW main.history_gaps AS
     SELECT last_slot + 1 AS first_slot, gap_end AS last_slot FROM internal.earlier_history
     ORDER BY gap_end""",
-    # The argument is bound where no column is in scope, so that a name in the argument is an error.
+    # DuckDB pastes an argument into the body. So no macro uses one where a column, alias or WITH
+    # table of its own is in scope, which would hide the caller's of the same name.
     """CREATE OR REPLACE MACRO internal.known_slot(asked) AS TABLE
     SELECT CASE
         WHEN asked_slot IS NULL THEN error('the slot is NULL; give the number of a slot')
@@ -390,7 +391,7 @@ MACROS: Final = (
             SELECT CASE WHEN regexp_matches(given::VARCHAR, '[0-9][-/:][0-9]')
                 THEN error(given || ' is a time, not a slot. Give slot_at(time) in its place')
                 ELSE CAST(given AS BIGINT) END AS asked_slot
-            FROM (SELECT asked AS given)
+            FROM (SELECT asked) AS argument(given)
         ), internal.cursor, (
             SELECT min(first_slot) FILTER (is_reachable) AS earlier_slot,
                 list([last_slot + 1, gap_end]) AS gaps
@@ -403,9 +404,9 @@ MACROS: Final = (
     json_merge_patch(
         line, '{"slot": null, "updated_slot": null, "created": null, "version": null}')""",
     f"""CREATE OR REPLACE MACRO main.diff(slot_a, slot_b) AS TABLE
-    WITH moment_a AS (SELECT slot FROM internal.known_slot(slot_a)),
-    moment_b AS (SELECT slot FROM internal.known_slot(slot_b)),
-    moments AS (SELECT moment_a.slot AS a, moment_b.slot AS b FROM moment_a, moment_b),
+    WITH moments(a, b) AS (
+        SELECT (FROM internal.known_slot(slot_a)), (FROM internal.known_slot(slot_b))
+    ),
     changed AS (
         SELECT kind, key, arg_min_null(old, slot) AS earlier, arg_max_null(new, slot) AS later
         FROM {_CHANGES}
