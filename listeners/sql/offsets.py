@@ -1,7 +1,7 @@
 """Finding a time whose zone DuckDB would drop, such as in ``time <= '2027-01-03 14:03:00+01'``.
 
 DuckDB casts that text to a TIMESTAMP, which ignores the offset. The answer would be of another
-hour, and nothing would show that.
+hour, and nothing would show that. Only DuckDB knows the types, so the casts are read from its plan.
 """
 
 from __future__ import annotations
@@ -11,64 +11,81 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from trex_paxos.listeners.sql.allowed import nodes_of
-from trex_paxos.listeners.sql.params import Params
 
-TIME_COLUMNS: Final = frozenset(("time", "since", "first_time", "last_time"))
-"""The names of the store's columns of the type TIMESTAMP."""
+MISREAD_ZONES: Final = {
+    "AST": "America/Anchorage",
+    "BST": "Asia/Dhaka",
+    "NST": "Pacific/Auckland",
+    "SST": "Pacific/Guadalcanal",
+}
+"""Abbreviations that DuckDB reads as these zones, although people usually mean others."""
+AMBIGUOUS_ZONES: Final = {
+    "CST": "America/Chicago",
+    "IST": "Asia/Kolkata",
+    "PST": "America/Los_Angeles",
+}
+"""Abbreviations that DuckDB reads as these zones, which is right for only some users."""
 
-_KEEP_TIMESTAMPS: Final = frozenset(("min", "max", "date_trunc", "time_bucket", "+", "-"))
-"""The usual functions that give a TIMESTAMP if they get one."""
-
-_ZONED: Final = re.compile(r"\s*\d{4}[-/]\d\d?[-/]\d\d?[ T]\d\d?:[\d:.]+\s*([A-Za-z+-]\S*)\s*")
-_UTC: Final = re.compile(r"Z|UTC|GMT|[+-][0:]+", re.IGNORECASE)
-
-
-def dropped_zone(tree: object, params: Params) -> str | None:
-    """The first text of a parsed query, or of its ``params``, that has another zone than UTC and is
-    taken as a TIMESTAMP; None if there is no such text."""
-    named = params.items() if isinstance(params, Mapping) else enumerate(params, 1)
-    values = {str(name).lower(): value for name, value in named}
-    nodes = list(nodes_of(tree))
-    aliases = {str(each.get("alias")).lower() for each in nodes if _is_time(each, TIME_COLUMNS)}
-    for node in nodes:
-        for operand in _taken_as_timestamps(node, TIME_COLUMNS | (aliases - {""})):
-            text = _value_of(operand, values)
-            zoned = _ZONED.fullmatch(text) if isinstance(text, str) else None
-            if zoned and not _UTC.fullmatch(zoned[1]):
-                return zoned.string
-    return None
+_ZONED: Final = re.compile(r"\s*\d{4}[-/]\d\d?[-/]\d\d?[\sT]+\d\d?:[\d:.]+\s*([A-Za-z+-]\S*)\s*")
+_UTC: Final = re.compile(r"(?i)(Etc/)?(Z|Zulu|UTC|UCT|Universal|GMT|Greenwich)?[+-]?[0:]*")
+_TIMESTAMPS: Final = frozenset(("TIMESTAMP", "DATETIME", "TIMESTAMP_S", "TIMESTAMP_MS"))
 
 
-def _is_time(node: dict[str, Any], columns: frozenset[str]) -> bool:
-    """True if the expression is one of the ``columns`` of time, or a usual function of one."""
-    if node.get("function_name", "").lower() in _KEEP_TIMESTAMPS:
-        # DuckDB 1.5 has the first field, later versions the second.
-        arguments = node.get("children") or [
-            each["expression"] for each in node.get("arguments", ())
-        ]
-        return any(_is_time(each, columns) for each in arguments)
-    return node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in columns
+def zoned_texts(nodes: object, values: Mapping[str, object]) -> list[str]:
+    """The times with a zone other than UTC among the constants and parameters in ``nodes``, which
+    are parts of a parsed query or of a plan. ``values`` are the parameters by name."""
+    found = (_value_of(node, values) for node in nodes_of(nodes))
+    items = (item for each in found for item in (each if isinstance(each, list) else [each]))
+    matches = (_ZONED.fullmatch(item) for item in items if isinstance(item, str))
+    return [zoned.string for zoned in matches if zoned and not _UTC.fullmatch(zoned[1])]
 
 
-def _taken_as_timestamps(node: dict[str, Any], columns: frozenset[str]) -> Iterator[dict[str, Any]]:
-    if node.get("class") == "CAST":  # DuckDB 1.5 has the first field, later versions the second
-        name = node.get("cast_type", {}).get("id") or node.get("type_expr", {}).get("type_name", "")
-        if name.upper() == "TIMESTAMP":
-            yield node["child"]
-    elif str(node.get("type")).startswith("COMPARE_"):
-        operands = [
-            node[key] for key in ("left", "right", "input", "lower", "upper") if key in node
-        ]
-        operands += node.get("children", ())
-        if any(_is_time(each, columns) for each in operands):
-            yield from operands
+def cast_to_timestamp(tree: object, version: str) -> list[dict[str, Any]]:
+    """The constants and parameters that a parsed query or a plan casts to a type that drops the
+    zone. ``version`` is DuckDB's: version 1 applies the zone for TIMESTAMP_NS."""
+    types = _TIMESTAMPS if version.startswith("1.") else _TIMESTAMPS | {"TIMESTAMP_NS"}
+    casts = (node for node in nodes_of(tree) if node.get("type") == "OPERATOR_CAST")
+    return [each for cast in casts if _type(cast) in types for each in _texts(cast)]
+
+
+def compared(tree: object) -> list[dict[str, Any]]:
+    """The constants and parameters that a parsed query compares with something, without a cast."""
+    comparisons = (node for node in nodes_of(tree) if str(node.get("type")).startswith("COMPARE_"))
+    return [each for node in comparisons for each in _operands(node) if _is_value(each)]
+
+
+def _texts(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """The operands of ``node`` that are constants or parameters, also in a list or cast to text."""
+    for each in _operands(node):
+        is_list = "list_value" in (each.get("name"), *each.get("qname", {}).get("path", ()))
+        if _is_value(each):
+            yield each
+        elif is_list or (each["type"] == "OPERATOR_CAST" and _type(each) == "VARCHAR"):
+            yield from _texts(each)
+
+
+def _operands(node: dict[str, Any]) -> list[dict[str, Any]]:
+    keys = ("child", "left", "right", "input", "lower", "upper")
+    return [*(node[key] for key in keys if key in node), *node.get("children", ())]
+
+
+def _is_value(node: dict[str, Any]) -> bool:
+    return node["type"] in ("VALUE_CONSTANT", "VALUE_PARAMETER")
+
+
+def _type(cast: dict[str, Any]) -> str:
+    """The type that ``cast`` gives, or that of its items. Plans have the first field, and parsed
+    queries the second in DuckDB 1.5 and the third in later versions."""
+    kind = cast.get("return_type") or cast.get("cast_type") or cast["type_expr"]
+    kind = (kind.get("type_info") or {}).get("child_type", kind)
+    return str(kind.get("id") or kind.get("type_name")).upper()
 
 
 def _value_of(node: dict[str, Any], values: Mapping[str, object]) -> object:
-    match node.get("class"):
-        case "PARAMETER":
+    match node.get("type"):
+        case "VALUE_PARAMETER":
             return values.get(node["identifier"].lower())
-        case "CONSTANT":  # the fields differ by version, as above
+        case "VALUE_CONSTANT":  # only queries parsed by DuckDB 2 have the second field
             return node.get("value", {}).get("value") or node.get("literal", {}).get("text")
         case _:
             return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
@@ -14,7 +14,17 @@ Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 """Values by position, for ``?``, or by name, for ``$name``."""
 
 _PLAIN: Final = (type(None), int, float, str, bytes, Decimal, date, timedelta)
-_PLACE: Final = re.compile(rb'\?\d*|\$(?:"[^"]*"|[\w\x80-\xff]+)')
+_PLACE: Final = re.compile(rb'\?\d*|\$(?:"[^"]*"|[\w\x80-\xff]+(?![\w\x80-\xff$]))')
+"""A parameter, but not the start of a text such as ``$tag$text$tag$``."""
+_CASTS: Final = {
+    float: "::DOUBLE",
+    Decimal: "::DECIMAL",
+    bytes: "::BLOB",
+    datetime: "::TIMESTAMP",
+    date: "::DATE",
+    timedelta: "::INTERVAL",
+}
+_COPY_BYTES_MAX: Final = 1 << 20
 
 
 def plain_params(params: object) -> list[Any] | dict[str, Any]:
@@ -47,11 +57,36 @@ def params_bytes(params: Params) -> int:
     return len(msgspec.msgpack.encode(params, enc_hook=str)) if params else 0
 
 
-def without_params(sql: str, tokens: Sequence[tuple[int, object]]) -> str:
-    """``sql`` with NULL in the place of each parameter, which names the same tables. ``tokens`` are
-    DuckDB's tokens of ``sql``."""
-    text = sql.encode()
-    for offset, _ in reversed(tokens):
+def by_name(params: Params) -> dict[str, Any]:
+    """``params`` by DuckDB's names for them, which are in lower case, or positions from "1" on."""
+    named = params.items() if isinstance(params, Mapping) else enumerate(params, 1)
+    return {str(name).lower(): value for name, value in named}
+
+
+def with_literals(sql: str, tokens: Sequence[tuple[int, object]], params: Params = ()) -> str:
+    """``sql`` with a literal in the place of each parameter, or NULL if ``params`` lack it. The
+    result is only for planning, and must never be executed. ``tokens`` are DuckDB's tokens of
+    ``sql``. Raises ``ValueError`` if repeated parameters make the result too long."""
+    literals = {name: _literal(value).encode() for name, value in by_name(params).items()}
+    text, parts, end, position = sql.encode(), [], 0, 0
+    for offset, _ in tokens:
         if place := _PLACE.match(text, offset):
-            text = text[:offset] + b"(NULL)" + text[place.end() :]
-    return text.decode()
+            name = place[0][1:].decode().strip('"').lower() or str(position + 1)
+            position = max(position, int(name)) if name.isdecimal() else position
+            parts += [text[end:offset], literals.get(name, b"(NULL)")]
+            end = place.end()
+    if sum(map(len, parts)) > _COPY_BYTES_MAX:
+        raise ValueError("the query is too long with the values of its parameters")
+    return b"".join([*parts, text[end:]]).decode()
+
+
+def _literal(value: object) -> str:
+    if isinstance(value, list):
+        return f" [{', '.join(map(_literal, value))}] "
+    if value is None or isinstance(value, int):
+        return "(NULL)" if value is None else f"({value})"
+    text = value.hex() if isinstance(value, bytes) else str(value)
+    cast = next((cast for kind, cast in _CASTS.items() if isinstance(value, kind)), "")
+    if isinstance(value, datetime) and value.tzinfo:
+        cast = "::TIMESTAMPTZ"
+    return "('" + text.replace("'", "''").replace("\0", "") + f"'{cast})"

@@ -65,8 +65,14 @@ from trex_paxos.listeners.sql.allowed import (
 )
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
-from trex_paxos.listeners.sql.offsets import dropped_zone
-from trex_paxos.listeners.sql.params import Params, params_bytes, plain_params, without_params
+from trex_paxos.listeners.sql.offsets import cast_to_timestamp, compared, zoned_texts
+from trex_paxos.listeners.sql.params import (
+    Params,
+    by_name,
+    params_bytes,
+    plain_params,
+    with_literals,
+)
 
 SQL_BYTES_MAX: Final = 1 << 16
 """Maximum length of a query with its parameters, in bytes of UTF-8. DuckDB holds the GIL while
@@ -109,6 +115,8 @@ HEADROOM_BYTES_MIN: Final = 256 << 20
 running."""
 
 _FETCH_ROWS: Final = 2048
+_PLAN: Final = f"SELECT left(system.main.json_serialize_plan($1, optimize := false), {8 << 20})"
+"""A larger plan is cut off, and so counts as no plan. Decoding it would block the event loop."""
 _TAKEN: Final = "other queries use all the memory now; try again later"
 _TOO_DEEP: Final = "a value of the result is nested too deeply; select a part of it"
 _QUERY_TOO_DEEP: Final = (
@@ -235,7 +243,7 @@ def run_select(
     try:
         if _brackets(sql) > BRACKETS_MAX:
             raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
-        _check_allowed(connection, sql, params)
+        tree = _check_allowed(connection, sql)
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
         here = connection.execute(
@@ -244,6 +252,7 @@ def run_select(
         assert here is not None
         if here[2] >= FILLING_FORMAT:
             _check_filled(connection, sql, params)
+        _check_zones(connection, sql, params, tree)
         connection.execute(sql, params)
         described = connection.description or []
         for column, kind, *_ in described:
@@ -269,9 +278,10 @@ def run_select(
     return QueryResult(columns, types, tuple(rows), int(here[0]), int(here[1]))
 
 
-def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str, params: Params) -> None:
-    """Raise :class:`SqlError` unless ``sql`` is one SELECT that uses only what is allowed. No part
-    of the query is evaluated. (``extract_statements`` would evaluate the arguments of a PRAGMA.)"""
+def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> object:
+    """Parse ``sql``. Raises :class:`SqlError` unless it is one SELECT that uses only what is
+    allowed. No part of the query is evaluated. (``extract_statements`` would evaluate the arguments
+    of a PRAGMA.)"""
     import duckdb
 
     ((text,),) = connection.execute("SELECT system.main.json_serialize_sql($1)", (sql,)).fetchall()
@@ -293,13 +303,39 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str, params: Para
     unlisted = first_unlisted(statements, functions)
     if unlisted is not None:
         raise _refusal(connection, unlisted)
-    if text := dropped_zone(statements, params):
-        raise SqlInvalidError(
-            f"DuckDB would ignore the zone of {text!r:.80}, and take it for UTC. Give the time in "
-            "UTC, or cast it to TIMESTAMPTZ"
-        )
     for name in distances_in(statements):
         connection.execute(_limited_distance(name))
+    return statements
+
+
+def _check_zones(
+    connection: duckdb.DuckDBPyConnection, sql: str, params: Params, tree: object
+) -> None:
+    """Raise :class:`SqlInvalidError` if DuckDB would drop the zone of a time in ``sql``, which is
+    parsed as ``tree``. Planning evaluates constants, so the query's limits must be in force."""
+    import duckdb
+
+    values = by_name(params)
+    if not zoned_texts(tree, values):
+        return
+    try:
+        copy = with_literals(sql, duckdb.tokenize(sql), params)  # parameters often prevent a plan
+        ((text,),) = connection.execute(_PLAN, (copy,)).fetchall()
+        plans = json.loads(text)["plans"]
+    except (KeyError, ValueError, RecursionError):
+        plans = None
+    # A plan lacks the casts that were evaluated while planning, such as in the arguments of range.
+    if dropped := zoned_texts(cast_to_timestamp([tree, plans], duckdb.__version__), values):
+        raise SqlInvalidError(
+            f"DuckDB would ignore the zone of {dropped[0]!r:.80}, and take it for UTC. Give the "
+            "time in UTC, or cast it to TIMESTAMPTZ"
+        )
+    if plans is None and (unclear := zoned_texts(compared(tree), values)):
+        connection.execute(f"EXPLAIN {sql}", params)  # if the query is wrong, this says why
+        raise SqlInvalidError(
+            f"DuckDB might ignore the zone of {unclear[0]!r:.80}, and this query cannot be checked "
+            "for that. Cast the text to TIMESTAMPTZ if it is a time, or else to VARCHAR"
+        )
 
 
 def _limited_distance(name: str) -> str:
@@ -353,7 +389,7 @@ def _check_filled(connection: duckdb.DuckDBPyConnection, sql: str, params: Param
 
     try:
         # This looks through views and macros, but takes no parameters.
-        tables = connection.get_table_names(without_params(sql, duckdb.tokenize(sql)))
+        tables = connection.get_table_names(with_literals(sql, duckdb.tokenize(sql)))
     except (duckdb.BinderException, duckdb.ParserException):  # as at some valid joins
         connection.rollback()  # DuckDB 2 has aborted the transaction
         connection.execute("BEGIN TRANSACTION READ ONLY")

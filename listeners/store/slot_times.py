@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from trex_paxos.listeners.sql.offsets import MISREAD_ZONES
+
 _ZONED: Final = r"'^(.*?\d:\d\d)(:[\d.]+)?\s*([A-Za-z+-].*)$'"
 """A time with a zone, in three parts: up to the minutes, the seconds, and the zone."""
 
@@ -15,7 +17,7 @@ _ZONED: Final = r"'^(.*?\d:\d\d)(:[\d.]+)?\s*([A-Za-z+-].*)$'"
 # local. So the text of the argument decides. DuckDB reads a zone only behind seconds, and wants a
 # space before a name but none before an offset.
 _IN_UTC: Final = f"""CREATE OR REPLACE MACRO internal.in_utc(asked) AS TABLE
-    SELECT text, CASE
+    SELECT text, upper(part.zone) AS zone, CASE
         WHEN part.zone = '' THEN TRY_CAST(text AS TIMESTAMP)
         ELSE timezone('UTC', TRY_CAST(
             part.minutes || coalesce(nullif(part.seconds, ''), ':00') || CASE
@@ -26,10 +28,10 @@ _IN_UTC: Final = f"""CREATE OR REPLACE MACRO internal.in_utc(asked) AS TABLE
         END AS utc
     FROM (
         SELECT text, regexp_extract(text, {_ZONED}, ['minutes', 'seconds', 'zone']) AS part
-        FROM (SELECT trim(CAST(asked AS VARCHAR)) AS text)
+        FROM (SELECT trim(CAST(asked AS VARCHAR))) AS argument(text)
     )"""  # noqa: S608 - texts of our own
 
-_SLOT_AT: Final = """CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
+_SLOT_AT: Final = f"""CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
     WITH asked AS (FROM internal.in_utc(at_time)),
     found AS (
         SELECT max(slot) AS slot, arg_max(time, slot) AS time FROM main.commits
@@ -44,6 +46,9 @@ _SLOT_AT: Final = """CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
         FROM internal.earlier_history WHERE last_slot >= (SELECT slot FROM found)
     )
     SELECT CASE
+        WHEN zone IN {tuple(MISREAD_ZONES)} THEN error(
+            'the abbreviation ' || zone || ' is ambiguous. Give an offset such as +01, or a name '
+            || 'such as Europe/London')
         WHEN utc IS NULL THEN error(
             coalesce('"' || text || '"', 'NULL') || ' is not a time. Give a date and a time, '
             || 'such as ''2027-01-03 14:03'' in UTC, or ''2027-01-03 14:03+01''')
@@ -60,7 +65,7 @@ _SLOT_AT: Final = """CREATE OR REPLACE MACRO main.slot_at(at_time) AS (
             || 'of the voters before this listener got them. Ask another listener')
         ELSE found.slot END
     FROM asked, found, following, gap
-)"""
+)"""  # noqa: S608
 
 SLOT_TIMES: Final = (_IN_UTC, _SLOT_AT)
 """The statements that make ``slot_at``."""

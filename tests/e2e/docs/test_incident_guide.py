@@ -9,6 +9,7 @@ import socket
 import subprocess
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -110,6 +111,21 @@ def test_the_queries_print_what_the_guide_shows(outage):
     *queries, _ = blocks("sh", GUIDE)
     for query, shown in zip(queries, blocks("text", GUIDE), strict=True):
         assert plain(outage.typed(query)) == plain(shown)
+
+
+def test_the_local_time_is_that_of_its_zone(outage):
+    (query,) = (each for each in blocks("sh", GUIDE) if "AT TIME ZONE" in each)
+    utc, local = map(datetime.fromisoformat, re.findall(r"\d{4}-\S+ \S+", outage.typed(query)))
+    assert utc.replace(tzinfo=UTC) == local.replace(tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+def test_an_ambiguous_zone_gets_a_warning(outage):
+    def printed(time):
+        return outage.typed(f"trex sql \"SELECT slot_at('{time}')\" 2>&1 || true")
+
+    assert "CST is ambiguous, and is read as America/Chicago" in printed("2999-01-03 14:03 CST")
+    assert "Asia/Kolkata" in printed("2000-01-03 14:03:00 ist")  # which is before the history
+    assert "ambiguous" not in printed("2999-01-03 14:03 EST")
 
 
 def test_the_query_of_the_readme_prints_what_it_shows(outage):

@@ -14,10 +14,9 @@ from tests.listeners.feed import AWKWARD, CLUSTER_ID, GENESIS, Feed
 from tests.listeners.http.served import DEADLINE_S, backbone, serving, storing
 from tests.listeners.store.reading import opened, run
 from tests.listeners.workload import put
-from tests.sql_tables import real_schema
 from trex_paxos.core.metadata.commands import ConfigPut
 from trex_paxos.listeners import open_listener_blocking
-from trex_paxos.listeners.sql.offsets import TIME_COLUMNS
+from trex_paxos.listeners.sql import queries
 from trex_paxos.listeners.sql.queries import (
     SQL_BYTES_MAX,
     HistoryError,
@@ -121,6 +120,12 @@ def test_a_zone_that_duckdb_would_drop_is_an_error(store):
         (f"time IN ('{there}')", None),
         (f"time + INTERVAL 1 SECOND <= TIMESTAMP '{there}'", None),
         ("time <= ?", [there]),
+        ("key<>? AND slot>?+? AND time<=? LIMIT ?", ["'\0", 1, -1.5, there, 1]),
+        ("key IN $2 AND $a$?$a$ <> $3 AND time = ANY($1::TIMESTAMP[])", [[there], ["k"], ""]),
+        (f"coalesce(time, '{there}') IS NULL", None),
+        (f"date_diff('hour', time, '{there}') > 0", None),
+        (f"EXISTS (FROM (SELECT lead(time) OVER () AS t FROM commits) WHERE t < '{there}')", None),
+        ("EXISTS (FROM range(?::TIMESTAMP, '2023-11-15', INTERVAL 1 DAY))", [there]),
         (f"date_trunc('second', time) <= '{there}'", None),
         (f"true HAVING max(time) <= '{there}'", None),
         (f"EXISTS (SELECT max(time) AS last FROM commits HAVING last <= '{there}')", None),
@@ -134,14 +139,30 @@ def test_a_zone_that_duckdb_would_drop_is_an_error(store):
         "time <= '2023-11-14 22:13:19+00:00'",
         "time <= '2023-11-14T22:13:19Z'",
         f"key = '{there}'",
+        f"EXISTS (FROM (SELECT key AS since FROM commits) WHERE since = '{there}')",
+        f"EXISTS (FROM (SELECT time::TIMESTAMPTZ AS time FROM commits) WHERE time <= '{there}')",
         f"time::VARCHAR = '{there}'",
     ):
         assert run(store, count + condition).rows == ((0,),)
 
 
-def test_that_holds_for_each_column_of_times():
-    columns = (each for table in real_schema().values() for each in table.items())
-    assert {name for name, kind in columns if kind == "TIMESTAMP"} == TIME_COLUMNS
+def test_a_query_without_a_plan_must_cast_the_times_that_it_compares(store, monkeypatch):
+    there = ["2023-11-14 23:13:19+01"]
+    with pytest.raises(SqlInvalidError, match="nope"):
+        run(store, "SELECT nope FROM commits WHERE time < ?", params=there)
+    monkeypatch.setattr(queries, "_PLAN", "SELECT left($1, 0)")
+    with pytest.raises(SqlInvalidError, match="cannot be checked"):
+        run(store, "FROM commits WHERE time < ?", params=there)
+    assert run(store, "FROM commits WHERE time < ?::TIMESTAMPTZ", params=there).rows == ()
+
+
+def test_only_a_query_with_a_zone_is_planned_and_within_its_limits(store, monkeypatch):
+    planned = "SELECT error('planned ' || levenshtein(repeat($1, 100), repeat($1, 100)))"
+    monkeypatch.setattr(queries, "_PLAN", planned)
+    sql = "SELECT levenshtein('a', 'b'), ?"
+    assert run(store, sql, params=["2023-11-14 23:13:19 Etc/UTC"]).rows
+    with pytest.raises(SqlInvalidError, match="product of the lengths"):
+        run(store, sql, params=["2023-11-14 23:13:19+01"])
 
 
 @pytest.mark.anyio

@@ -31,6 +31,7 @@ from trex_paxos.core.metadata.rings.specs import ring_name_of
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.wire.messages import Kind, Value
 from trex_paxos.listeners.changes import difference
+from trex_paxos.listeners.sql.offsets import AMBIGUOUS_ZONES, MISREAD_ZONES
 from trex_paxos.listeners.sql.queries import SqlInvalidError, run_select
 from trex_paxos.listeners.store.database import Store
 from trex_paxos.listeners.store.history import Bridge
@@ -308,6 +309,29 @@ def test_a_column_works_in_time_travel_too_and_must_be_the_callers(hourly):
         FROM commits WHERE slot IN (4, 9) ORDER BY slot"""
     assert run(hourly, sql).rows == ((4, 2), (9, 7))
     assert "time" in refusal(hourly, "SELECT slot_at(time)")
+
+
+@pytest.mark.parametrize("name", ["given", "moment_a", "moments", "a", "slot"])
+def test_no_name_within_a_macro_hides_the_callers(hourly, name):
+    for call, rows in (("members_at({})", 3), ("diff(3, {})", 4), ("diff({}, 6)", 2)):
+        column = f"SELECT (SELECT count(*) FROM {call.format(name)}) FROM (SELECT 5 AS {name})"
+        table = f"WITH {name} AS (SELECT 5) SELECT count(*) FROM {call.format(f'(FROM {name})')}"
+        assert run(hourly, column).rows == run(hourly, table).rows == ((rows,),)
+
+
+def test_an_abbreviation_that_duckdb_misreads_is_rejected(hourly):
+    for zone in ("AST", "BST", "NST", "SST", "bst"):
+        assert "Europe/London" in refusal(hourly, f"SELECT slot_at('2027-01-03 14:03 {zone}')")
+    times = "08:03 CST", "19:33 IST", "06:03 PST", "09:03 EST", "23:03 JST"
+    sql = "SELECT " + ", ".join(f"slot_at('2027-01-03 {time}')" for time in times)
+    assert run(hourly, sql).rows == ((14,) * len(times),)
+
+
+def test_duckdb_reads_the_abbreviations_as_the_zones_that_warnings_name(hourly):
+    for zones in (MISREAD_ZONES | AMBIGUOUS_ZONES).items():
+        for time in ("2027-01-03", "2027-07-03"):
+            sql = "SELECT timezone($2, $1::TIMESTAMP) = timezone($3, $1::TIMESTAMP)"
+            assert run(hourly, sql, params=[time, *zones]).rows == ((True,),)
 
 
 def test_what_is_no_time_or_no_slot_gets_advice(hourly):
