@@ -5,6 +5,7 @@ import json
 import pickle
 import random
 import time
+from collections import defaultdict
 from itertools import count
 
 import pytest
@@ -147,6 +148,94 @@ def test_exceptions_and_unequal_snapshots_are_lawful(undo):
 def test_a_method_that_fails_is_named(methods, text):
     with pytest.raises(WrongMachine, match=text):
         check_machine(type("Machine", (Tape,), methods), [b"a"])
+
+
+class Roles:
+    """A correct machine, whose snapshot has all attributes."""
+
+    def __init__(self):
+        self.roles, self.cache = defaultdict(list), {}
+
+    def apply(self, _slot, name):
+        if name == b"!":
+            raise KeyError(name)
+        self.roles[name].append("user")
+        return b""
+
+    def query(self, name):
+        return b"%d" % len(self.roles.get(name, ()))
+
+    def snapshot(self):
+        return [pickle.dumps(vars(self))]
+
+    def restore(self, data):
+        vars(self).update(pickle.loads(data))
+
+
+class AddsKey(Roles):
+    def query(self, name):
+        return b"%d" % len(self.roles[name])
+
+
+class ShowsInCommand(AddsKey):
+    def apply(self, slot, name):
+        return super().apply(slot, name) + b"%d" % len(self.roles)
+
+
+class ShowsInQuery(AddsKey):
+    def query(self, name):
+        return super().query(name) + b"%d" % len(self.roles)
+
+
+class CacheInSnapshot(Roles):
+    def apply(self, slot, name):
+        self.cache.clear()
+        return super().apply(slot, name)
+
+    def query(self, name):
+        return self.cache.setdefault(name, super().query(name))
+
+
+class CacheOutsideSnapshot(Roles):
+    def query(self, name):
+        return super().query(self.cache.setdefault(name, name.lower()))
+
+    def snapshot(self):
+        return [pickle.dumps({"roles": self.roles})]
+
+
+class CacheNotRestored(CacheOutsideSnapshot):
+    snapshot = Roles.snapshot
+
+    def restore(self, data):
+        self.roles, self.cache = pickle.loads(data)["roles"], {}
+
+
+class Reordering(Roles):
+    def query(self, name):
+        if name in self.roles:
+            self.roles[name] = self.roles.pop(name)
+        return super().query(name)
+
+
+@pytest.mark.parametrize(
+    ("machine", "text"),
+    [
+        (ShowsInCommand, "command 2, b'b', gives b'3' after earlier queries, but b'2' without"),
+        (ShowsInQuery, "query b'a', after command 1, b'a', gives b'12' after earlier queries"),
+        (AddsKey, "The snapshot gives"),
+    ],
+)
+def test_a_query_that_changes_the_state_is_found(machine, text):
+    with pytest.raises(WrongMachine, match=f"{text}.* a query that changes the state"):
+        check_machine(machine, COMMANDS, [b"nobody", b"a"])
+
+
+@pytest.mark.parametrize(
+    "machine", [Roles, CacheInSnapshot, CacheOutsideSnapshot, CacheNotRestored, Reordering]
+)
+def test_a_harmless_cache_passes(machine):
+    assert "has passed" in check_machine(machine, COMMANDS, [b"nobody", b"a"])
 
 
 def test_commands_must_be_a_list_of_bytes():

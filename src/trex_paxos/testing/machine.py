@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
@@ -29,6 +30,10 @@ _NOT_RESTORED: Final = (
     "from pickle, whose bytes differ between equal values"
 )
 _NOT_REPLACED: Final = "The usual cause is a restore that keeps a part of the earlier state"
+_QUERY_WRITES: Final = (
+    "The usual cause is a query that changes the state, for example by reading a defaultdict. Only "
+    "one voter runs each query. If a query fills a cache, leave that out of the snapshot"
+)
 
 
 class WrongMachine(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of TRex
@@ -44,14 +49,19 @@ def check_machine(
     Returns a text that says what the check cannot show.
 
     The commands get the slots 1, 2, 3 and so on. All ``queries`` are compared after each command.
-    An exception counts as a result, by its class. The bytes of snapshots are not compared. The
-    check takes at least one second.
+    They must not change later results, or leave a lasting change in the snapshot. Otherwise,
+    snapshots may have unequal bytes. An exception counts as a result, by its class. The check takes
+    at least one second.
     """
-    trial = _Trial(factory, _listed("commands", commands), _listed("queries", queries))
+    commands, queries = _listed("commands", commands), _listed("queries", queries)
+    trial = _Trial(factory, commands, queries)
     time.sleep(CLOCK_STEP_S)
     # A used machine also differs if snapshots are incomplete, and would suggest the wrong cause.
     if found := list(trial.at_new_machines()) or list(trial.at_a_used_machine()):
         raise WrongMachine(min(found, key=lambda each: each.slot).text)
+    if queries:
+        trial.check_results_without_queries()
+        trial.check_snapshot_without_queries()
     return PASSED
 
 
@@ -87,7 +97,7 @@ class _Trial:
         for slot in self._commands:
             if (slot - 1) % (1 + len(commands) // STARTS_MAX) == 0:
                 self._snapshots[slot] = _snapshot(machine)
-            self._expected[slot] = [self._apply(machine, slot), *self._ask(machine)]
+            self._expected[slot] = [self._apply(machine, slot), *self._ask(machine, queries)]
         if all(isinstance(outcomes[0], str) for outcomes in self._expected.values()):
             raise WrongMachine(
                 f"Each command has failed, the first with {self._expected[1][0]!s}. So nothing was "
@@ -118,6 +128,36 @@ class _Trial:
             which = f"a used machine that was restored before command {slot}"
             yield from self._run(_restored(used, snapshot), slot, which, _NOT_REPLACED)
 
+    def check_results_without_queries(self) -> None:
+        """Compare with a machine that is never queried. Each query goes to a new copy of it."""
+        machine = self._new()
+        for slot, command in self._commands.items():
+            name, (result, *answers) = f"command {slot}, {_shown(command)},", self._expected[slot]
+            _require_same(name, result, self._apply(machine, slot))
+            if slot in self._snapshots or slot == len(self._commands):
+                snapshot = _snapshot(machine)
+                for query, answer in zip(self._queries, answers, strict=True):
+                    (got,) = self._ask(_restored(self._new(), snapshot), [query])
+                    _require_same(f"query {_shown(query)}, after {name}", answer, got)
+
+    def check_snapshot_without_queries(self) -> None:
+        """Look for a change by the queries that only the snapshot shows."""
+        before, queried, after = map(self._last_snapshot, ([], self._queries, []))
+        # Equal states may give unequal bytes, or the same items in another order.
+        if before == after and Counter(queried) != Counter(before):
+            _require_same("snapshot", queried, before)
+
+    def _last_snapshot(self, queries: list[bytes]) -> bytes:
+        machine = self._new()
+        for slot in self._commands:
+            self._apply(machine, slot)
+            list(self._ask(machine, queries))
+        # What a restore or a later command discards was only a cache.
+        machine = _restored(self._new(), _snapshot(machine))
+        for slot, command in self._commands.items():
+            machine.apply(len(self._commands) + slot, command)
+        return _snapshot(machine)
+
     def _run(
         self, machine: GuardedMachine, first: int, which: str, why: str, *, is_copied: bool = False
     ) -> Iterator[_Difference]:
@@ -125,7 +165,7 @@ class _Trial:
             outcome = self._apply(machine, slot)
             if is_copied:
                 machine = _restored(self._new(), _snapshot(machine))
-            outcomes = [outcome, *self._ask(machine)]
+            outcomes = [outcome, *self._ask(machine, self._queries)]
             command = f"command {slot}, {_shown(self._commands[slot])},"
             names = [command, *(f"query {_shown(each)}, after {command}" for each in self._queries)]
             for name, got, expected in zip(names, outcomes, self._expected[slot], strict=True):
@@ -143,14 +183,20 @@ class _Trial:
         has_failed, body = machine.apply(slot, self._commands[slot])
         return body.decode().partition("\n")[0] if has_failed else body
 
-    def _ask(self, machine: GuardedMachine) -> Iterator[bytes | str]:
-        for query in self._queries:
+    def _ask(self, machine: GuardedMachine, queries: list[bytes]) -> Iterator[bytes | str]:
+        for query in queries:
             try:
                 result = machine.query(query)
             except QueryFailed as error:
                 yield str(error)
             else:
                 yield bytes(memoryview(result))  # a copy, since it may be the machine's own buffer
+
+
+def _require_same(name: str, queried: bytes | str, unqueried: bytes | str) -> None:
+    if queried != unqueried:
+        results = f"{_shown(queried)} after earlier queries, but {_shown(unqueried)} without them"
+        raise WrongMachine(f"The {name} gives {results}. {_QUERY_WRITES}")
 
 
 def _snapshot(machine: GuardedMachine) -> bytes:
