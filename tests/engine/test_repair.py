@@ -10,15 +10,16 @@ from tests.core.engine.test_marks import Noisy, diverged
 from tests.engine.test_guide import GUIDE
 from tests.engine.test_open_engine import Storage
 from tests.waiting import SOON_S, until
+from trex_paxos.core.engine.records import read_records
 from trex_paxos.engine import MemoryNetwork, first_records, open_engine_blocking
 
 ALL = (1, 2, 3)
 HEADING = "Repair voters that differ"
 
 
-def calls_of_the_guide():
+def steps_of_the_guide():
     section = GUIDE.read_text().partition(f"## {HEADING}\n")[2].partition("\n## ")[0]
-    return [code for code in re.findall("`(.+?)`", section) if "voter." in code]
+    return re.findall(r"^\d\. (.+)", section, re.MULTILINE)
 
 
 def test_each_start_logs_the_divergence_again_and_names_the_repair(caplog):
@@ -29,34 +30,61 @@ def test_each_start_logs_the_divergence_again_and_names_the_repair(caplog):
 
 
 @pytest.mark.parametrize("right", ALL)
-def test_the_repair_works_with_each_voter_as_the_only_right_one(right, caplog):
-    back_up, remove, add = calls_of_the_guide()
-    network, voters = MemoryNetwork(), {}
+def test_the_repair_works_under_load_with_each_voter_as_the_only_right_one(right, caplog):
+    network, voters, storages = MemoryNetwork(), {}, {}
     with ExitStack() as stack:
 
-        def start(voter, *, joining):
-            storage, machine = Storage(), Noisy()
-            storage.records = first_records(CLUSTER, voter=voter, voters=ALL, joining=joining)
-            machine.is_wrong = voter != right and not joining
-            opened = open_engine_blocking(machine, storage, network.endpoint(voter), tick_s=0.003)
+        def start(voter, *, is_wrong=False):
+            machine = Noisy()
+            machine.is_wrong = is_wrong
+            endpoint = network.endpoint(voter)
+            opened = open_engine_blocking(machine, storages[voter], endpoint, tick_s=0.01)
             voters[voter] = stack.enter_context(opened)
 
+        def format_and_start(voter, *, joining):
+            storages[voter] = Storage()
+            records = first_records(CLUSTER, voter=voter, voters=ALL, joining=joining)
+            storages[voter].records = records
+            start(voter, is_wrong=voter != right and not joining)
+
+        def load(voter, snapshots=1):
+            """Commit padding until ``voter`` has stored that many snapshots."""
+            for _ in range(snapshots):
+                before = read_records(storages[voter].records).snapshot
+                for _ in range(100):
+                    voters[voter].submit(b" " * 1_000_000, SOON_S)
+                    if read_records(storages[voter].records).snapshot != before:
+                        break
+                else:
+                    pytest.fail("the load has forced no snapshot")
+
         for voter in ALL:
-            start(voter, joining=False)
+            format_and_start(voter, joining=False)
         voters[1].submit(b"x", SOON_S)
         until(lambda: len(voters[right].status().differs_from) == 2)
         until(lambda: re.search(f"engine.divergence.found.*{HEADING}", caplog.text))
+        wrong = voters[right].status().differs_from
+        names = {"wrong": wrong}
 
-        names = {"voter": voters[right], "wrong": voters[right].status().differs_from}
-        exec(back_up, names)
-        exec(remove, names)
-        for voter in names["wrong"]:
-            voters[voter].close()
-        voters[right].submit(b"a", SOON_S)
-        for voter in names["wrong"]:
-            start(voter, joining=True)
-        exec(add, names)
+        for step in steps_of_the_guide():
+            if call := re.search(r"`([^`]*voter\.[^`]*)`", step):
+                names["voter"] = voters[right]
+                exec(call[1], names)
+            elif step.startswith("Stop"):
+                for voter in wrong:
+                    voters.pop(voter).close()
+            elif step.startswith("[Deploy"):
+                voters.pop(right).close()
+                if voters:  # in a wrong order of the steps, these commit without the right voter
+                    load(wrong[0], snapshots=3)
+                start(right)
+            else:
+                assert step.startswith("Format")
+                for voter in wrong:
+                    format_and_start(voter, joining=True)
+            load(right)
 
-        assert [voters[voter].query(b"", SOON_S) for voter in ALL] == 3 * [b"xa"]
+        assert [voters[voter].query(b"", SOON_S) for voter in ALL] == 3 * [b"x"]
         until(lambda: not any(voters[voter].status().differs_from for voter in ALL))
+        assert not any(voters[voter].status().warnings for voter in ALL)
     assert founded_from(names["backup"]).read(1).endswith(b"x")

@@ -14,17 +14,26 @@ from typing import Final
 
 import msgspec
 
-from trex_paxos.core.engine.marks import Marks, judge
+from trex_paxos.core.engine.marks import Mark, Marks, judge
 from trex_paxos.core.engine.messages import Hashes, InstanceId
 from trex_paxos.core.engine.store import Store
 from trex_paxos.core.machine import Machine
 from trex_paxos.core.monitoring.comparison import Disk, VoterComparison
 from trex_paxos.core.replica import MachineReplica
-from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Era
+from trex_paxos.core.wire.messages import CHAIN_CHECK_SLOTS, Compared, Era
 
 STATE_BYTES_PER_SLOT: Final = 128
 """Under load, hashing a state costs about this many bytes for each slot."""
 QUIET_PERIODS_MAX: Final = 64
+STATE_REPLACED: Final = (
+    "This voter fell behind, and has replaced its state with that of a voter from which it "
+    "differed. If its own state was the correct one, repair from another voter or from a backup"
+)
+ONLY_SNAPSHOTS_EQUAL: Final = (
+    "This voter differed from another, and only equal snapshots have cleared that. If `snapshot` "
+    "omits a field, they still differ, and a restart erases the field. Before you restart, run "
+    "check_machine, and read 'Repair voters that differ' in docs/guides/engine.md"
+)
 
 
 class Comparing:
@@ -33,6 +42,8 @@ class Comparing:
     def __init__(self, me: InstanceId, replica: MachineReplica[Machine], store: Store) -> None:
         self.hash_slots = 0
         """The state is hashed after each multiple of this power of two; 0: never."""
+        self.warnings: Final[set[str]] = set()
+        """The ways in which ``differs_from`` was cleared that may hide a wrong state."""
         self._incarnation = me[1]
         self._replica = replica
         self._store = store
@@ -62,6 +73,14 @@ class Comparing:
         self._comparison.hear(disk, boot, hashes.fingerprints, hashes.compared)
         self._compare()
 
+    def before_copy(self, source: Disk, slot: int, held: tuple[Mark, ...]) -> None:
+        """Call this before installing the snapshot of ``source``, which came with ``held``."""
+        # While this voter was away, a new storage may have copied a state that it differs from.
+        mine, theirs = self._store.marks, Marks(held, copied=slot)
+        _, is_marked = judge(self._incarnation, mine, theirs, Compared(*source), slot)
+        if is_marked or source in mine.differing:
+            self.warnings.add(STATE_REPLACED)
+
     def _compare(self) -> None:
         """Compare, and have the findings stored (P12)."""
         self._comparison.compare()
@@ -70,10 +89,16 @@ class Comparing:
             disk = found.voter, found.incarnation
             differs = disk in marks.differing
             if disk in self._heard:
-                _, theirs = self._heard[disk]
+                (_, theirs), before = self._heard[disk], marks.held
                 marks, differs = judge(
                     self._incarnation, marks, theirs, found, self._replica.applied
                 )
+                # Equal snapshots end a difference with a new mark. A copy ends it without one.
+                if not differs and any(
+                    not mark.differs and (mark.own, mark.other) == (self._incarnation, disk[1])
+                    for mark in set(marks.held).difference(before)
+                ):
+                    self.warnings.add(ONLY_SNAPSHOTS_EQUAL)
             if differs:
                 differing.append(disk)
         self._store.use_marks(msgspec.structs.replace(marks, differing=tuple(differing)))

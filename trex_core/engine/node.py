@@ -457,6 +457,7 @@ class Node:
             self._storage_checks.ignore_foreign(state, sender[:2])
             return
         self._catching_up.lacks_first_state, self._has_copied_state = False, True
+        self._comparing.before_copy(sender[:2], snapshot.slot, marks)
         # The machine and the log come before the step, which may commit and apply later slots.
         self._replica.restore(snapshot)
         self.store.install(encoded, snapshot, marks)
@@ -549,6 +550,7 @@ class Node:
             dropped=dict(self._dropped),
             warnings=(
                 *self._warnings,
+                *sorted(self._comparing.warnings),
                 *self._storage_checks.warnings(state),
                 *self._peers.warnings(state),
                 *self._rivals.warnings(state),

@@ -31,14 +31,16 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
 
     The state has all that these voters had accepted, so it may have commands that were never
     answered. From a minority of the voters, answered commands may be missing: the logger
-    ``trex.engine`` then warns. **Stop all old voters for good first.** Raises
+    ``trex.engine`` then warns. It also warns if a storage records that voters differed, and names
+    the voter whose state is used. **Stop all old voters for good first.** Raises
     :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
     """
     seeds: list[Seed] = []
     checksums: dict[int, int] = {}
+    differences: list[str] = []
     for place, storage in enumerate(storages, 1):
         try:
-            if seed := _seed(storage, checksums):
+            if seed := _seed(storage, checksums, differences):
                 seeds.append(seed)
         except EngineStorageError as error:
             reason = str(error).partition(". ")[0]  # the advice that follows is for a start
@@ -60,6 +62,12 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     if values := merged.values:
         chains = chain_run(base.chain, base.slot + 1, values)
         _replay(replica, FixedRun(base.slot + 1, base.chain, values, chains), checksums)
+    if differences:
+        _warn(
+            f"The storages record a divergence: {'; '.join(sorted(differences))}. The state of "
+            f"voter {merged.newest.tail.voter} is used. Check it, and if it is wrong, pass only "
+            "the storages of correct voters"
+        )
     if not merged.is_whole:
         _warn(
             "The intact storages are not a majority of the voters. Answered commands may be "
@@ -79,9 +87,11 @@ def _replay(replica: MachineReplica[Machine], run: FixedRun, checksums: dict[int
         log_event(LOG, logging.ERROR, "engine.replay.differs", {"why": why})
 
 
-def _seed(storage: EngineStorage | Iterable[bytes], checksums: dict[int, int]) -> Seed | None:
+def _seed(
+    storage: EngineStorage | Iterable[bytes], checksums: dict[int, int], differences: list[str]
+) -> Seed | None:
     """What one storage holds; None if it has never had the cluster's state. The checksums of its
-    results are added to ``checksums``."""
+    results are added to ``checksums``, and a divergence that it records to ``differences``."""
     if isinstance(storage, str | bytes | os.PathLike):
         raise TypeError("salvage takes storages, such as FileStorage(path), and not their paths")
     doubt = ""
@@ -113,6 +123,8 @@ def _seed(storage: EngineStorage | Iterable[bytes], checksums: dict[int, int]) -
     if stored.founding.is_joining and state.genesis is None:
         return None
     checksums.update(stored_checksums(stored.records))
+    if others := [other for other, _ in stored.marks.differing]:
+        differences.append(f"voter {voter} differs from {others}")
     if stored.halted:
         doubt = "has halted"
     if doubt:

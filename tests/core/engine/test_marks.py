@@ -1,6 +1,6 @@
 """A divergence stays with the states that it was found in (P12)."""
 
-from itertools import count
+from itertools import chain, count
 
 import msgspec
 import pytest
@@ -8,11 +8,13 @@ import pytest
 from tests.core.engine.group import Tape, founded_from, opened, serving
 from tests.core.engine.simulation.mixed import old_modules
 from tests.releases import ELEVENTH
+from trex_paxos.core.engine.comparing import ONLY_SNAPSHOTS_EQUAL, STATE_REPLACED
 from trex_paxos.core.engine.marks import MARKS_MAX, NO_MARKS, Mark, Marks, judge
 from trex_paxos.core.engine.messages import Hashes, SnapshotPart
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.wire.frames import Channel, unframe
 from trex_paxos.core.wire.messages import Compared
+from trex_paxos.engine import salvage
 
 THIRD_DIFFERS = [(3,), (3,), (1, 2)]
 NONE = [(), (), ()]
@@ -46,6 +48,10 @@ machines = pytest.mark.parametrize("machine", [Quiet, Noisy])
 
 def differences(group):
     return [group[voter].status().differs_from for voter in group.founders]
+
+
+def warnings(group):
+    return [group[voter].status().warnings for voter in group.founders]
 
 
 def marks_of(group, voter):
@@ -145,6 +151,7 @@ def test_a_copy_of_either_right_voter_ends_the_report(machine, source):
     group = diverged(machine)
     replace(group, 3, source)
     stays(group, NONE)
+    assert not {STATE_REPLACED, ONLY_SNAPSHOTS_EQUAL}.intersection(chain(*warnings(group)))
     restart_all(group)
     stays(group, NONE)
 
@@ -191,6 +198,81 @@ def test_states_that_were_equal_before_a_copy_do_not_end_the_report():
     group.paused.clear()
     group.tick(110)
     stays(group, [(2, 3), (1,), (1,)])
+
+
+def catch_up(group, voter, source):
+    """Let ``voter`` fall behind, and then install the snapshot of ``source``."""
+    group.paused = {voter}
+    group.result(source, group[source].hand_over(source))
+    group.snapshot(source)
+    group.snapshot(source)
+    group.paused = set(group.founders) - {voter, source}
+    group.read(voter)
+    group.paused.clear()
+    group.tick(110)
+
+
+@pytest.mark.parametrize(("voter", "expected"), [(3, [(), (), (STATE_REPLACED,)]), (2, NONE)])
+def test_only_a_voter_that_copies_a_state_from_which_it_differed_warns(voter, expected):
+    group = diverged(Quiet, wrong=(1, 2))
+    catch_up(group, voter, source=1)
+    assert warnings(group) == expected
+
+
+def test_a_voter_warns_if_it_copies_a_new_storage_that_has_copied_the_other_side():
+    group = diverged(Noisy, wrong=(1, 2))
+    group.hold(Hashes)
+    replace(group, 1, source=2)
+    assert group[3].status().differs_from == (2,)
+    catch_up(group, 3, source=1)
+    assert warnings(group)[2] == (STATE_REPLACED,)
+
+
+def test_a_voter_warns_if_it_copies_a_differing_voter_that_sends_no_marks():
+    old = old_modules(ELEVENTH)["trex_paxos.engine"].Engine
+    group = diverged(Quiet, wrong=(1, 2), classes={1: old})
+    catch_up(group, 3, source=1)
+    assert STATE_REPLACED in warnings(group)[2]
+
+
+class Forgetful(Tape):
+    """The snapshot omits whether "x" was applied."""
+
+    has_x = False
+
+    def apply(self, slot, command):
+        if command != b"x":
+            return super().apply(slot, command)
+        had_x, self.has_x = self.has_x, True
+        return b"%d" % had_x
+
+
+def test_a_warning_stays_until_a_restart_if_only_equal_snapshots_end_the_report():
+    group = serving(machine=Forgetful)
+    for _ in range(2):  # the marks of an earlier divergence must not hide the next one
+        group.submit(3, b"x")
+        group.close(3)
+        group.start(3)
+        group.submit(1, b"x")
+        group.until(lambda: differences(group) == THIRD_DIFFERS)
+        assert warnings(group) == NONE
+        forget_results(group)
+        group.until(lambda: differences(group) == NONE)
+        stays(group, NONE)
+        assert warnings(group) == 3 * [(ONLY_SNAPSHOTS_EQUAL,)]
+        group.close(1, 2, 3)
+        restart_all(group)
+        stays(group, NONE)
+        assert warnings(group) == NONE
+
+
+@pytest.mark.parametrize("voters", [(1, 3), (3, 1), (3,)])
+def test_salvage_reports_a_divergence_and_whose_state_it_uses(voters, caplog):
+    group = diverged(Quiet)
+    group.close(1, 2, 3)
+    state = salvage(Quiet(), *(group.disks[voter] for voter in voters))
+    used = {b"x": 1, b"y": 3}[founded_from(state).read(1)]
+    assert f"voter 3 differs from [1, 2]. The state of voter {used} is used" in caplog.text
 
 
 def test_a_voter_that_has_missed_the_finding_takes_the_side_of_its_equal():
