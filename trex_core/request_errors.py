@@ -6,19 +6,22 @@ Programs import them from :mod:`trex_paxos.voters` or :mod:`trex_paxos.engine`.
 from __future__ import annotations
 
 # ruff: noqa: N818 - these names are public API
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from trex_paxos.core.errors import BaseTrexError
+
+_Error = TypeVar("_Error", bound="TrexError")
 
 
 class TrexError(BaseTrexError):
     """A request to the cluster failed, or may have failed. ``retry_safe`` is true if the request
-    can be repeated without the risk of being applied twice. ``ran`` is true if the method of a
+    can be repeated without the risk of being applied twice. It is false if the object is closed, or
+    belongs to another process, because no retry can succeed. ``ran`` is true if the method of a
     service or machine has run, false if not, and None if that is unknown, or the error is about
     something else.
     """
 
-    retry_safe: ClassVar[bool] = False
+    retry_safe: bool = False
     ran: ClassVar[bool | None] = None
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -46,6 +49,17 @@ class NoQuorum(TrexError):
     retry_safe = True
     ran: ClassVar[bool | None] = False
     _has_leader = False
+
+
+def permanent(error: _Error) -> _Error:
+    """``error``, marked so that a retry loop stops. For an object that is closed or unusable."""
+    error.retry_safe = False
+    return error
+
+
+def had_no_effect(error: TrexError) -> bool:
+    """True if ``error`` is ``retry_safe``, or would be if the client were still open."""
+    return error.retry_safe or (isinstance(error, Unavailable) and error.ran is False)
 
 
 def late_at_leader(message: str) -> NoQuorum:

@@ -30,6 +30,7 @@ from trex_paxos.core.request_errors import (
     TrexError,
     Unauthorized,
     Unavailable,
+    had_no_effect,
 )
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.listeners.http.parameters import Level
@@ -210,7 +211,7 @@ def _refusal(error: TrexError) -> RefusedError:
         return RefusedError(403, "forbidden", f"{_ITS_OWN}: {error}")
     if isinstance(error, TooLarge):
         return RefusedError(413, "too_large", str(error))
-    if error.retry_safe:
+    if had_no_effect(error):
         return RefusedError(503, "unavailable", f"Nothing was done: {error}")
     if type(error) is Rejected:
         return RefusedError(409, error.reason, str(error))

@@ -50,8 +50,9 @@ def test_a_closed_blocking_gateway_sends_nothing(store):
     gateway = store.gateway()
     gateway.close()
     for call in (partial(gateway.write, version_of=sent.append), gateway.read):
-        with pytest.raises(Unavailable, match="closed, so nothing was sent"):
+        with pytest.raises(Unavailable, match="closed, so nothing was sent") as raised:
             call(KEY, sent.append)
+        assert not raised.value.retry_safe
     assert not sent
 
 

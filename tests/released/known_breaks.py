@@ -2,9 +2,14 @@
 
 An entry is a line without its signature. Do not add one to make a test pass: put back what is gone.
 
-One break has no line. Up to 0.9.0, the message of most log records was the event's name alone. It
-now has the fields too, since other programs' handlers show nothing else. The name is in
-``record.trex_event``.
+Three breaks have no line:
+
+- Up to 0.9.0, the message of most log records was the event's name alone. It now has the fields
+  too, since other programs' handlers show nothing else. The name is in ``record.trex_event``.
+- Since 0.11.0, a closed blocking object raises ``Unavailable``, so a loop that retries on
+  ``except Unavailable`` no longer ends at a close. A loop on ``error.retry_safe`` does.
+- Since 0.11.0, a handler for ``NoQuorum`` also catches a hand-over with an unknown outcome, because
+  programs for 0.9.0 expect that. To tell them apart, catch ``OutcomeUnknown`` first.
 """
 
 SHARED_VARIABLES = {

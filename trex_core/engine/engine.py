@@ -20,7 +20,7 @@ from trex_paxos.core.engine.values import (
 )
 from trex_paxos.core.machine import Machine, message_of
 from trex_paxos.core.paxos.vote_gate import HaltedError
-from trex_paxos.core.request_errors import Unavailable
+from trex_paxos.core.request_errors import Unavailable, permanent
 
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
@@ -205,7 +205,7 @@ class Engine:
 
     def _request(self, function: Callable[[*_Args], int], *args: *_Args) -> int:
         if self._is_closed:
-            raise Unavailable("The engine is closed. Start a new one from its storage")
+            raise permanent(Unavailable("The engine is closed. Start a new one from its storage"))
         return self._call(function, *args)
 
     def _call(self, function: Callable[[*_Args], _T], *args: *_Args) -> _T:

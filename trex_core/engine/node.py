@@ -217,6 +217,7 @@ class Node:
 
     def close(self) -> None:
         """End all requests, and take the last snapshot."""
+        self.requests.is_closed = True
         for request in list(self.requests.waiting):
             self.give_up(request, "The engine was closed")
         self.store.close(self._replica)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from trex_paxos.core.engine.values import EngineAnswer
-from trex_paxos.core.request_errors import TooLarge, TrexError, Unavailable
+from trex_paxos.core.request_errors import TooLarge, TrexError, Unavailable, permanent
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX
 
 WAITING_MAX: Final = 1 << 14
@@ -20,6 +20,7 @@ class Requests:
     def __init__(self) -> None:
         self.waiting: Final[dict[int, int]] = {}
         """The size of each request without an answer."""
+        self.is_closed = False
         self._bytes = 0
         self._newest = 0
         self._answers: list[EngineAnswer] = []
@@ -43,6 +44,8 @@ class Requests:
         """Answer ``request``, unless it has its answer already."""
         if request in self.waiting:
             self._bytes -= self.waiting.pop(request)
+            if error is not None and self.is_closed:
+                error = permanent(error)
             self._answers.append(EngineAnswer(request, result, error))
 
     def take_answers(self) -> list[EngineAnswer]:

@@ -69,6 +69,7 @@ from trex_paxos.core.request_errors import (
     TooLarge,
     TrexError,
     Unauthorized,
+    had_no_effect,
 )
 from trex_paxos.core.wire.messages import Outcome
 from trex_paxos.runtime.logs import log_event
@@ -512,7 +513,7 @@ class BaseClient:
             except TrexError as error:
                 is_gone = isinstance(error, Rejected) and error.reason == "lease_not_found"
                 is_refused = isinstance(error, Rejected | Unauthorized | TooLarge)
-                if error.retry_safe or (is_refused and (len(revoked) > 1 or not is_gone)):
+                if had_no_effect(error) or (is_refused and (len(revoked) > 1 or not is_gone)):
                     ended.clear()
                 raise
             if isinstance(result, TxnDone):

@@ -6,7 +6,7 @@ import os
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
-from trex_paxos.core.request_errors import Unavailable
+from trex_paxos.core.request_errors import Unavailable, permanent
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.threaded import Threaded, blocking
@@ -70,7 +70,7 @@ def open_driver_blocking(
 
     def opener() -> AbstractAsyncContextManager[Driver]:
         if session and (why := why_not_here("pinned driver", process)):
-            raise Unavailable(why)
+            raise permanent(Unavailable(why))
         return open_driver(
             cluster,
             folder,

@@ -21,6 +21,7 @@ from typing import (
 from trex_paxos.core.request_errors import (
     TrexError,
     Unavailable,
+    permanent,
 )
 from trex_paxos.runtime.aio.green_threads import check_threads
 from trex_paxos.runtime.aio.loop_thread import (
@@ -37,6 +38,8 @@ C_co = TypeVar("C_co", covariant=True)
 
 class ClientClosedError(Unavailable, LoopEndedError):
     """The client was closed before this call, or belongs to another process."""
+
+    retry_safe = False
 
 
 class CallBrokenOffError(TrexError, LoopEndedError):
@@ -90,7 +93,7 @@ class Threaded(Closable, Generic[C_co]):
         """The thread with the client's event loop in this process. A forked process gets a new
         thread and client at the first call. Raises Unavailable if the client is closed."""
         if self._closed:
-            raise Unavailable("This client is closed. Open a new one.")
+            raise permanent(Unavailable("This client is closed. Open a new one."))
         thread = self._threads.get(os.getpid())
         if thread is None:
             opened = self._open()

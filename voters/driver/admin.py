@@ -24,6 +24,7 @@ from trex_paxos.core.request_errors import (
     TrexError,
     Unauthorized,
     Unavailable,
+    permanent,
 )
 from trex_paxos.core.wire.messages import (
     Answer,
@@ -327,7 +328,12 @@ class Admin:
         self, place: VoterEntry, request: ClientRequest, deadline_s: float
     ) -> ClientReply:
         cluster = self._topology.cluster
-        return await ask_any_way(cluster, self._credentials, place, request, deadline_s)
+        try:
+            return await ask_any_way(cluster, self._credentials, place, request, deadline_s)
+        except Unavailable as error:
+            if self._contact.closed:  # the request has its own connection, which no close ends
+                permanent(error)
+            raise
 
     # --- changes that the leader proposes ---------------------------------------------------
 

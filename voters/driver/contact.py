@@ -13,6 +13,7 @@ from trex_paxos.core.request_errors import (
     Unauthorized,
     Unavailable,
     late_at_leader,
+    permanent,
 )
 from trex_paxos.core.wire.messages import (
     AppliedWait,
@@ -76,7 +77,7 @@ class Contact:
         """Raises Unavailable in a process that was forked after the driver was created. Raises
         TrexError instead if the request was ``begun`` before the fork, and so may take effect."""
         if why := why_not_here("client", self.process):
-            raise (TrexError if begun else Unavailable)(why)
+            raise permanent((TrexError if begun else Unavailable)(why))
 
     def cancelled(self, request: ClientRequest) -> None:
         """Record that ``request`` may have been sent, and that the caller was cancelled. Unless the
@@ -90,7 +91,7 @@ class Contact:
         """
         waited_s = loop_time() - since
         if self.closed:
-            return Unavailable("the client was closed before this request was sent")
+            return permanent(Unavailable("the client was closed before this request was sent"))
         refused_at, why = self.turned_away
         if refused_at >= since:
             return revoked(why, is_outside=self.is_outside)

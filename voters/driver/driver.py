@@ -43,6 +43,7 @@ from trex_paxos.core.request_errors import (
     TooLarge,
     TrexError,
     Unavailable,
+    permanent,
 )
 from trex_paxos.core.wire.keys import KeyRing
 from trex_paxos.core.wire.messages import (
@@ -884,16 +885,16 @@ class Driver:
     def _own_loop(self) -> asyncio.AbstractEventLoop:
         """The running event loop. Raises Unavailable unless this driver is open in that loop."""
         if self._contact.closed:
-            raise Unavailable("the client is closed. Use it inside its `async with` block")
+            raise permanent(
+                Unavailable("the client is closed. Use it inside its `async with` block")
+            )
         loop, thread = self._loop, threading.get_ident()
         # A shortcut: in the same thread, a running task of the driver's loop must be the caller.
         if loop is not None and thread == self._thread and asyncio.current_task(loop):
             return loop  # get_running_loop is a system call, before Python 3.12
         if loop is not asyncio.get_running_loop():
-            raise Unavailable(
-                "the client was opened in another event loop. Open one in this event loop, or use "
-                "`connect_blocking`"
-            )
+            why = "the client was opened in another event loop. Open one in this event loop"
+            raise permanent(Unavailable(f"{why}, or use `connect_blocking`"))
         self._thread = thread
         return loop
 

@@ -15,7 +15,7 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.cluster import VoterEntry
-from trex_paxos.core.request_errors import Unavailable
+from trex_paxos.core.request_errors import Unavailable, permanent
 from trex_paxos.core.wire.messages import (
     Answer,
     ClientReply,
@@ -96,7 +96,9 @@ class LocalReads:
             del self._reads[read.query.id]
         if isinstance(read.reply, Refusal):
             raise _refused(read.reply)
-        if read.reply is None and self._answered_at >= since and not read.done.is_set():
+        if read.reply is None and read.done.is_set():
+            raise permanent(Unavailable("the client was closed before a voter answered"))
+        if read.reply is None and self._answered_at >= since:
             raise Unavailable(
                 f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Repeat "
                 "the read, or give it more time. `trex status` shows whether it is overloaded"
@@ -113,7 +115,6 @@ class LocalReads:
 
     def close(self) -> None:
         """End all waiting reads without an answer."""
-        self._trouble = "the client was closed"
         for read in self._reads.values():
             read.done.set()
 

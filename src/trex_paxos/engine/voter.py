@@ -25,7 +25,13 @@ from trex_paxos.core.engine.values import (
     EngineWrite,
 )
 from trex_paxos.core.machine import Machine
-from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, TrexError, Unavailable
+from trex_paxos.core.request_errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    TrexError,
+    Unavailable,
+    permanent,
+)
 from trex_paxos.engine.backlog import Backlog
 from trex_paxos.engine.changes import Changes
 from trex_paxos.engine.logs import LOG
@@ -138,7 +144,7 @@ class _Runner:
 
     def check_usable(self) -> None:
         if not self._takes_requests:
-            raise Unavailable(_STOPPED) from self.failure
+            raise permanent(Unavailable(_STOPPED)) from self.failure
         if threading.get_ident() != self._thread_id:
             raise RuntimeError(
                 "Use the voter in the event loop that has opened it. From another thread, call it "
@@ -228,7 +234,7 @@ class _Runner:
                 waiter.answer.set_exception(error)
         self._waiters.clear()
         self.changes.end(
-            lambda: raised_again(self.failure) if self.failure else Unavailable(_STOPPED)
+            lambda: raised_again(self.failure) if self.failure else permanent(Unavailable(_STOPPED))
         )
 
     def send_failures(self) -> str:

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, TypeVar
 from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.ranges import TokenRanges
 from trex_paxos.core.metadata.nodes.status import NodeStatus
-from trex_paxos.core.request_errors import Unavailable
+from trex_paxos.core.request_errors import Unavailable, permanent
 from trex_paxos.node.call_threads import CallThreads
 from trex_paxos.node.gateway import START_S, Gateway, open_gateway
 from trex_paxos.node.node import Node, open_node
@@ -81,7 +81,9 @@ class BlockingGateway(Closable):
 
     def _carry_out(self, request: Request) -> Any:  # noqa: ANN401 - what `ask` returns
         if self._thread.is_closing:  # the view no longer changes, so it may name wrong owners
-            raise Unavailable(f"{self.name} is closed, so nothing was sent. Open it again")
+            raise permanent(
+                Unavailable(f"{self.name} is closed, so nothing was sent. Open it again")
+            )
         if self._position.carries_stamps:
             self._thread.check()  # in a forked process, the view would never change again
         barrier = partial(self._position.listener.barrier, BARRIER_S)

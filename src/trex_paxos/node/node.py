@@ -92,7 +92,7 @@ class Node(Gateway):
             raise Fenced(f"{self.name} was removed from its ring, so it does not become current")
         if status != "current":
             why = f"{self.name} is still {status}. `trex ring` shows what it waits for"
-            raise Behind(why, (self.name,))
+            raise self._position.failure(Behind(why, (self.name,)))
 
     async def wait_removed(self) -> None:
         """Wait until a plan has removed this node from the ring. The program may then end, and

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 # ruff: noqa: N818 - named as the other errors of a client
 import asyncio
+import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,7 +17,7 @@ from trex_paxos.core.metadata.commands import Member
 from trex_paxos.core.metadata.nodes.view import NodeRing
 from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import key_token
-from trex_paxos.core.request_errors import TrexError
+from trex_paxos.core.request_errors import TrexError, permanent
 from trex_paxos.listeners.listener import Listener, replica_of
 from trex_paxos.node.core.process import Begun, BegunRead, NodeProcess, RefusalError
 from trex_paxos.node.core.read_pace import ReadPace
@@ -58,6 +59,8 @@ class RingPosition:
         self.me: NodeProcess | None = None
         """None for a gateway."""
         self.lease: HeldLease | None = None
+        self._process: int | None = os.getpid()
+        """The process in which this object is open; None after a close."""
         self._watchers: dict[Callable[[], object], bool] = {}
         """Maps each watcher to True if the watcher waits for a slot. Other threads change this
         dict, so loop over a copy."""
@@ -80,7 +83,12 @@ class RingPosition:
             with self._replica.nodes.used_rings.using(self.view.name):
                 yield
         finally:
+            self._process = None
             self._replica.leave(self)
+
+    def failure(self, error: TrexError) -> TrexError:
+        """``error``, which is permanent after a close, and in a forked child."""
+        return error if self._process == os.getpid() else permanent(error)
 
     def moved(self, *, plans_changed: bool) -> None:
         """Called when the listener has advanced: update ``view``, and wake the watchers that the
@@ -194,7 +202,7 @@ class NodePosition(RingPosition):
             with self.lock:
                 yield me
         except RefusalError as error:
-            raise NotCurrent(str(error)) from None
+            raise self.failure(NotCurrent(str(error))) from None
         finally:
             if me.fault or me.complaints:
                 self.wake_soon()

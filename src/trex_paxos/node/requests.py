@@ -143,11 +143,11 @@ class Request:
                 f"The write was not safe {within}: {last.why}{said}"
             ) from self._error
         if last.why:
-            raise NotCurrent(f"The read was not safe {within}: {last.why}{said}") from self._error
-        said = said or ". `trex ring` shows who is down"
-        raise NotCurrent(
-            f"No current owner of the key has answered {within}{said}"
-        ) from self._error
+            why = f"The read was not safe {within}: {last.why}{said}"
+        else:
+            said = said or ". `trex ring` shows who is down"
+            why = f"No current owner of the key has answered {within}{said}"
+        raise self.position.failure(NotCurrent(why)) from self._error
 
 
 def _version_in(result: object) -> str:

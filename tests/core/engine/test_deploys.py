@@ -8,6 +8,7 @@ from tests.releases import EIGHTH, TENTH
 from trex_paxos.core.engine.engine import last_accepted
 from trex_paxos.core.engine.messages import SnapshotPart
 from trex_paxos.core.engine.results import REPLAY_DIFFERS
+from trex_paxos.core.request_errors import had_no_effect
 from trex_paxos.engine import (
     RECORD_BYTES_MAX,
     Engine,
@@ -70,8 +71,12 @@ def test_a_close_waits_for_the_open_write_and_ends_all_requests():
     group.close(1, 1)
     assert [group.answers[1][each].error.ran for each in (sent, unsent)] == [None, False]
     assert len(group.writes[1]) == 1
-    with pytest.raises(Unavailable, match="closed"):
+    with pytest.raises(Unavailable, match="closed") as raised:
         group[1].submit(b"e")
+    for error in (raised.value, group.answers[1][unsent].error):
+        assert not error.retry_safe
+    assert had_no_effect(raised.value)
+    assert not had_no_effect(group.answers[1][sent].error)
     group.slow = set()
     group.tick(5)
     assert replayed(group.disks[1]) == []

@@ -44,7 +44,7 @@ MUTANTS = (
         "etcd-unknown-is-no-leader",
         "an unknown outcome is never reported as no leader",
         KEYSPACE,
-        "is_leaderless = error.retry_safe and",
+        "is_leaderless = had_no_effect(error) and",
         "is_leaderless = True and",
         "etcd/test_kv.py::test_only_what_surely_was_not_done_is_no_leader",
     ),

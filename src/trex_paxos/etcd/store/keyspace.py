@@ -26,6 +26,7 @@ from trex_paxos.core.request_errors import (
     TooLarge,
     TrexError,
     Unauthorized,
+    had_no_effect,
     was_late_at_leader,
 )
 from trex_paxos.core.wire.messages import Kind, Submit
@@ -270,7 +271,7 @@ def error_of(error: TrexError) -> RpcError:
         return errors.invalid("request is too large", "request_bytes")
     if isinstance(error, Rejected) and not isinstance(error, Failed):
         return etcd_error(Code.UNAVAILABLE, str(error))
-    is_leaderless = error.retry_safe and not was_late_at_leader(error)
+    is_leaderless = had_no_effect(error) and not was_late_at_leader(error)
     return errors.no_leader() if is_leaderless else errors.timed_out()
 
 

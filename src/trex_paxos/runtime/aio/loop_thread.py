@@ -59,6 +59,8 @@ class LoopEndedError(RuntimeError, BaseTrexError):
 class _ClosedError(Unavailable, LoopEndedError):
     """The object was closed before this call, or belongs to another process."""
 
+    retry_safe = False
+
 
 class _BrokenOffError(OutcomeUnknown, LoopEndedError):
     """The object was closed during this call."""

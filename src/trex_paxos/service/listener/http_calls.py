@@ -18,7 +18,7 @@ from starlette.responses import Response
 from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.metadata import calls
 from trex_paxos.core.metadata.calls import Declined, Lost, Moved, Raised, Returned
-from trex_paxos.core.request_errors import TrexError, Unauthorized
+from trex_paxos.core.request_errors import TrexError, Unauthorized, had_no_effect
 from trex_paxos.core.wire.messages import COMMAND_BYTES_MAX, Answer
 from trex_paxos.listeners.http.app import SERVICE_PATH
 from trex_paxos.listeners.http.parameters import asked
@@ -152,7 +152,7 @@ class ServiceCalls:
             why = f"The listener's credentials do not allow this: {error}"
             raise RefusedError(403, "forbidden", why) from None
         except TrexError as error:
-            status, reason = (503, "unavailable") if error.retry_safe else (409, "refused")
+            status, reason = (503, "unavailable") if had_no_effect(error) else (409, "refused")
             raise RefusedError(status, reason, f"Nothing was done: {error}") from None
 
     async def _value(self, ask: calls.ServiceRequest, kind: type[_T], until_s: float) -> _T:
