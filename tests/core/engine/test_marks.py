@@ -11,6 +11,7 @@ from tests.releases import ELEVENTH
 from trex_paxos.core.engine.comparing import ONLY_SNAPSHOTS_EQUAL, STATE_REPLACED
 from trex_paxos.core.engine.marks import MARKS_MAX, NO_MARKS, Mark, Marks, judge
 from trex_paxos.core.engine.messages import Hashes, SnapshotPart
+from trex_paxos.core.engine.node import Node
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.core.wire.frames import Channel, unframe
 from trex_paxos.core.wire.messages import Compared
@@ -228,9 +229,10 @@ def test_a_voter_warns_if_it_copies_a_new_storage_that_has_copied_the_other_side
     assert warnings(group)[2] == (STATE_REPLACED,)
 
 
-def test_a_voter_warns_if_it_copies_a_differing_voter_that_sends_no_marks():
-    old = old_modules(ELEVENTH)["trex_paxos.engine"].Engine
-    group = diverged(Quiet, wrong=(1, 2), classes={1: old})
+def test_a_voter_warns_if_it_copies_a_differing_voter_that_sends_no_marks(monkeypatch):
+    group = diverged(Quiet, wrong=(1, 2))
+    install = Node._install  # 0.10.0 sends its snapshots without marks
+    monkeypatch.setattr(Node, "_install", lambda *args: install(*args[:-1], ()))
     catch_up(group, 3, source=1)
     assert STATE_REPLACED in warnings(group)[2]
 

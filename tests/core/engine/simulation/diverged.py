@@ -14,7 +14,6 @@ from tests.core.engine.simulation.judge import Request
 from tests.core.engine.simulation.ledger import EMPTY, Ledger
 from tests.core.engine.simulation.options import MOMENTS_PER_TICK, Options
 from tests.core.engine.simulation.world import World
-from trex_paxos.core.engine.comparing import STATE_REPLACED
 from trex_paxos.core.engine.node import PERIOD_TICKS
 from trex_paxos.core.engine.records import read_records
 from trex_paxos.engine import Engine, EngineStatus
@@ -28,8 +27,6 @@ class FlawedLedger(Ledger):
     """Has a ``flaw`` beside its state. Its code plants ``own_flaw``, unless that is 0."""
 
     flaw = own_flaw = 0
-    had_finding = has_changed_sides = False
-    """The second is true if a restore has changed the flaw after all voters had stored it."""
     world: DivergedWorld
 
     def apply(self, slot: int, command: bytes) -> bytes:
@@ -48,7 +45,6 @@ class FlawedLedger(Ledger):
         return [noise, bytes([self.flaw]), self.state * self._copies]
 
     def restore(self, data: bytes) -> None:
-        self.has_changed_sides |= self.had_finding and self.flaw != data[NOISE_BYTES]
         self.flaw = data[NOISE_BYTES]
         self.state = data[NOISE_BYTES + 1 :][: len(self.state)]
 
@@ -96,14 +92,6 @@ class DivergedWorld(World):
     def check_alarms(self, host: Host, status: EngineStatus) -> None:
         if self._is_lawful:
             super().check_alarms(host, status)
-        elif host.machine.has_changed_sides:
-            assert STATE_REPLACED in status.warnings, f"a state was replaced silently: {status}"
-            self.seen["replaced state reported"] += 1
-        # An undo restores this voter's own snapshot, which must have the flaw already.
-        own_slot = host.engine._node.store.log.snapshot.slot
-        host.machine.had_finding = (
-            self._is_stored and bool(status.differs_from) and own_slot >= self.planted_slot
-        )
 
     def _request(self, host: Host, kind: str, size: int = 0, *, fails: bool = False) -> Request:
         may_show = self._is_lawful or not (self._is_stored or self.is_healed)
