@@ -1,8 +1,9 @@
-"""A member process of the demo: the part of a database node that uses TRex.
+"""A server of the demo: the part of an application that uses TRex.
 
 It embeds a listener without a DuckDB file, and joins the ring with a lease that it keeps renewing.
 It reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins,
-and ``members`` (slot, members) each time they change. On SIGTERM it leaves at once, and exits.
+and ``routed`` (slot, server) with the server for KEY each time the ring changes. On SIGTERM it
+leaves at once, and exits.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ import signal
 import anyio
 
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.listeners.changes import Lagged, Progress, Reset, SlotChanges
 from trex_paxos.listeners.listener import Listener, open_listener
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.voters.client import Client, connect
@@ -26,8 +26,8 @@ WRITER = "members"
 """Name of the credentials with which members change the ring."""
 LISTENER = "listener"
 """Name of the credentials with which members follow the stream."""
-PREFIX = "member-"
-"""Prefix of the members' ids."""
+KEY = "user-42"
+"""The key whose server the members report."""
 DEADLINE_S = 120.0
 """How long a command of a member may take, in seconds: longer than any change of leader."""
 
@@ -47,19 +47,14 @@ async def be_member(client: Client, name: str, lease_ms: int, stop: anyio.Event)
         await stop.wait()
 
 
-async def watch_members(listener: Listener) -> None:
-    """Report the demo's members whenever one joins or leaves."""
-    known: set[str] = set()
-    async for delivery in listener.changes(since=0, kind="member", prefix=PREFIX):
-        match delivery:
-            case SlotChanges() | Reset():
-                before = set(known)
-                for change in delivery.changes:
-                    (known.discard if change.new is None else known.add)(change.key)
-                if known != before:
-                    report("members", slot=listener.applied, members=sorted(known))
-            case Lagged() | Progress():
-                pass
+async def watch_ring(listener: Listener, ring: str) -> None:
+    """Report the server for KEY, now and whenever ``ring`` changes."""
+    await listener.wait_ready(DEADLINE_S)
+    changes = listener.ring_changes(ring)
+    while True:
+        server = listener.pick(KEY, ring)
+        report("routed", slot=listener.applied, server=server.id if server else None)
+        await anext(changes)
 
 
 async def end_on_signal(stop: anyio.Event) -> None:
@@ -69,7 +64,7 @@ async def end_on_signal(stop: anyio.Event) -> None:
             stop.set()
 
 
-async def run(name: str, lease_ms: int) -> None:
+async def run(name: str, ring: str, lease_ms: int) -> None:
     """Run the member until SIGTERM."""
     cluster, base = read_cluster(None)
     stop = anyio.Event()
@@ -78,7 +73,7 @@ async def run(name: str, lease_ms: int) -> None:
         connect(cluster, base / FOLDER / WRITER, deadline_s=DEADLINE_S) as client,
         anyio.create_task_group() as group,
     ):
-        group.start_soon(watch_members, listener)
+        group.start_soon(watch_ring, listener, ring)
         group.start_soon(end_on_signal, stop)
         await be_member(client, name, lease_ms, stop)
         group.cancel_scope.cancel()
@@ -88,9 +83,10 @@ def main() -> None:
     """Read the command line and run."""
     parser = argparse.ArgumentParser(prog="trex_paxos.dashboard.demo.member", description=__doc__)
     parser.add_argument("--name", required=True)
+    parser.add_argument("--ring", default="")
     parser.add_argument("--lease-ms", required=True, type=int)
     given = parser.parse_args()
-    anyio.run(run, given.name, given.lease_ms)
+    anyio.run(run, given.name, given.ring, given.lease_ms)
 
 
 if __name__ == "__main__":

@@ -1,54 +1,55 @@
 """``trex demo``: start a real cluster on this machine, kill processes, and check the result.
 
-Voters, a listener, members and the nodes of a data store start, each in its own process. Clients
-write, and the leader, a member and a node are killed. The member leaves its ring. The node returns,
-and no owner changes. At the end, the listener's SQL tables must equal exactly what was acknowledged
-to the clients. Everything runs on loopback and in one directory, and ends when this process ends,
-for whatever reason.
+The demo has six scenes: voters elect a leader, listeners follow the stream, a listener repairs the
+packets that it loses, the leader is killed under load, a key moves away from a dead server, and a
+SQL query explains that server's death. ``--store`` adds a scene with the data store add-on. Every
+scene checks what it claims. The six fit a terminal of 80 columns and 24 lines.
+
+Everything runs on loopback and in one directory, and ends when this process ends, for whatever
+reason.
 """
 
 from __future__ import annotations
 
 import csv
 import gzip
+import hashlib
 import itertools
 import json
 import os
-import re
 import shutil
 import signal
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from pathlib import Path
-from statistics import median
 from subprocess import CalledProcessError, TimeoutExpired
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.abc
 import anyio.to_thread
+import msgspec
 from rich.console import Console
 from rich.markup import escape
-from rich.panel import Panel
-from rich.table import Table
 
 from trex_paxos.core.access import Grant
 from trex_paxos.core.cluster import ClusterConfig, parse_cluster
 from trex_paxos.core.credentials import FOLDER
-from trex_paxos.dashboard.demo.member import PREFIX, WRITER, ZONE
+from trex_paxos.dashboard.demo.member import KEY, WRITER
 from trex_paxos.dashboard.health.evidence.heard import Trouble
 from trex_paxos.dashboard.importers.common import ImportRefusedError, ImportStoppedError
 from trex_paxos.dashboard.importers.machine_events import REMOVE, examine, import_file
 from trex_paxos.dashboard.local import LOGS_FOLDER, Child, LocalCluster
 from trex_paxos.dashboard.tui.state.view import Did, Event
 from trex_paxos.listeners.listener import SOCKET_FILE
+from trex_paxos.listeners.reads import ListenerStatus
 from trex_paxos.listeners.sql.queries import QueryResult, SqlError
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
-from trex_paxos.node.demo.store import NODES, RING, VICTIM, DemoStore
+from trex_paxos.node.demo.store import NODES, VICTIM, DemoStore
 from trex_paxos.runtime.cluster_file import ADMIN
 from trex_paxos.runtime.portable import SOCKET_PATH_BYTES_MAX
 from trex_paxos.voters.client import Client, OutcomeUnknown, TrexError, Unavailable, connect
@@ -58,10 +59,8 @@ if TYPE_CHECKING:
 
 WRITERS: Final = 8
 """Number of concurrent writers. Each sends one write at a time."""
-KEYS_EACH: Final = 25
-"""Number of keys that each writer overwrites in turn."""
-WRITES_BEFORE: Final = 1_000
-"""The number of acknowledged writes before the leader is killed, and again after the kill."""
+WRITES: Final = 500
+"""Writes before the repairs are shown, before the leader is killed, and again after the kill."""
 VOTER_CHOICES: Final = (3, 5, 7)
 MEMBERS_MIN: Final = 2
 LEASE_MS: Final = 5_000
@@ -85,45 +84,29 @@ watching.
 SHOWN_S: Final = 5.0
 """Seconds for which a watched demo keeps the node in each status: down, returning and current."""
 OBSERVER: Final = "observer"
-"""Name of the demo's listener."""
+"""The listener that answers the last query, and that keeps running with ``--keep``."""
+LOSSY: Final = "lossy"
+"""The listener that drops DROP_PERCENT of the datagrams that it receives."""
+DROP_PERCENT: Final = 20
+LISTENERS: Final = (OBSERVER, "second", LOSSY)
+RING: Final = "web"
+"""The servers' ring. It is not the default ring, which ``--import`` fills with other machines."""
+WHO_LEFT: Final = f"SELECT time, id, why FROM member_events WHERE ring='{RING}' AND event='left'"
 LOG_FILE: Final = "demo.log"
 """The file in the demo's directory for the demo's output while the dashboard uses the terminal."""
 TAIL_LINES: Final = 20
 """Number of last lines of LOG_FILE that are printed if the demo fails."""
-DONE, HARM = "✓", "✗"
-"""Marks at the beginning of the demo's lines: a success, and a kill or failure."""
+DONE, HARM = "✓", "→"
+"""Marks at the beginning of the demo's lines: a check that passed, and a fault that was caused."""
 STARTED: Final = "voters started"
 JOINED: Final = '"event": "joined"'
+ROUTED: Final = '"event": "routed"'
 LISTENING: Final = "listener.started"
-MEMBERS: Final = '"event": "members"'
-WITHOUT: Final = r'"event": "members".*"members": \[(?!.*"{}")'
-"""Like the patterns above, matches output of a child process that the demo waits for: a list of
-members that lacks a given member."""
-
-Joined: TypeAlias = tuple[str, str, str, int, int]
-"""A member's id, zone, state, lease and slot."""
+"""Like the three texts above, a part of a child's output that the demo waits for."""
 
 
 class DemoFailedError(Exception):
     """The demo could not continue, or the end state was wrong. The message has the details."""
-
-
-@dataclass
-class Acknowledged:
-    """The writes that were acknowledged to clients. The SQL table must equal them at the end."""
-
-    config: dict[str, tuple[str, int]] = field(default_factory=dict)
-    writes: int = 0
-    slot: int = 0
-    took_ms: list[float] = field(default_factory=list)
-
-    def note(self, key: str, value: str, slot: int, took_ms: float) -> None:
-        """Record that ``key`` was written in ``slot``. The write with the highest slot wins."""
-        if slot > self.config.get(key, ("", 0))[1]:
-            self.config[key] = (value, slot)
-        self.writes += 1
-        self.slot = max(self.slot, slot)
-        self.took_ms.append(took_ms)
 
 
 def demo(
@@ -132,10 +115,12 @@ def demo(
     trace: Path | None = None,
     keep: bool = False,
     directory: Path | None = None,
+    store: bool = False,
 ) -> int:
     """Run the demo and return the exit code. ``trace`` is a file of machine events to import
     meanwhile. With ``keep`` the cluster runs on after the last scene, until Ctrl-C. A given
-    ``directory`` is kept afterwards. Without one, a temporary directory is used and removed."""
+    ``directory`` is kept afterwards. Without one, a temporary directory is used and removed.
+    ``store`` adds the scene of the data store add-on."""
     console = Console(highlight=False)
     if voters not in VOTER_CHOICES or members < MEMBERS_MIN:
         return _refused(
@@ -161,7 +146,7 @@ def demo(
                 f"{SOCKET_PATH_BYTES_MAX} bytes; name a shorter one with --dir",
             )
         try:
-            return anyio.run(_Scenario(console, place, voters, members, trace, keep).run)
+            return anyio.run(_Scenario(console, place, voters, members, trace, keep, store).run)
         except DemoFailedError as error:
             logs = place / LOGS_FOLDER
             if directory is None and logs.is_dir():  # the rest of the folder is removed
@@ -205,6 +190,7 @@ def demo_on_screen(
                     "trex_paxos.dashboard.cli",
                     "demo",
                     "--keep",
+                    "--store",
                     "--dir",
                     place,
                 ),
@@ -215,7 +201,7 @@ def demo_on_screen(
         )
         code, failed = 0, False
         try:
-            _aside("the demo starts its voters …")
+            _aside("Starting the voters …")
             child.wait_for_line(STARTED, START_S)
             cluster = parse_cluster((place / "cluster.toml").read_text())
             name = main.default_name(kept=False)
@@ -236,7 +222,7 @@ def demo_on_screen(
             print(f"trex: {words}", file=sys.stderr)
         finally:
             failed = failed or not child.running
-            _aside("every process stops …")
+            _aside("Stopping all processes …")
             child.terminate(STOP_S)
             _aside("")
         if failed:
@@ -344,44 +330,42 @@ class _Scenario:
         members: int,
         trace: Path | None,
         keep: bool,
+        store: bool,
     ) -> None:
         self._console = console
         self._trace = trace
-        self._names = [f"{PREFIX}{number}" for number in range(1, members + 1)]
+        self._names = [f"{RING}-{number}" for number in range(1, members + 1)]
         self._keep = keep
         self._cluster = LocalCluster(directory, voters, name="demo")
         self._is_watched = bool(os.environ.get(WATCHED))
         self._shown_s = SHOWN_S if self._is_watched else 0.0
-        self._store = DemoStore(self._cluster, LEASE_MS, START_S)
-        self._known = Acknowledged()
+        self._store = DemoStore(self._cluster, LEASE_MS, START_S) if store else None
+        self._acknowledged: dict[str, int] = {}
+        """The slot of each acknowledged write. No key is written twice, so none can hide a loss."""
+        self._slot = 0
+        """The newest slot that the demo knows of. Each query waits for it."""
+        self._numbers = itertools.count(1)
         self._imported = ""
-        self._live = console.status("starting")
+        self._live = console.status("Starting the voters")
         self._began_s = time.monotonic()
 
     async def run(self) -> int:
         """Run all scenes and return the exit code. Raises :class:`DemoFailedError` if a scene
         cannot be completed."""
         cluster = self._cluster
-        voters = len(cluster.voter_ids)
-        self._console.print(
-            Panel(
-                f"[bold]TRex[/]: {voters} voters, {len(self._names)} members, {len(NODES)} nodes of"
-                " a store and a listener,\neach a process of its own, on loopback only,\n"
-                f"in {escape(str(cluster.directory))}",
-                expand=False,
-            )
-        )
+        self._console.print("TRex demo: a real cluster on this machine, with every step checked.")
         interrupted = anyio.Event()
         code = 1
         try:
             with self._live, cluster:
                 async with anyio.create_task_group() as group:
                     group.start_soon(_on_signal, interrupted, group.cancel_scope)
-                    code = await self._scenes()
+                    await self._scenes()
+                    code = 0
                     if self._keep:
                         await self._stay()
                     group.cancel_scope.cancel()
-                self._live.update("every process stops")
+                self._live.update("Stopping all processes")
                 await anyio.to_thread.run_sync(cluster.stop)
         except* _TROUBLE as group_of_errors:
             raise DemoFailedError(self._explained(group_of_errors)) from group_of_errors
@@ -390,95 +374,163 @@ class _Scenario:
             return 130
         return code
 
-    async def _scenes(self) -> int:
-        await self._start_voters()
+    async def _scenes(self) -> None:
+        self._print_title("1. Voters agree on every write, like the servers of etcd or Consul.")
+        self._cluster.start_voters()
+        self._print_success(f"{len(self._cluster.voter_ids)} {STARTED}, each in its own process.")
         config = parse_cluster(self._cluster.config_path.read_text())
-        admin = self._cluster.credentials()
-        async with connect(config, admin, deadline_s=START_S) as client:
-            await self._first_leader(client)
-            await self._start_followers(client)
-            async with self._writing(client), anyio.create_task_group() as importing:
-                await self._write_more(WRITES_BEFORE)
-                self._print_rate()
-                if self._trace is not None:
-                    await importing.start(self._import, config, self._trace)
-                killed = await self._kill_leader(client)
-                await self._write_more(WRITES_BEFORE)
-            await self._restart(client, killed)
-            await self._kill_member_and_node(client)
-            await self._return_node(client)
-            code = await self._compare()
-            if self._is_watched:
-                await self._repeat_return(client)
-            return code
+        async with connect(config, self._cluster.credentials(), deadline_s=START_S) as client:
+            self._live.update("Waiting for the first election")
+            leader = await client.driver.find_leader(START_S)
+            self._print_success(f"They elected voter {leader.voter} as their leader.")
+            await self._follow_stream(client)
+            await self._repair_gaps(client)
+            await self._fail_over(client, config)
+            await self._explain(await self._move_key())
+            if self._store is not None:
+                await self._lose_node(client, self._store)
+            took_s = time.monotonic() - self._began_s
+            self._console.print(f"[bold green]All checks passed in {took_s:.0f} s.[/]")
+            if self._store is not None and self._is_watched:
+                await self._repeat_return(client, self._store)
 
     # --- scenes -----------------------------------------------------------------------------
 
-    async def _start_voters(self) -> None:
-        self._cluster.start_voters()
-        count = len(self._cluster.voter_ids)
-        self._done(f"{count} {STARTED}, each with a journal of its own", self._began_s)
-
-    async def _first_leader(self, client: Client) -> None:
-        began_s = time.monotonic()
-        self._live.update("waiting for the first election: it needs every voter")
-        leader = await client.driver.find_leader(START_S)
-        self._done(f"voter {leader.voter} leads, elected under ballot {leader.ballot}", began_s)
-
-    async def _start_followers(self, client: Client) -> None:
-        began_s = time.monotonic()
-        self._live.update("the listener, the members and the nodes start")
-        observer = self._cluster.start_listener(OBSERVER)
-        self._cluster.authority.issue(Grant(WRITER, "writer"), self._cluster.credentials(WRITER))
-        members = [
-            self._cluster.start(
-                name,
-                "trex_paxos.dashboard.demo.member",
-                "--name",
-                name,
-                "--lease-ms",
-                str(LEASE_MS),
-            )
-            for name in self._names
+    async def _follow_stream(self, client: Client) -> None:
+        self._print_title("2. Listeners do not vote. Each keeps its own copy of the data.")
+        self._live.update("Starting the listeners, and the servers for step 5")
+        cluster = self._cluster
+        listeners = [
+            cluster.start_listener(name, drop_percent=DROP_PERCENT if name == LOSSY else 0)
+            for name in LISTENERS
         ]
-        await self._store.start(client)
-        for member in members:
-            await _line(member, JOINED)
-        await _line(observer, LISTENING)
-        self._done(
-            f"{len(members)} members joined, on leases of {LEASE_MS / 1000:g} s; a listener follows"
-            " into DuckDB",
-            began_s,
+        await client.rings.create(RING, prefix=f"{RING}-", tokens_per_weight=64)
+        cluster.authority.issue(Grant(WRITER, "writer"), cluster.credentials(WRITER))
+        for name in self._names:
+            options = ("--name", name, "--ring", RING, "--lease-ms", str(LEASE_MS))
+            cluster.start(name, "trex_paxos.dashboard.demo.member", *options)
+        if self._store is not None:
+            await self._store.start(client)
+        for name in self._names:
+            await _line(cluster.children[name], JOINED)
+        for listener in listeners:
+            await _line(listener, LISTENING)
+        self._live.update("Waiting for the listeners to receive changes")
+        ways = {_way(await self._status(name, _way)) for name in LISTENERS}
+        how = " and ".join(sorted(ways))
+        if ways == {"unicast"}:
+            how += " (multicast is unavailable)"
+        self._print_success(f"{len(listeners)} listeners receive the changes by {how}.")
+
+    async def _repair_gaps(self, client: Client) -> None:
+        self._print_title("3. A listener that loses packets notices the gaps and repairs them.")
+        async with self._writing(client):
+            await self._write_more()
+            await self._status(LOSSY, lambda status: "gap_opened" in status.counters)
+        await self._check_copy(LOSSY)
+        status = await self._status(LOSSY, lambda status: status.applied >= self._slot)
+        counters = Counter(status.counters)
+        self._print_harm(
+            f"Made one listener drop {DROP_PERCENT}% of its packets during"
+            f" {len(self._acknowledged):,} writes."
         )
-        self._print_success(f"{len(NODES)} nodes of a store are current, in the ring {RING!r}")
+        repaired = sum(n for name, n in counters.items() if name.startswith("gap_closed_by_"))
+        self._print_success(
+            f"Packets dropped: {counters['dropped_by_test']}. Gaps found: {counters['gap_opened']}."
+            f" Repaired: {repaired}. Its copy is complete."
+        )
+
+    async def _fail_over(self, client: Client, config: ClusterConfig) -> None:
+        self._print_title("4. If the leader dies, another voter takes over.")
+        async with self._writing(client), anyio.create_task_group() as importing:
+            await self._write_more()
+            if self._trace is not None:
+                await importing.start(self._import, config, self._trace)
+            killed = await self._kill_leader(client)
+            await self._write_more()
+        await self._restart(client, killed)
+        for name in LISTENERS:
+            await self._check_copy(name)
+        self._print_success(
+            f"No write was lost: every listener has all {len(self._acknowledged):,} acknowledged"
+            " writes."
+        )
+        if self._trace is not None:
+            await self._check_import(self._trace)
+        # A cluster that is kept should be healthy, and leave `trex sql` one listener to choose.
+        for name in set(LISTENERS) - {OBSERVER}:
+            self._cluster.children[name].send(signal.SIGTERM)
+
+    async def _move_key(self) -> str:
+        """Kill the server that KEY is routed to, and return that server's name."""
+        self._print_title("5. Your application embeds a listener to route keys to live servers.")
+        victim = await self._route(self._names)
+        self._print_success(
+            f"The key '{KEY}' is routed to {victim}, one of {len(self._names)} registered servers."
+        )
+        self._cluster.children[victim].kill()
+        began_s = time.monotonic()
+        self._print_harm(f"Killed {victim}, which stops renewing its {LEASE_MS / 1000:g} s lease.")
+        heir = await self._route([name for name in self._names if name != victim])
+        self._print_success(
+            f"After {time.monotonic() - began_s:.1f} s, the embedded listeners route '{KEY}' to"
+            f" {heir} instead."
+        )
+        return victim
+
+    async def _explain(self, victim: str) -> None:
+        self._print_title("6. Ask a listener in SQL which server went down, when (in UTC) and why.")
+        self._live.update("Running the query")
+        rows = (await self._sql(OBSERVER, WHO_LEFT)).rows
+        self._console.print(f"  [cyan]{WHO_LEFT}[/]")
+        for when, server, why in rows:
+            self._console.print(f"  {str(when)[:19]} │ {server} │ {why}")
+        if (victim, "lease expired") not in [row[1:] for row in rows]:
+            raise DemoFailedError(f"The history does not show that the lease of {victim} expired.")
+
+    async def _lose_node(self, client: Client, store: DemoStore) -> None:
+        self._print_title("7. Add-on: a data store's node keeps its key ranges while it is down.")
+        store.kill()
+        self._print_harm(f"Killed {VICTIM}, one of {len(NODES)} storage nodes.")
+        self._live.update(f"Waiting for the lease of {VICTIM} to expire")
+        await store.wait_down(client)
+        self._print_success(f"Its lease expired, and {VICTIM} is marked as down.")
+        await anyio.sleep(self._shown_s)
+        self._live.update(f"Restarting {VICTIM}")
+        await store.bring_back(client, copy_s=self._shown_s)
+        if not store.has_same_owners:
+            raise DemoFailedError(f"A key range changed its owners while {VICTIM} was down.")
+        self._print_success(f"{VICTIM} restarted and caught up. No key range changed its owners.")
+
+    # --- steps of the scenes ----------------------------------------------------------------
 
     @asynccontextmanager
     async def _writing(self, client: Client) -> AsyncIterator[None]:
+        stop = anyio.Event()
+
+        async def keep_writing() -> None:
+            while not stop.is_set():
+                await self._write(client)
+
         async with anyio.create_task_group() as group:
-            stop = anyio.Event()
-            for writer in range(WRITERS):
-                group.start_soon(self._write, client, writer, stop)
+            for _ in range(WRITERS):
+                group.start_soon(keep_writing)
             yield
             stop.set()
 
-    async def _write(self, client: Client, writer: int, stop: anyio.Event) -> None:
-        for count in itertools.count(1):
-            if stop.is_set():
-                return
-            key, value = f"demo/{writer}/{count % KEYS_EACH:02}", f"write {count}"
-            began_s = time.monotonic()
-            try:
-                done = await client.put(key, value)
-            except OutcomeUnknown as error:
-                done = await client.resolve(error)
-            self._known.note(key, value, done.slot, (time.monotonic() - began_s) * 1000)
+    async def _write(self, client: Client) -> None:
+        key = f"demo/{next(self._numbers):06}"
+        try:
+            done = await client.put(key, _value(key))
+        except OutcomeUnknown as error:
+            done = await client.resolve(error)
+        self._acknowledged[key] = done.slot
+        self._slot = max(self._slot, done.slot)
 
-    async def _write_more(self, count: int) -> None:
-        goal = self._known.writes + count
-        while self._known.writes < goal:
-            self._live.update(
-                f"{self._known.writes:,} writes acknowledged by {WRITERS} writers{self._imported}"
-            )
+    async def _write_more(self) -> None:
+        goal = len(self._acknowledged) + WRITES
+        while len(self._acknowledged) < goal:
+            self._live.update(f"{len(self._acknowledged):,} writes acknowledged{self._imported}")
             await anyio.sleep(REFRESH_S)
 
     async def _import(
@@ -511,43 +563,30 @@ class _Scenario:
         )
         if not started:
             task_status.started()
-        took_s = time.monotonic() - began_s
-        self._known.slot = max(self._known.slot, imported.last_slot)
+        rate = imported.rows / (time.monotonic() - began_s)
+        self._slot = max(self._slot, imported.last_slot)
         self._print_success(
-            f"{imported.rows:,} recorded rows imported through all this, one slot each:"
-            f" {imported.rows / took_s:,.0f}/s"
-        )
-
-    def _print_rate(self) -> None:
-        took_ms = self._known.took_ms
-        seconds = sum(took_ms) / WRITERS / 1000
-        self._print_success(
-            f"{len(took_ms):,} writes acknowledged, each on a majority's disks:"
-            f" {len(took_ms) / seconds:,.0f}/s, median {median(took_ms):.1f} ms"
+            f"Meanwhile, imported {imported.rows:,} events at {rate:,.0f} a second."
         )
 
     async def _kill_leader(self, client: Client) -> int:
         leader = (await client.driver.find_leader(START_S)).voter
         self._cluster.voter(leader).kill()
         began_s = time.monotonic()
-        self._print_failure(f"voter {leader}, the leader, killed (SIGKILL) while they write")
-        self._live.update("the other voters elect a new leader")
-        key = "demo/after the leader was killed"
-        done = await client.put(key, "still here")
+        self._print_harm(f"Killed the leader, voter {leader}, while {WRITERS} writers were busy.")
+        self._live.update("Waiting for the other voters to elect a leader")
+        await self._write(client)
         took_s = time.monotonic() - began_s
-        self._known.note(key, "still here", done.slot, took_s * 1000)
         now = await client.driver.find_leader(START_S)
         self._print_success(
-            f"failover took [bold]{took_s:.2f} s[/]: voter {now.voter} leads, and the next write is"
-            " acknowledged"
+            f"Voter {now.voter} took over, and writes resumed after {took_s:.2f} s."
         )
         return leader
 
     async def _restart(self, client: Client, voter: int) -> None:
-        began_s = time.monotonic()
         self._cluster.start_voter(voter)
-        self._live.update(f"voter {voter} reads its journal and catches up")
-        goal = self._known.slot
+        self._live.update(f"Restarting voter {voter}, and waiting for it to catch up")
+        goal = self._slot
         seen = "it has not answered"
         with anyio.move_on_after(START_S) as waited:
             while True:
@@ -562,156 +601,108 @@ class _Scenario:
                 await anyio.sleep(REFRESH_S)
         if waited.cancelled_caught:
             raise DemoFailedError(f"voter {voter} has not caught up in {START_S:g} s: {seen}")
-        self._done(f"voter {voter} started again and caught up to slot {goal:,}", began_s)
 
-    async def _kill_member_and_node(self, client: Client) -> None:
-        """Kill a member and a node together, so that their leases run out in the same wait."""
-        victim, *others = self._names
-        witnesses = [self._cluster.children[name] for name in others]
-        # Begin with each witness's newest list of members: on a busy machine the victim's lease may
-        # have lapsed already.
-        seen = [_newest(witness, MEMBERS) for witness in witnesses]
-        self._cluster.children[victim].kill()
-        self._store.kill()
-        began_s = time.monotonic()
-        self._print_failure(f"{victim} and {VICTIM} killed (SIGKILL): nobody renews their leases")
-        self._live.update(f"the leases of {victim} and {VICTIM} run out")
-        for witness, since in zip(witnesses, seen, strict=True):
-            left = await _line(witness, WITHOUT.format(re.escape(victim)), since)
-            self._known.slot = max(self._known.slot, json.loads(left.string)["slot"])
-        self._done(f"the lease of {victim} lapsed; the others saw it leave the ring", began_s)
-        await self._store.wait_down(client)
-        self._done(f"{VICTIM} is a node of a store: it is down, and keeps its ranges", began_s)
-
-    async def _return_node(self, client: Client) -> None:
-        await anyio.sleep(self._shown_s)
-        began_s = time.monotonic()
-        self._live.update(f"{VICTIM} starts again and returns")
-        await self._store.bring_back(client, copy_s=self._shown_s)
-        self._done(f"{VICTIM} started again, returned and is current", began_s)
-
-    async def _repeat_return(self, client: Client) -> None:
+    async def _repeat_return(self, client: Client, store: DemoStore) -> None:
         """Let the node go down and return for ever, so that the user sees a return at any time."""
-        self._print_success(
-            f"{VICTIM} now goes down and returns again and again: press 3 to see it"
-        )
+        self._print_success(f"{VICTIM} will now stop and restart repeatedly. Press 3 to watch.")
         try:
             while True:
                 await anyio.sleep(SHOWN_S)
-                await self._store.stop()
-                await self._store.wait_down(client)
+                await store.stop()
+                await store.wait_down(client)
                 await anyio.sleep(SHOWN_S)
-                await self._store.bring_back(client, copy_s=SHOWN_S)
+                await store.bring_back(client, copy_s=SHOWN_S)
         except (TrexError, TimeoutError, ChildProcessError) as error:
             # The user may be stopping processes to see what happens, so the rest keep running.
-            self._print_failure(f"{VICTIM} is left as it is from now on: {escape(str(error))}")
+            self._print_harm(f"No longer restarting {VICTIM}: {escape(str(error))}")
 
-    async def _compare(self) -> int:
-        self._live.update("asking the listener in SQL")
-        known = self._known
-        config = await self._sql(
-            "SELECT key, value, slot FROM config WHERE starts_with(key, 'demo/') ORDER BY key"
+    async def _check_copy(self, listener: str) -> None:
+        """Fail unless ``listener`` has every slot, and exactly the acknowledged writes."""
+        self._live.update(f"Checking the copy of the listener '{listener}'")
+        # A hash, because the number of rows in a result is limited.
+        stored = await self._sql(
+            listener,
+            "SELECT sha256(string_agg(concat_ws(' ', key, value, slot), ',' ORDER BY key))"
+            " FROM config WHERE starts_with(key, 'demo/')",
         )
-        members, ring, alive = await self._members()
-        recorded = await self._sql(
+        writes = sorted(self._acknowledged.items())
+        wanted = ",".join(f"{key} {_value(key)} {slot}" for key, slot in writes)
+        if stored.rows[0][0] != hashlib.sha256(wanted.encode()).hexdigest():
+            raise DemoFailedError(f"Listener '{listener}' differs from the acknowledged writes.")
+        count, last = (await self._sql(listener, "SELECT count(*), max(slot) FROM commits")).rows[0]
+        if count != last:
+            raise DemoFailedError(f"Listener '{listener}' has only {count} of {last} log entries.")
+
+    async def _check_import(self, trace: Path) -> None:
+        stored = await self._sql(
+            OBSERVER,
             "SELECT id, attributes->>'platform', attributes->>'cpus', attributes->>'memory'"
-            " FROM members WHERE zone IS NULL ORDER BY CAST(id AS BIGINT)"
+            " FROM members WHERE zone IS NULL ORDER BY CAST(id AS BIGINT)",
         )
-        commits = await self._sql("SELECT count(*), min(slot), max(slot) FROM commits")
-        wanted = tuple((key, *known.config[key]) for key in sorted(known.config))
-        self._console.print(_shown(members, "SELECT … FROM members, as the listener has it"))
-        count, first, last = commits.rows[0]
-        checks = {
-            f"all {len(wanted)} rows of config are as acknowledged, values and slots": (
-                config.rows == wanted
-            ),
-            f"members are the {len(alive)} that live, under the leases they were granted": (
-                members.rows == alive
-            ),
-            "the ring is theirs alone": (
-                {row[0] for row in ring.rows} == {row[0] for row in (*members.rows, *recorded.rows)}
-            ),
-            f"no owner changed in the ring {RING!r} while {VICTIM} was down and returned": (
-                self._store.has_same_owners
-            ),
-            f"commits has every slot from {first} to {last:,}, without a gap": (
-                (first, count) == (1, last) and last >= known.slot
-            ),
-        }
-        if self._trace is not None:
-            machines = recorded_members(self._trace)
-            checks[
-                f"the {len(machines):,} machines that the trace leaves are members, no other"
-            ] = recorded.rows == machines
-        for text, holds in checks.items():
-            if holds:
-                self._print_success(text)
-            else:
-                self._print_failure(f"[red bold]NOT SO:[/] {text}")
-        if not all(checks.values()):
-            raise DemoFailedError("the end state is not what was acknowledged")
-        self._console.print(
-            f"[bold green]{known.writes:,} acknowledged writes; a leader, a member and a node"
-            f" killed; nothing lost[/] [dim]({time.monotonic() - self._began_s:.0f} s)[/]"
+        if stored.rows != recorded_members(trace):
+            raise DemoFailedError("The registered machines differ from those in the imported file.")
+        self._print_success(
+            f"The {len(stored.rows):,} registered machines match the imported file."
         )
-        return 0
 
-    async def _members(self) -> tuple[QueryResult, QueryResult, tuple[Joined, ...]]:
-        """Return the listener's rows of the demo's members, the ids that the listener has on the
-        ring, and the members' own reports. On a busy machine a member can lose its lease and join
-        again, so this method retries until the listener and the reports agree. After START_S the
-        last results are returned, even if they differ."""
-        sql = (
-            "SELECT id, zone, state, lease, updated_slot FROM members WHERE zone = 'demo'"
-            " ORDER BY id"
-        )
-        ends_s = time.monotonic() + START_S
-        while True:
-            before = await self._sql(sql)
-            ring = await self._sql("SELECT DISTINCT unnest(replicas) AS id FROM ring ORDER BY id")
-            members, alive = await self._sql(sql), self._joined()
-            if before.rows == members.rows == alive or time.monotonic() >= ends_s:
-                return members, ring, alive
-            await anyio.sleep(REFRESH_S)
+    async def _route(self, servers: list[str]) -> str:
+        """Wait until the listeners embedded in ``servers`` all route KEY to the same one of those
+        servers, and return its name."""
+        self._live.update(f"Waiting for the embedded listeners to route '{KEY}' to a live server")
+        children = [self._cluster.children[name] for name in servers]
+        for child in children:
+            await _line(child, ROUTED)
+        with anyio.fail_after(START_S):
+            while True:
+                reports = [json.loads(_newest(child, ROUTED)) for child in children]
+                server: str = reports[0]["server"]
+                if server in servers and all(each["server"] == server for each in reports):
+                    self._slot = max(self._slot, *(each["slot"] for each in reports))
+                    return server
+                await anyio.sleep(REFRESH_S)
 
     async def _stay(self) -> None:
         cluster = self._cluster
         self._console.print(
-            "\nEverything still runs. In another terminal:\n\n"
+            "\nThe cluster is still running. Try this in another terminal:\n\n"
             f"  export TREX_CONFIG={cluster.config_path}\n"
             "  trex status --watch\n"
             f"  trex sql --listener {OBSERVER} 'SELECT * FROM members'\n\n"
             "Ctrl-C ends it all.",
             soft_wrap=True,
         )
-        self._live.update("running until Ctrl-C or SIGTERM")
+        self._live.update("Running until Ctrl-C or SIGTERM")
         await anyio.sleep_forever()
 
     # --- helpers ----------------------------------------------------------------------------
 
-    async def _sql(self, sql: str) -> QueryResult:
-        path = self._cluster.directory / OBSERVER / SOCKET_FILE
+    async def _sql(self, listener: str, sql: str) -> QueryResult:
+        path = self._cluster.directory / listener / SOCKET_FILE
         return await query_socket_async(
-            path, sql, deadline_ms=round(START_S * 1000), at_least_slot=self._known.slot
+            path, sql, deadline_ms=round(START_S * 1000), at_least_slot=self._slot
         )
 
-    def _joined(self) -> tuple[Joined, ...]:
-        """The id, zone, state, lease and slot of each surviving member, as of its last join."""
-        rows = []
-        for name in self._names[1:]:
-            lines = self._cluster.children[name].output.splitlines()
-            last = [json.loads(line) for line in lines if JOINED in line][-1]
-            rows.append((name, ZONE, "up", last["lease"], last["slot"]))
-        return tuple(sorted(rows))
+    async def _status(
+        self, listener: str, is_awaited: Callable[[ListenerStatus], object]
+    ) -> ListenerStatus:
+        """Wait until the status file of ``listener`` satisfies ``is_awaited``, and return it."""
+        file = anyio.Path(self._cluster.directory / listener / "status.json")
+        with anyio.fail_after(START_S):
+            while True:
+                with suppress(FileNotFoundError):
+                    status = msgspec.json.decode(await file.read_bytes(), type=ListenerStatus)
+                    if is_awaited(status):
+                        return status
+                await anyio.sleep(REFRESH_S)
 
-    def _done(self, text: str, began_s: float) -> None:
-        self._print_success(f"{text} [dim]({time.monotonic() - began_s:.1f} s)[/]")
+    def _print_title(self, text: str) -> None:
+        self._console.print(f"[bold]{text}[/]")
 
     def _print_success(self, text: str) -> None:
         self._console.print(f"[green]{DONE}[/] {text}")
 
-    def _print_failure(self, text: str) -> None:
-        self._console.print(f"[red]{HARM}[/] {text}")
+    def _print_harm(self, text: str) -> None:
+        self._console.print(f"[yellow]{HARM}[/] {text}")
 
     def _explained(self, errors: BaseExceptionGroup[BaseException]) -> str:
         error: BaseException = errors
@@ -733,19 +724,27 @@ _TROUBLE: Final = (
 )
 
 
-async def _line(child: Child, pattern: str, since: int = 0) -> re.Match[str]:
-    """Wait, in a separate thread, until ``child`` prints a line that matches ``pattern``, from line
-    number ``since`` on. Raises ``TimeoutError`` after START_S, and ``ChildProcessError`` if the
-    child ends first."""
-    return await anyio.to_thread.run_sync(
-        child.wait_for_line, pattern, START_S, since, abandon_on_cancel=True
-    )
+async def _line(child: Child, pattern: str) -> None:
+    """Wait, in a separate thread, until ``child`` has printed a line that matches ``pattern``.
+    Raises ``TimeoutError`` after START_S, and ``ChildProcessError`` if the child ends first."""
+    await anyio.to_thread.run_sync(child.wait_for_line, pattern, START_S, abandon_on_cancel=True)
 
 
-def _newest(child: Child, text: str) -> int:
-    """The number of the newest line of ``child`` that contains ``text``; 0 if there is none."""
-    lines = child.output.splitlines()
-    return max((number for number, line in enumerate(lines) if text in line), default=0)
+def _newest(child: Child, text: str) -> str:
+    """The newest line of ``child`` that contains ``text``."""
+    return [line for line in child.output.splitlines() if text in line][-1]
+
+
+def _value(key: str) -> str:
+    return f"value of {key}"
+
+
+def _way(status: ListenerStatus) -> str:
+    """How the stream reaches a listener: "multicast", "unicast", or "" if it does not yet."""
+    if status.stream.startswith("unicast"):
+        return "unicast"
+    # A new listener reports multicast until it has waited for it in vain.
+    return "multicast" if status.stream == "multicast" and status.counters.get("datagrams") else ""
 
 
 async def _on_signal(interrupted: anyio.Event, scope: anyio.CancelScope) -> None:
@@ -754,10 +753,3 @@ async def _on_signal(interrupted: anyio.Event, scope: anyio.CancelScope) -> None
         async for _ in signals:
             interrupted.set()
             scope.cancel()
-
-
-def _shown(result: QueryResult, title: str) -> Table:
-    table = Table(*result.columns, title=title, title_justify="left")
-    for row in result.rows:
-        table.add_row(*(str(value) for value in row))
-    return table

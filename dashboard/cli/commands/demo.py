@@ -221,15 +221,20 @@ def _import_summary(sockets: list[Path], slot: int, as_json: bool) -> None:
 @app.command()
 @reports_errors
 def demo(
-    voters: Annotated[
-        int, typer.Option("--voters", envvar="TREX_VOTERS", help="1, 3, 5 or 7.")
-    ] = 5,
+    voters: Annotated[int, typer.Option("--voters", envvar="TREX_VOTERS", help="3, 5 or 7.")] = 5,
     members: Annotated[
-        int, typer.Option("--members", envvar="TREX_MEMBERS", min=1, help="Members to start.")
+        int,
+        typer.Option(
+            "--members", envvar="TREX_MEMBERS", min=1, help="Servers to register, at least 2."
+        ),
     ] = 3,
     import_file: Annotated[
         Path | None,
-        typer.Option("--import", envvar="TREX_IMPORT", help="Also import this recorded cluster."),
+        typer.Option(
+            "--import",
+            envvar="TREX_IMPORT",
+            help="Also replay this trace of Google's machine events.",
+        ),
     ] = None,
     keep: Annotated[
         bool,
@@ -243,8 +248,16 @@ def demo(
     dash: Annotated[
         bool, typer.Option("--dash", envvar="TREX_DASH", help="Show the cluster in the dashboard.")
     ] = False,
+    store: Annotated[
+        bool,
+        typer.Option(
+            "--store",
+            envvar="TREX_DEMO_STORE",
+            help="Also show the data store add-on, as --dash always does.",
+        ),
+    ] = False,
 ) -> None:
-    """Show TRex at work in under a minute: a cluster on this machine, whose leader is killed."""
+    """Watch a local cluster survive lost packets and killed processes."""
     from trex_paxos.dashboard.demo.scenario import demo as run_demo
     from trex_paxos.dashboard.demo.scenario import demo_on_screen
     from trex_paxos.runtime.files import input_name, rereadable
@@ -257,7 +270,7 @@ def demo(
                 end(REFUSED, f"{input_name(import_file)} cannot be read: {error.strerror}")
         if dash:
             raise typer.Exit(demo_on_screen(voters, members, import_file, directory))
-        raise typer.Exit(run_demo(voters, members, import_file, keep, directory))
+        raise typer.Exit(run_demo(voters, members, import_file, keep, directory, store))
 
 
 @app.command()

@@ -42,19 +42,18 @@ def test_the_demo_runs_whole_without_multicast(tmp_path):
             demo.wait_for_line("Ctrl-C ends it all", SOON_S)
             config = place / "cluster.toml"
             doctor = trex("doctor", "--json", "--config", config, timeout=SOON_S)
-            status = [json.loads(each.read_text()) for each in place.rglob("status.json")]
+            status = json.loads((place / "observer" / "status.json").read_text())
             demo.send(signal.SIGTERM)
             assert demo.wait(SOON_S) == 0, demo.output
         finally:
             demo.kill()
-    assert "nothing lost" in demo.output
+    assert "All checks passed" in demo.output
+    assert "by unicast (multicast is unavailable)" in demo.output
     (stream,) = [each for each in json.loads(doctor.stdout) if each["check"] == "multicast stream"]
     assert stream["level"] == "note", stream
     assert "received by unicast through voter" in stream["words"]
-    assert status
-    for way in [each["stream"] for each in status]:
-        assert way.startswith("unicast through voter"), way
-        assert way.endswith("no multicast arrived for 2 s"), way
+    assert status["stream"].startswith("unicast through voter"), status
+    assert status["stream"].endswith("no multicast arrived for 2 s"), status
 
 
 trace = recorded.trace
