@@ -96,8 +96,8 @@ LOG_FILE: Final = "demo.log"
 """The file in the demo's directory for the demo's output while the dashboard uses the terminal."""
 TAIL_LINES: Final = 20
 """Number of last lines of LOG_FILE that are printed if the demo fails."""
-DONE, HARM = "✓", "→"
-"""Marks at the beginning of the demo's lines: a check that passed, and a fault that was caused."""
+DONE, HARM, FAILED = "✓", "→", "✗"
+"""The first character of a line about a passed check, a fault caused on purpose, and a failure."""
 STARTED: Final = "voters started"
 JOINED: Final = '"event": "joined"'
 ROUTED: Final = '"event": "routed"'
@@ -152,7 +152,7 @@ def demo(
             if directory is None and logs.is_dir():  # the rest of the folder is removed
                 kept = tempfile.mkdtemp(prefix="trex-demo-logs-")
                 logs = shutil.copytree(logs, Path(kept), dirs_exist_ok=True)
-            console.print(f"[red]✗ {escape(str(error))}[/]")
+            console.print(f"[red]{FAILED} {escape(str(error))}[/]")
             console.print(f"The logs of all its processes are in {escape(str(logs))}")
             return 1
 
@@ -272,7 +272,7 @@ class _DemoFeed:
                 self._child.line_count,
             )
             for line in lines:
-                if line[:1] in (DONE, HARM):
+                if line[:1] in (DONE, HARM, FAILED):
                     events.append(Did(clock.at_ms, line[0] == DONE, f"demo: {line[1:].strip()}"))
         if not self._ended and not self._child.running:
             self._ended = True
@@ -428,7 +428,7 @@ class _Scenario:
             await self._write_more()
             await self._status(LOSSY, lambda status: "gap_opened" in status.counters)
         await self._check_copy(LOSSY)
-        status = await self._status(LOSSY, lambda status: status.applied >= self._slot)
+        status = await self._status(LOSSY, lambda now: now.applied >= max(self._slot, now.tip))
         counters = Counter(status.counters)
         self._print_harm(
             f"Made one listener drop {DROP_PERCENT}% of its packets during"
