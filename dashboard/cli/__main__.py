@@ -77,7 +77,11 @@ def _trex(
     config: Config = None,
     credentials: Credentials = None,
 ) -> None:
-    """The client and the administration of TRex, a strongly consistent metadata store."""
+    """The command line for TRex, a strongly consistent coordination service.
+
+    A few servers, the voters, agree on every write. Any number of listeners keep a copy of the data
+    without voting. Your own servers register as members.
+    """
     del version
     if "TREX_LOG_LEVEL" in os.environ:
         import logging

@@ -62,13 +62,14 @@ GROUPS: Final = {
 }
 """Groups of commands, each with the module that has ``NAME_app``."""
 SECTIONS: Final = {
-    "Start": ("dev", "init", "deploy-files", "demo"),
-    "Read and write": ("config", "txn", "watch", "render", "sql", "members", "ring", "agent"),
-    "Coordinate": ("lock", "elect", "locks", "lease", "partitions"),
-    "Services": ("call", "service", "shards"),
-    "Operate": ("status", "doctor", "leader", "voters", "listeners", "snapshot", "upgrade"),
-    "Access": ("cert", "keys", "user"),
-    "Research": ("import",),
+    "Get started": ("demo", "dev", "init", "deploy-files"),
+    "Service discovery and routing": ("members", "ring", "agent", "render"),
+    "Keys and history": ("config", "txn", "watch", "sql"),
+    "Locks and leader election": ("lock", "elect", "locks", "lease"),
+    "Operations": ("status", "doctor", "leader", "voters", "listeners", "snapshot", "upgrade"),
+    "Security": ("cert", "keys", "user"),
+    "Testing": ("import",),
+    "Add-ons": ("partitions", "call", "service", "shards"),
 }
 """The headings of ``trex --help``, each with its commands."""
 FOLDERS: Final = ("directory", "out", "credentials")

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from trex_paxos.core.cluster import ClusterConfig
 
 agent_app = typer.Typer(
-    help="Hold this machine's members, and keep its files, in one process.", no_args_is_help=True
+    help="Run or control the agent, which registers this machine's servers, checks their "
+    "health, answers DNS queries and renders templates.",
+    no_args_is_help=True,
 )
 
 RUN_DIR: Final = Path("/run/trex-agent")

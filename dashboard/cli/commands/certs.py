@@ -21,9 +21,12 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.cli.key_steps import Progress
 
 cert_app = typer.Typer(
-    help="Certificates: issue, renew, show, revoke, trust.", no_args_is_help=True
+    help="Issue, renew, inspect and revoke TLS certificates.", no_args_is_help=True
 )
-keys_app = typer.Typer(help="Keys that encrypt datagrams: show, rotate.", no_args_is_help=True)
+keys_app = typer.Typer(
+    help="Show or rotate the encryption keys for UDP traffic (for stored keys, use `trex config`).",
+    no_args_is_help=True,
+)
 
 REVOKED_S: Final = 1.0
 """Seconds that `trex cert show` waits for the revocation list of the cluster."""

@@ -48,7 +48,7 @@ OLD_S: Final = 2.0
 """Seconds that `trex init --like` waits for the voters of the old cluster."""
 
 
-leader_app = typer.Typer(help="Show the leader, or hand leadership over.")
+leader_app = typer.Typer(help="Show the leader, or transfer leadership to another voter.")
 
 
 async def ask_statuses(driver: Driver, deadline_s: float) -> dict[int, Status | Unavailable]:
@@ -170,7 +170,7 @@ def init(
         ),
     ] = None,
 ) -> None:  # fmt: skip
-    """Create a cluster: write DIR/cluster.toml with every setting, and the certificates and keys.
+    """Create the configuration file (DIR/cluster.toml) and certificates for a new cluster.
     With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
     old one's addresses, and certificates with the same names and rights."""
     from trex_paxos.core.credentials import FOLDER
@@ -400,8 +400,7 @@ def status(
         ),
     ] = 0,
 ) -> None:
-    """Show the leader, whether writes succeed, the problems of each voter and of each ring of
-    nodes, and which voter can be stopped safely.
+    """Show the cluster's health, its leader, and which voters are safe to stop.
 
     Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
     not answer. The exit code is about the voters only; that of `trex doctor` counts the rings too.
@@ -554,7 +553,7 @@ def doctor(
         ),
     ] = 3.2,
 ) -> None:
-    """Check the cluster, its stream and this machine, and report each problem with advice.
+    """Diagnose problems with the cluster, the network and this machine, and suggest fixes.
 
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 SHOWN_CHARS_MAX: Final = 1000
 """After a write, the table shows only the size of a value with more characters than this."""
 
-config_app = typer.Typer(help="Read and write configuration keys.", no_args_is_help=True)
+config_app = typer.Typer(help="Read and write the key-value store.", no_args_is_help=True)
 
 
 @config_app.command("put")

@@ -74,9 +74,9 @@ def import_(
     listener: ListenerName = None,
     directory: ListenerDirectory = None,
 ) -> None:
-    """Replay a research trace; to load your own keys, use `trex config import`.
+    """Replay a public data set as a test load (for your own keys, use `trex config import`).
 
-    A trace has Google's machine events, or commits of Wikimedia's conftool. The whole file is
+    The file has Google's machine events, or commits of Wikimedia's conftool. The whole file is
     checked before anything is sent. If the import is interrupted, the same command continues
     without repeating or losing a row, even if the file was corrected or has grown.
     """
@@ -257,7 +257,7 @@ def demo(
         ),
     ] = False,
 ) -> None:
-    """Watch a local cluster survive lost packets and killed processes."""
+    """Start a local cluster, and show how it survives lost packets and killed processes."""
     from trex_paxos.dashboard.demo.scenario import demo as run_demo
     from trex_paxos.dashboard.demo.scenario import demo_on_screen
     from trex_paxos.runtime.files import input_name, rereadable
@@ -329,11 +329,10 @@ def dev(
         ),
     ] = False,
 ) -> None:
-    """Run a cluster for development until Ctrl-C: a voter, and a listener with SQL, HTTP and etcd's
-    API.
+    """Run a local cluster for development, until Ctrl-C.
 
-    Everything runs on loopback, on free ports. Without --dir nothing is left of the cluster
-    afterwards.
+    It has a voter, and a listener with SQL, HTTP and etcd's API. Everything runs on loopback, on
+    free ports. Without --dir nothing is left of the cluster afterwards.
     """
     from trex_paxos.dashboard.admin.cluster_init import VOTER_COUNTS
     from trex_paxos.dashboard.dev.run import DevFailedError, run_dev

@@ -33,8 +33,8 @@ MODES: Final = {
 @app.command("deploy-files")
 @reports_errors
 def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> None:
-    """Write this version's systemd units, backup script and timers, Prometheus alerts and Grafana
-    dashboard into DIR. Files with the same names are replaced. docs/install.md uses them."""
+    """Write systemd units, a backup script, Prometheus alerts and a Grafana dashboard to a
+    directory. Files with the same names are replaced. docs/install.md uses them."""
     from trex_paxos.dashboard.fmt import visible
     from trex_paxos.runtime.durable import make_folder, write_whole
     from trex_paxos.runtime.files import reason_of

@@ -49,7 +49,7 @@ def listeners(
         ),
     ] = None,
 ) -> None:
-    """List the listeners, or wait until all have a write.
+    """List the listeners, or wait until a write has reached all of them.
 
     A row shows a listener's last report. The age of the ring includes the age of that report.
 

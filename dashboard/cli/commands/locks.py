@@ -76,7 +76,7 @@ def lock(
     kill_after: KillAfter = KILL_AFTER_S,
     leave_background: LeaveBackground = False,
 ) -> None:
-    """Run a command while holding the lock NAME. Waiting clients get the lock in request order.
+    """Run a command while holding a distributed lock. Clients get the lock in request order.
 
     COMMAND finds its fencing token in TREX_FENCING_TOKEN. COMMAND gets the signals, open files and
     terminal of `trex`. The lock is released when COMMAND and all processes that it started have
@@ -117,8 +117,8 @@ def elect(
     kill_after: KillAfter = KILL_AFTER_S,
     leave_background: LeaveBackground = False,
 ) -> None:
-    """Run a command as the elected leader for NAME. The next candidate takes over when the command
-    ends or this machine fails.
+    """Join a leader election, and run a command once elected. The next candidate takes over when
+    the command ends or this machine fails.
 
     TREX_FENCING_TOKEN, signals and exit codes are as for `trex lock`.
     """
@@ -138,7 +138,7 @@ def elect(
 async def locks(
     client: Client, call: Call, prefix: Annotated[str, typer.Argument(metavar="[PREFIX]")] = ""
 ) -> None:
-    """List the holders of locks and elections, and the waiting clients in order.
+    """List locks and elections, with who holds each one and who is waiting.
 
     The value of a lock names the client: its certificate, host and process id.
     """
@@ -168,7 +168,7 @@ def _run(
 
 
 lease_app = typer.Typer(
-    help="Grant, renew and end leases. A member can depend on one.", no_args_is_help=True
+    help="Grant, renew and revoke leases. A member can depend on one.", no_args_is_help=True
 )
 
 

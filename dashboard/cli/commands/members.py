@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.admin.draining import Drain, Harm
     from trex_paxos.voters.client import Client
 
-members_app = typer.Typer(help="List and change the members.")
+members_app = typer.Typer(help="Register, list, drain and remove members (your servers).")
 
 TTL_S: Final = 10.0
 """The default of `members join --ttl`."""

@@ -85,7 +85,7 @@ def render(
         ),
     ] = False,
 ) -> None:  # fmt: skip
-    """Keep a file up to date with members and keys, from a Jinja2 template.
+    """Render a file from a Jinja2 template whenever members or keys change.
 
     The template sees `serving(RING)`, the members that get requests; `members(RING)`, all of them;
     `rings()`, the names of the rings; `config`, the value of each key; and `keys(PREFIX)`, those

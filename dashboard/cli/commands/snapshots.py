@@ -27,9 +27,7 @@ from trex_paxos.dashboard.cli.common import (
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
 
-snapshot_app = typer.Typer(
-    help="Have a voter write a snapshot, save one to a file, or check such a file."
-)
+snapshot_app = typer.Typer(help="Take a snapshot, save it as a backup, or verify a backup.")
 
 File = Annotated[
     Path, typer.Argument(metavar="FILE", dir_okay=False, help="`-`: standard input or output.")

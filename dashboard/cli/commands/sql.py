@@ -74,7 +74,7 @@ def sql(
         ),
     ] = None,
 ) -> None:  # fmt: skip
-    """Send one SELECT to a listener on this machine.
+    """Query the data and its history with SQL, through a listener on this machine.
 
     Tables: members, member_health, member_events, ring, config, leases, leased, locks, elections,
     voters, commits, history, ballots, listener; for all rings: rings, ring_members, ring_ranges,

@@ -31,7 +31,7 @@ def txn(
     call: Call,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="`-`: read standard input.")],
 ) -> None:
-    """Compare, then change several keys and members at once: all or nothing.
+    """Change several keys and members in one atomic transaction, with optional conditions.
 
     FILE is JSON, or the same in TOML: {"compare": [{"config": "a", "slot": 12}], "then": [{"put":
     {"key": "a", "value": "1"}}], "else": [{"get": {"key": "a"}}]}. See docs/scripts.md.

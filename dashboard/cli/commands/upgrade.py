@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from trex_paxos.dashboard.health.judge.feature_levels import NodeLevels, Upgrade
     from trex_paxos.voters.client import Client
 
-upgrade_app = typer.Typer(help="Show the feature level of the cluster, or raise it.")
+upgrade_app = typer.Typer(
+    help="Show the cluster's feature level, or raise it to enable new features after an upgrade."
+)
 
 RAISE_S: Final = 30.0
 """Default deadline of `raise`, in seconds. A voter that has just started first waits for reports

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from trex_paxos.runtime.http.users import User
 
 user_app = typer.Typer(
-    help="Users of a listener's etcd and HTTP ports: add, list, remove.", no_args_is_help=True
+    help="Manage the users who may call a listener's HTTP and etcd APIs.", no_args_is_help=True
 )
 Name = Annotated[
     str, typer.Argument(metavar="NAME", help="The user, or the common name of its certificate.")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client import Client, Unavailable
     from trex_paxos.voters.client.change_voters import Copied
 
-voters_app = typer.Typer(help="Show the voters, or add, replace and remove some.")
+voters_app = typer.Typer(help="List, add, replace and remove voters.")
 
 CHANGE_S: Final = 30.0
 """Default deadline of a change, in seconds. Equal to the default of ``change_voters``, whose module

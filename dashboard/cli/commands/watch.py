@@ -56,7 +56,7 @@ def watch(
     ] = 0,
     via: ViaPorts = None,
 ) -> None:  # fmt: skip
-    """Print each change when it is committed, until Ctrl-C (--json: one object a line).
+    """Print changes as they are committed, until Ctrl-C. With --json, each line is one object.
 
     The changes come from the multicast stream. Voters are only asked for what was missed. A
     reader or writer, which has no stream, follows a listener with --via. An etcd port shows only

@@ -48,13 +48,15 @@ def test_every_help_fits_shows_no_python_type_and_cuts_no_name(program):
             assert inner.hidden or re.search(rf"^  {name}  +[A-Z]", text, re.MULTILINE), line
 
 
-def test_the_commands_stand_in_groups_with_dev_and_init_first_and_import_last():
+def test_the_commands_stand_in_groups_with_the_add_ons_last():
     text = help_of("trex").partition("Options:")[0]
     names = re.findall(r"^  ([a-z-]+)  ", text, re.MULTILINE)
     assert sorted(names) == sorted([*COMMANDS, *GROUPS])
-    assert (names[:2], names[-1]) == (["dev", "init"], "import")
-    assert "\nStart:\n  dev " in text and "\nResearch:\n  import " in text
-    assert " ".join(text.split()).endswith("use `trex config import`.")
+    assert "\nGet started:\n  demo " in text
+    last = re.findall(r"^  ([a-z-]+)  ", text.partition("\nAdd-ons:\n")[2], re.MULTILINE)
+    assert set(last) == {name for name, module in (COMMANDS | GROUPS).items() if "." in module}
+    assert names[-len(last) :] == last
+    assert "use `trex config import`" in " ".join(text.split())
 
 
 @pytest.mark.parametrize("more", [(), ("--format", "consul")])

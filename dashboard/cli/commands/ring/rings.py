@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.nodes.view import NodeRing
     from trex_paxos.voters.client import Client
 
-ring_app = typer.Typer(help="Show a ring's members and its health; create and change rings.")
+ring_app = typer.Typer(help="Manage the consistent hash rings that map keys to members.")
 
 NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5

@@ -26,7 +26,7 @@ from trex_paxos.partitions.cli.advice import command_line
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
 
-partitions_app = typer.Typer(help="Share work among workers, and see who owns what.")
+partitions_app = typer.Typer(help="Divide work among workers, as in a Kafka consumer group.")
 
 Group = Annotated[str, typer.Argument(metavar="GROUP")]
 Names = Annotated[list[str], typer.Argument(metavar="NAME")]

@@ -81,7 +81,8 @@ def call_(
         ),
     ] = None,
 ) -> None:
-    """Call a command or query of the cluster's service. Without METHOD, list the methods.
+    """Call a method of a service, which is a Python class that the voters replicate. Without
+    METHOD, list the methods.
 
     Each argument is read by its annotation: text, dates and enums as they are, anything else as
     JSON. For example: trex call deposit ann --amount 5

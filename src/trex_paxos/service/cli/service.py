@@ -32,8 +32,7 @@ if TYPE_CHECKING:
     from trex_paxos.service.cli.rehearsal import Rehearsed
 
 service_app = typer.Typer(
-    help="Print the state of a service as JSON, make a seed from such JSON, or rehearse a "
-    "deployment.",
+    help="Export or load the state of a replicated Python class, or test a new version of it.",
     no_args_is_help=True,
 )
 

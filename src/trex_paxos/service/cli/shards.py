@@ -40,7 +40,7 @@ AGAIN: Final = "Give the same command again to go on. Until then, calls for a mo
 @shards_app.callback(invoke_without_command=True)
 @on_cluster(groups=True)
 def shards(call: Call) -> None:
-    """Show which group of a sharded service serves which buckets, or move them.
+    """Show or move the shards of a replicated Python class that spans several clusters.
 
     The table has estimated sizes, and the moves under way. A reader's certificate is enough.
 
