@@ -50,8 +50,9 @@ def run_block(block: str, cwd: Path, **environment: str) -> str:
 
 def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) -> str:
     """Type the README's example in its two terminals, and return what the program has printed. The
-    example's servers get the ports from ``first_port`` on."""
-    start, program, change, stop = blocks("sh", readme)[2:]
+    example's servers get the ports from ``first_port`` on. If the README goes on to a query, its
+    result is left in the file ``answer``. The file ``terminal`` gets all other output."""
+    start, program, change, *outage, stop = blocks("sh", readme)[2:]
     (cwd / program.split()[-1]).write_text(blocks("python", readme)[0])
     start = start.replace("800$id", f"$(({first_port - 1} + id))")
     # A user takes some seconds to save the program.
@@ -64,6 +65,10 @@ def follow_the_ring(cwd: Path, readme: Path = README, first_port: int = 8001) ->
     second_terminal = f"touch said; env -u TREX_CONFIG {program} >>said &"
     stop_at_failure = "trap 'kill $(jobs -p) 2>/dev/null || :' EXIT"
     typed = (stop_at_failure, start, second_terminal, wait_for(1), change, wait_for(2))
-    typed += ("kill $!; wait $! || :", stop)  # Ctrl-C
-    run_block("\n".join(typed), cwd, TREX_DEADLINE="60")
+    typed += ("kill $!; wait $! || :",)  # Ctrl-C
+    if outage:
+        kill, query = outage
+        listens = 'until .venv/bin/trex sql "SELECT 1" >/dev/null 2>&1; do sleep 0.05; done'
+        typed += (listens, kill, f"{query} >answer")
+    (cwd / "terminal").write_text(run_block("\n".join((*typed, stop)), cwd, TREX_DEADLINE="60"))
     return (cwd / "said").read_text().strip()

@@ -19,7 +19,16 @@ import pytest
 import trex_paxos
 from tests.core.metadata.members.test_routing import member
 from tests.e2e.harness import LocalCluster
-from tests.readme import ACCOUNTS, API, LAPTOPS, blocks, follow_the_ring, run_block, shell_blocks
+from tests.readme import (
+    ACCOUNTS,
+    API,
+    LAPTOPS,
+    README,
+    blocks,
+    follow_the_ring,
+    run_block,
+    shell_blocks,
+)
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.listeners import Ring
 
@@ -30,7 +39,8 @@ PROGRAMS = [*blocks("python", API), *blocks("python", RING)]
 
 
 def test_no_block_is_left_out():
-    assert len(shell_blocks()) == 6
+    assert len(shell_blocks()) == 8
+    assert blocks("console") == blocks("sql") == []
     assert len(blocks("python")) == 1
 
 
@@ -57,7 +67,20 @@ def test_the_service_and_etcds_api(tmp_path):
 def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     (tmp_path / ".venv").symlink_to(VENV)
     with closing(PortBlock()) as free:
-        assert [follow_the_ring(tmp_path, first_port=free.ports[0])] == blocks("text")
+        routed = follow_the_ring(tmp_path, first_port=free.ports[0])
+    answer = "\n".join(map(str.rstrip, (tmp_path / "answer").read_text().splitlines()))
+    assert [routed, answer] == blocks("text")
+    terminal = (tmp_path / "terminal").read_text()
+    assert not re.search(r"voter\.\w+|listener\.\w+|client\.\w+|Serving HTTP", terminal), terminal
+
+
+def test_the_figures_on_speed_are_those_of_the_measurements():
+    def figures(text):
+        return set(re.findall(r"\d+(?:[.,]\d+)+", text))
+
+    speed = README.read_text().partition("\n## Speed\n")[2].partition("\n## ")[0]
+    assert figures(speed)
+    assert figures(speed) <= figures((ROOT / "docs" / "performance.md").read_text())
 
 
 def percent_of_three_servers(tokens):
