@@ -91,7 +91,9 @@ DROP_PERCENT: Final = 20
 LISTENERS: Final = (OBSERVER, "second", LOSSY)
 RING: Final = "web"
 """The servers' ring. It is not the default ring, which ``--import`` fills with other machines."""
-WHO_LEFT: Final = f"SELECT time, id, why FROM member_events WHERE ring='{RING}' AND event='left'"
+WHO_LEFT: Final = f"""\
+  SELECT time, id, why FROM member_events
+  WHERE ring = '{RING}' AND event = 'left' AND time > now() - INTERVAL 1 MINUTE"""
 LOG_FILE: Final = "demo.log"
 """The file in the demo's directory for the demo's output while the dashboard uses the terminal."""
 TAIL_LINES: Final = 20
@@ -482,7 +484,7 @@ class _Scenario:
         self._print_title("6. Ask a listener in SQL which server went down, when (in UTC) and why.")
         self._live.update("Running the query")
         rows = (await self._sql(OBSERVER, WHO_LEFT)).rows
-        self._console.print(f"  [cyan]{WHO_LEFT}[/]")
+        self._console.print(f"[cyan]{WHO_LEFT}[/]")
         for when, server, why in rows:
             self._console.print(f"  {str(when)[:19]} │ {server} │ {why}")
         if (victim, "lease expired") not in [row[1:] for row in rows]:
