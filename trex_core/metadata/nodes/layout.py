@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, cached_property
 from math import comb
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 from trex_paxos.core.metadata.commands import Change, Member
 from trex_paxos.core.metadata.nodes.asked_settings import changes_to
 from trex_paxos.core.metadata.plans import Plan
-from trex_paxos.core.metadata.rings.ring import Move, Range, Ring, moves
+from trex_paxos.core.metadata.rings.ring import (
+    SPREAD_TOKENS_MAX,
+    TOKEN_MAX,
+    Move,
+    Range,
+    Ring,
+    moves,
+)
 
 OUTCOMES_MAX: Final = 64
 """Maximum number of plans whose outcome is kept."""
@@ -110,6 +118,8 @@ class RingLayout:
         if keeps_shares or comb(ring.members, ring.settings.replication_factor) < ring.tokens:
             for owners, count in self.shares.items():
                 tokens[tuple(map(number_of, owners))] += count
+        elif in_zones := _shares_in_distinct_zones(ring, kinds, number_of):
+            tokens = in_zones
         else:  # almost every range has its own set of owners, so keeping them would save nothing
             for each in ring.ranges():
                 tokens[tuple(map(number_of, each.replicas))] += each.end - each.start + 1
@@ -124,3 +134,32 @@ class RingLayout:
         for each in self.ring.ranges():
             tokens[frozenset(each.replicas)] += each.end - each.start + 1
         return tokens
+
+
+def _shares_in_distinct_zones(
+    ring: Ring, kinds: Sequence[Kind], number_of: Callable[[str], int]
+) -> dict[tuple[int, ...], int] | None:
+    """A shortcut of :meth:`RingLayout.shares_by_kinds` for the usual ring, in which the owners of
+    every range are in different zones; None for any other ring. The kinds of a range's owners then
+    follow from those of the next range, so the owners themselves need not be found."""
+    wanted, span = ring.settings.replication_factor, SPREAD_TOKENS_MAX // 2
+    if ring.settings.spread != "zone" or len(kinds) ** wanted > ring.tokens:
+        return None
+
+    @cache
+    def preceded(owners: tuple[int, ...], first: int) -> tuple[int, ...]:
+        return (first, *(at for at in owners if kinds[at][0] != kinds[first][0]))[:wanted]
+
+    entries = list(ring.entries)
+    tokens: dict[tuple[int, ...], int] = defaultdict(int)
+    owners, end = tuple(map(number_of, ring.replicas_at(0))), entries[0][0] + TOKEN_MAX + 1
+    for at in reversed(range(0, len(entries), span)):
+        some = entries[at : at + span]
+        # The limit of each search for owners covers a whole span, so none gives up on a zone.
+        zones = set(map(itemgetter(2), some + entries[: span - len(some)]))
+        if len(zones) < wanted or None in zones:
+            return None
+        for token, name, _ in reversed(some):
+            tokens[owners] += end - token
+            owners, end = preceded(owners, number_of(name)), token
+    return tokens

@@ -69,11 +69,15 @@ def test_what_the_loss_of_each_zone_would_cost():
 
 
 @pytest.mark.parametrize("spread", ["zone", "none", "balanced"])
-@pytest.mark.parametrize("members", [4, 30])
-def test_the_shares_of_a_ring_without_nodes_are_those_of_its_ranges(spread, members):
+@pytest.mark.parametrize(
+    "zones",
+    [["x", "y", "y", None], ["x", "y", "y", None] * 20, "xyz" * 20, "wxyz" * 20, "xy" * 40 + "z"],
+    ids=["small", "no zone", "three", "four", "a rare zone"],
+)
+def test_the_shares_of_a_ring_without_nodes_are_those_of_its_ranges(spread, zones):
     log = NodeLog("", spread=spread)
-    for at in range(members):
-        log.must(c.MemberJoin(str(at), zone=(None, "x", "y", "y")[at % 4]))
+    for at, zone in enumerate(zones):
+        log.must(c.MemberJoin(str(at), zone=zone, tokens=(0, 7, 2**64 - 1) if at < 2 else None))
     log.must(c.MemberUpdate("1", state="down"))
     view = log.view
 
@@ -91,10 +95,10 @@ def test_the_shares_of_a_ring_without_nodes_are_those_of_its_ranges(spread, memb
         )
 
     assert health.short_shares(view) == without("nowhere")
-    assert health.zone_losses(view) == {zone: without(zone) for zone in "xy"}
+    assert health.zone_losses(view) == {zone: without(zone) for zone in {*zones} - {None}}
     in_y = [m.id for m in view.own_members if m.zone == "y"]
     assert health.short_shares(view, in_y) == without("y")
-    assert ("shares" in vars(view.layout)) == (members == 4), "only few sets of owners are kept"
+    assert ("shares" in vars(view.layout)) == (len(zones) == 4), "only few sets are kept"
 
 
 def test_a_zone_is_crowded_only_if_it_holds_more_than_it_must():
