@@ -141,6 +141,7 @@ PARTS = {
         (
             "test_deploy.py",
             "test_install*",
+            "test_shape_link.py",
             "e2e/docs/test_install_page.py",
             "e2e/docs/test_production.py",
             "e2e/operations/test_kubernetes.py",

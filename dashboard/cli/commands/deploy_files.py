@@ -24,6 +24,7 @@ MODES: Final = {
     "backup/trex-backup.timer": 0o644,
     "backup/trex-backup-retry.timer": 0o644,
     "backup/trex-backup": 0o755,
+    "trex-shape-link": 0o755,
     "prometheus/alerts.yml": 0o644,
     "grafana/trex.json": 0o644,
 }
@@ -33,7 +34,7 @@ MODES: Final = {
 @app.command("deploy-files")
 @reports_errors
 def deploy_files(directory: Annotated[Path, typer.Argument(metavar="DIR")]) -> None:
-    """Write systemd units, a backup script, Prometheus alerts and a Grafana dashboard to a
+    """Write systemd units, scripts, Prometheus alerts and a Grafana dashboard to a
     directory. Files with the same names are replaced. docs/install.md uses them."""
     from trex_paxos.dashboard.fmt import visible
     from trex_paxos.runtime.durable import make_folder, write_whole

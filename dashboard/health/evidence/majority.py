@@ -612,6 +612,10 @@ _CUT_OFF: Final = (
 """The codes of the causes that mean a voter is cut off from the leader or from a majority."""
 
 
+FULL_LINK_ADVICE: Final = (
+    "If the link is full, use multicast or a faster link, or run `trex-shape-link` so that "
+    "listeners cannot delay commits (see docs/deployment.md)."
+)
 MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow docs/recovery.md."
 NO_MAJORITY: Final = (
     "A majority of the voters must run and have free disk space: start all that can be started. "
@@ -679,8 +683,8 @@ def _not_accepting(missing: MissingVote, leader: int) -> Cause:
     if missing.size_bytes > LARGE_BYTES:
         advice = (
             f"The link from voter {leader} may be full: compare its traffic with its bandwidth. "
-            "If not, the path probably loses large packets. Check the MTU of both machines, and "
-            "the tunnels and firewalls between them (peer_port, UDP and TCP)."
+            f"{FULL_LINK_ADVICE} If not, the path probably loses large packets. Check the MTU of "
+            "both machines, and the tunnels and firewalls between them (peer_port, UDP and TCP)."
         )
     elif missing.size_bytes > SMALL_BYTES:
         advice = (

@@ -28,7 +28,7 @@ from trex_paxos.dashboard.fmt import plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence
 from trex_paxos.dashboard.health.evidence.heard import Heard, ListenerView, lag_slots
 from trex_paxos.dashboard.health.evidence.heartbeats import heard_now
-from trex_paxos.dashboard.health.evidence.majority import Health, listed
+from trex_paxos.dashboard.health.evidence.majority import FULL_LINK_ADVICE, Health, listed
 from trex_paxos.dashboard.health.finding import (
     NAMES_SHOWN,
     Finding,
@@ -78,7 +78,7 @@ TEXTS: Final = {
         "serving an old ring",
         f"has an old ring: no majority of the voters has confirmed it for over {OLD_MS // 1000} s",
         "Check the listener's load, its network to the voters, and whether the leader's link is "
-        "full. Its log gives the cause.",
+        f"full. The listener's log gives the cause. {FULL_LINK_ADVICE}",
     ),
     Fault.STORE_STOPPED: Text(
         "without a working store",
@@ -203,7 +203,7 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
         ),
         "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "
         "overloaded or loses packets: check its CPU and net.core.rmem_max. If all listeners are "
-        "behind, check first whether the leader's link is full.",
+        f"behind, check first whether the leader's link is full. {FULL_LINK_ADVICE}",
     )
 
 
@@ -221,7 +221,8 @@ def losses(evidence: Evidence) -> Iterator[Finding]:
             f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
             "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
             "loses packets, or the machine drops them because net.core.rmem_max is too small. "
-            "If all listeners lose packets, check first whether the leader's link is full.",
+            "If all listeners lose packets, check first whether the leader's link is full. "
+            f"{FULL_LINK_ADVICE}",
             "listener_lossy", "loses packets",
         )  # fmt: skip
 

@@ -13,7 +13,13 @@ from trex_paxos.dashboard.fmt import age, count, plural
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reply
 from trex_paxos.dashboard.health.evidence.heard import Heard, awaited_ms, silent_after_ms
 from trex_paxos.dashboard.health.evidence.heartbeats import is_waking
-from trex_paxos.dashboard.health.evidence.majority import RENEW, REPAIR_CUT, Health, listed
+from trex_paxos.dashboard.health.evidence.majority import (
+    FULL_LINK_ADVICE,
+    RENEW,
+    REPAIR_CUT,
+    Health,
+    listed,
+)
 from trex_paxos.dashboard.health.finding import Finding, Level, unchecked, well
 from trex_paxos.dashboard.health.judge.stream import NOT_ALLOWED
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
@@ -58,7 +64,7 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                     "voters", "warn", subject,
                     f"it takes {age(reply.took_ms)} to answer at {where}",
                     "The voter is overloaded, or its link is full or slow. Check its load and its "
-                    "traffic.",
+                    f"traffic. {FULL_LINK_ADVICE}",
                     "voter_slow", "slow to answer",
                 )  # fmt: skip
         elif reply.voter in heard:

@@ -343,8 +343,11 @@ class ListenersPane(ListPane):
     ASCENDING = ("name", "version")
     ORDER_ALIASES: ClassVar[dict[str, str]] = {"state": "lag"}
     HELP = """\
-A **listener** follows the stream of committed slots. It never votes, and it can never slow a
-commit: what it misses, it repairs by itself. This tab shows what each one last said of itself.
+A **listener** follows the stream of committed slots. It never votes, and no commit waits for it.
+Listeners slow commits only if they fill the leader's uplink, which can happen on a slow link
+without multicast. The script `trex-shape-link` prevents that.
+
+This tab shows each listener's last report.
 
 ## Reading a row
 | State | What it means |

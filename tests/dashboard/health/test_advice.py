@@ -414,6 +414,7 @@ def test_listeners_that_lag_are_named_the_worst_first_and_the_cluster_is_healthy
     view = samples.lagging()
     said = [each for each in findings(view) if each.code == "listener_behind"]
     assert said[0].subject == "listener cache-17" and "12,000 slots" in said[0].words
+    assert "multicast or a faster link, or run `trex-shape-link`" in said[0].advice
     assert verdict(view).state == "healthy" and verdict(view).leader == 3
 
 

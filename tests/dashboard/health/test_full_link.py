@@ -36,3 +36,4 @@ def test_the_size_of_an_unanswered_proposal_decides_the_advice(size_bytes, begin
     found, _ = said(stalled(MissingVote(FOLLOWERS[0], 3000, size_bytes)), "voters")
     [finding] = [each for each in found if each.code == "voter_not_accepting"]
     assert finding.advice.startswith(begins)
+    assert ("trex-shape-link" in finding.advice) == (begins == "The link from")

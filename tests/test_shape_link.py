@@ -1,0 +1,98 @@
+"""`deploy/trex-shape-link`, with the real `tc` in a network namespace."""
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parent.parent / "deploy" / "trex-shape-link"
+OTHER, ARCHIVE = "7472:10", "7472:20"
+SEND = """
+import socket, sys
+host, port = sys.argv[1], int(sys.argv[2])
+family = socket.AF_INET6 if ":" in host else socket.AF_INET
+with socket.create_server((host, port), family=family) as server:
+    with socket.create_connection((host, port)) as client, server.accept()[0] as served:
+        served.sendall(bytes(20_000))
+        client.recv(20_000, socket.MSG_WAITALL)
+"""
+
+
+def run(commands):
+    """Run shell commands in a new network namespace. `shape` is the script."""
+    start = f'shape() {{ "{SCRIPT}" "$@"; }}; ip link set lo up; '
+    command = ["unshare", "--net", "sh", "-ec", start + commands, sys.executable, SEND]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+
+
+def output(commands):
+    ran = run(commands)
+    assert (ran.returncode, ran.stderr) == (0, "")
+    return ran.stdout
+
+
+@pytest.fixture(scope="module", autouse=True)
+def needs_tc():
+    if not shutil.which("unshare") or run("tc qdisc add dev lo root htb").returncode:
+        pytest.skip("needs root, unshare, and tc with htb")
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize(("port", "expected"), [(7402, ARCHIVE), (7401, OTHER)])
+def test_only_the_archive_port_gets_the_lower_priority(host, port, expected):
+    send = f'shape lo 100mbit 7402; "$0" -c "$1" {host} {port}'
+    words = output(f"{send}; tc -s class show dev lo classid {expected}").split()
+    assert int(words[words.index("Sent") + 1]) > 20_000
+    assert words[words.index("prio") + 1] == {OTHER: "0", ARCHIVE: "1"}[expected]
+
+
+def test_a_second_run_sets_the_new_rate():
+    classes = output("shape lo 100mbit 7402; shape lo 1gbit 7402; tc class show dev lo")
+    assert classes.count("ceil 900Mbit") == 3
+    assert "prio 1 rate 180Mbit" in classes
+
+
+def test_the_archives_queue_holds_200_ms():
+    _, queue = json.loads(output("shape lo 100mbit 7402; tc -j qdisc show dev lo"))
+    assert (queue["parent"], queue["options"]["limit"]) == (ARCHIVE, 90_000_000 // 8 // 5)
+
+
+def test_undo_restores_the_default_and_keeps_rules_for_incoming_traffic():
+    show = "tc qdisc add dev lo ingress; {} tc -j qdisc show dev lo"
+    undone = output(show.format("shape lo 100mbit 7402; shape --undo lo;"))
+    assert undone == output(show.format(""))
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "tc qdisc add dev lo root pfifo",
+        "shape lo 1gbit 7402; tc qdisc add dev lo parent 7472:10 pfifo",
+    ],
+)
+def test_an_operators_setup_is_replaced_only_on_request(setup):
+    ran = run(f"{setup}; shape lo 100mbit 7402 || echo $?; tc qdisc show dev lo")
+    assert ran.stdout.startswith("1\n") and "pfifo" in ran.stdout
+    assert "pass --replace" in ran.stderr
+    shown = output(f"{setup}; shape --replace lo 100mbit 7402; tc -j qdisc show dev lo")
+    assert [each["kind"] for each in json.loads(shown)] == ["htb", "bfifo"]
+
+
+def test_undo_leaves_an_operators_setup_alone():
+    shown = output("tc qdisc add dev lo root handle 1: htb; shape --undo lo; tc qdisc show dev lo")
+    assert "Nothing to undo" in shown and "htb 1: root" in shown
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *("", "--undo", "lo 100mbit", "lo 100 7402", "lo 100mbps 7402", "lo 0mbit 7402"),
+        *("lo 1gbit 0", "lo 1gbit 65536", "lo 1gbit port", "--force lo 1gbit 7402"),
+    ],
+)
+def test_bad_arguments_print_the_usage(words):
+    ran = run(f"shape {words}")
+    assert ran.returncode == 2 and "Usage" in ran.stderr
