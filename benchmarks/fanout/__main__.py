@@ -21,6 +21,8 @@ Figures:
   followers_cores   the same for all real and lean followers together
   busy              the share of this machine in use. Near 1, the delays measure the machine
   metrics           what the voters' metrics say of followers, summed
+  median_ms         in `uplink`, the median time of a small write
+  sent_mbit         in `uplink`, what the leader sends, including what its full link then drops
   timed_out         the first wait that took too long. The exit code is then 1
 
 It needs root, iproute2 and nftables.
@@ -51,6 +53,7 @@ USUAL = (
     "idle deploy burst import --voters 1 --lean 327 --listeners 6",
     "idle deploy burst --voters 1 --lean 994 --listeners 6",
     "commits --lean 997 --listeners 3",
+    "uplink --seconds 20 --wait 400",
 )
 RELEASES = {
     "this": ("this", ["this"]),
@@ -139,8 +142,8 @@ def main() -> int:
         parser.error("--listeners and --writes must be at least 2")
     if 0 < asked.lean < asked.voters or ("commits" in asked.scenes and not asked.lean):
         parser.error("--lean must give each voter a follower")
-    if asked.voters == 1 and {"kill", "cable", "rolling"} & set(asked.scenes):
-        parser.error("the scenes kill, cable and rolling need at least three voters")
+    if asked.voters == 1 and {"kill", "cable", "rolling", "uplink"} & set(asked.scenes):
+        parser.error("the scenes kill, cable, rolling and uplink need at least three voters")
     runs = [asked]
     if not asked.scenes:
         runs = [parser.parse_args([*run.split(), *sys.argv[1:]]) for run in USUAL]

@@ -15,6 +15,7 @@ from statistics import median
 from benchmarks.crowd.scenes import STATUS_PAUSE_S
 from benchmarks.fanout.orders import order
 from benchmarks.fanout.stage import SMALL_BYTES, Stage, Write
+from benchmarks.fanout.uplink import uplink
 from benchmarks.fleet.machines import WAIT_S, unplugged
 from benchmarks.links.network import limit_sending
 from benchmarks.processes import FIRST, OTHERS, place
@@ -283,6 +284,7 @@ SCENES: dict[str, Callable[[Stage], None]] = {
     "rolling": rolling,
     "break": long_break,
     "limit": limit,
+    "uplink": uplink,
     "tools": tools,
     "rotate": rotate,
     "renew": renew,
