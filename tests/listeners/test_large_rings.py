@@ -16,7 +16,13 @@ from tests.listeners.workload import engine, put
 from tests.releases import TWELFTH, check_out, environment_of
 from tests.waiting import until_async
 from tests.work import Work
-from trex_paxos.core.metadata.commands import ConfigDelete, LevelRaise, MemberJoin, MemberLeave
+from trex_paxos.core.metadata.commands import (
+    Change,
+    ConfigDelete,
+    LevelRaise,
+    MemberJoin,
+    MemberLeave,
+)
 from trex_paxos.core.metadata.members import table, tokens
 from trex_paxos.core.metadata.rings import ring_of
 from trex_paxos.listeners import ListenerStoppedError
@@ -73,7 +79,8 @@ async def test_the_last_caller_builds_the_ring_if_all_others_are_cancelled(voter
         *others, last = await preparing(listener, builds, callers=20)
         for count, task in enumerate(others, 1):
             task.cancel()
-            await until_async(lambda count=count: builds.count > count)
+            await until_async(lambda count=count: builds.count > count or last.done())
+        assert not last.done()
         builds.may_end.set()
         await last
         assert all(task.cancelled() for task in others)
@@ -150,6 +157,14 @@ async def test_a_replacement_costs_the_same_in_a_larger_ring(backbone, monkeypat
     async with following(backbone) as listener:
         await listener.wait_ready(DEADLINE_S)
         assert 1.5 * await lines_among(40) > await lines_among(300)
+
+
+def test_versions_name_the_members_between_them_in_both_directions():
+    old = ring_versions.Version().after([Change("member", "a", None, None)])
+    new = old.after([Change("member", name, None, None) for name in "bc"])
+    assert new.members_changed(old) == old.members_changed(new) == ("b", "c")
+    assert new.members_changed(new) == ()
+    assert new.after([Change("config", "ring/spread", None, None)]).members_changed(new) is None
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -45,12 +45,12 @@ _EDITS = (
     ("owners-empty-zone", "a zone ends with its last member", TABLE, "gained[old.zone] -= 1", "pass", CHANGING),
     ("index-equal-tokens", "of equal tokens, the lower id is first", TOKENS, "names[place] < name", "False", CHANGING),
     ("index-split-edge", "a split keeps the last token of a bucket", TOKENS, "bisect_right(old_tokens, last)", "bisect_left(old_tokens, last)", CHANGING),
-    ("index-drops-returned", "a member that has returned keeps its tokens", TOKENS, "former.delete(name) if name in former else former", "former", CHANGING),
+    ("index-drops-returned", "a member that has returned keeps its tokens", TOKENS, "former.delete(name) if name in former else former", "former", OWNERS + "a_leave_and_a_return_touch_no_token"),
     ("index-shared-buckets", "a change leaves older indexes as they were", TOKENS, "index.buckets.copy()", "index.buckets", CHANGING),
     ("index-piles-up", "a new member displaces a former one", TOKENS, "list(islice(former, len(lacking)))", "()", NO_BUILD),
     ("version-too-far", "a reader that is far behind compares all members", VERSIONS, " or distance > len(recent)", "", HISTORY),
     ("version-other-origin", "versions of different origins are not compared", VERSIONS, "self.origin is not other.origin or ", "", HISTORY),
-    ("version-backwards", "an older view undoes the newer changes", VERSIONS, "self.recent if self.count > other.count else other.recent", "self.recent", HISTORY),
+    ("version-backwards", "an older view undoes the newer changes", VERSIONS, "self.recent if self.count > other.count else other.recent", "self.recent", LARGE + "versions_name_the_members_between_them_in_both_directions"),
     ("prepare-no-takeover", "a caller of prepare_ring outlasts all that are cancelled", "listeners/listener.py", "async with self._preparing[name]:", "if True:", LARGE + "the_last_caller_builds_the_ring_if_all_others_are_cancelled"),
 )  # fmt: skip
 

@@ -98,7 +98,9 @@ def test_a_long_walk_goes_on_while_the_other_members_have_more_tokens():
 
 def test_replacing_growing_and_shrinking_build_no_new_index(monkeypatch):
     table = changed(EMPTY_TABLE, range(10))
-    monkeypatch.delattr(tokens, "_built")
+    builds = []
+    build = tokens._built
+    monkeypatch.setattr(tokens, "_built", lambda *given: builds.append(given) or build(*given))
     for number in range(50):
         table = changed(changed(table, left=[number]), [number + 10])
     assert table.tokens.size == 10 * 64
@@ -108,6 +110,7 @@ def test_replacing_growing_and_shrinking_build_no_new_index(monkeypatch):
     for number in range(50, 146):
         table = finished(changed(table, left=[number]).without_former())
     assert table.tokens.size / len(table.tokens.index.buckets) >= tokens.BUCKET_TOKENS / 8
+    assert not builds
 
 
 def test_a_leave_and_a_return_touch_no_token():
