@@ -33,9 +33,18 @@ TWINS = {
 INTERNAL = "only TRex itself uses it"
 ASYNCHRONOUS = "it gives or takes an object that belongs to an event loop"
 CLOSE = "it is called close"
+NO_LOOP = "it keeps the caller's event loop running, and a thread has none"
 LEFT_OUT = {
-    "BlockingListener": {INTERNAL: "running", ASYNCHRONOUS: "serve_sql(task_status)"},
-    "BlockingReplica": {INTERNAL: "running apply_within", ASYNCHRONOUS: "serve_sql(task_status)"},
+    "BlockingListener": {
+        INTERNAL: "running",
+        ASYNCHRONOUS: "serve_sql(task_status)",
+        NO_LOOP: "prepare_ring",
+    },
+    "BlockingReplica": {
+        INTERNAL: "running apply_within",
+        ASYNCHRONOUS: "serve_sql(task_status)",
+        NO_LOOP: "prepare_ring",
+    },
     "BlockingGateway": {ASYNCHRONOUS: "listener"},
     "BlockingNode": {ASYNCHRONOUS: "client listener"},
     "BlockingCluster": {"the test has given that class itself": "service_class"},

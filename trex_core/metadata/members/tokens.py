@@ -21,6 +21,8 @@ from trex_paxos.core.metadata.rings.ring import Ring, member_tokens
 
 BUCKET_TOKENS: Final = 128
 """A new index has between half as many and this many tokens in its average bucket."""
+STEP_BUCKETS: Final = 16
+"""One step of a change edits this many buckets."""
 EDIT_COST: Final = 2
 """Adding or removing a token costs about as much as this many tokens of a new index."""
 Bucket: TypeAlias = tuple["array[int]", tuple[str, ...]]
@@ -168,7 +170,8 @@ def _replaced(
             else:
                 del tokens[place], names[place]
         buckets[at] = tokens, tuple(names)
-        yield
+        if len(edits) % STEP_BUCKETS == 0:
+            yield
     return TokenIndex(index.shift, buckets)
 
 
