@@ -81,8 +81,12 @@ class Question(msgspec.Struct, frozen=True):
 QUESTIONS: Final = (
     Question(
         "who was down at the slot of the slider, and why",
+        # A dead machine's members are removed, so only their last event shows them.
         "SELECT ring, id, state, why, since, error\n"
-        "FROM member_health_at($slot) WHERE state <> 'up'",
+        "FROM member_health_at($slot) WHERE state <> 'up'\n"
+        "UNION SELECT ring, id, event, why, time, error FROM member_events\n"
+        "WHERE slot BETWEEN $slot - 9999 AND $slot\n"
+        "QUALIFY event = 'left' AND slot = max(slot) OVER (PARTITION BY id) ORDER BY ring, id",
     ),
     Question(
         "what flapped in the last 10,000 slots",

@@ -22,7 +22,7 @@ from tests.listeners.backbone import QUICK, Backbone, make_cluster
 from tests.listeners.workload import engine, put, workload
 from tests.waiting import until_async
 from tests.work import Work
-from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, MemberUpdate
+from trex_paxos.core.metadata.commands import LevelRaise, MemberJoin, MemberLeave, MemberUpdate
 from trex_paxos.dashboard.health.judge.verdict import Verdict
 from trex_paxos.dashboard.tui import explanations, sql_text
 from trex_paxos.dashboard.tui.app import DashApp
@@ -236,6 +236,14 @@ async def test_each_ready_made_question_is_answered(tmp_path):
             assert at.prompt.text == question.sql
             assert at.rows.display, at.words
             assert at.rows.row_count, f"{question.title}: {at.status}"
+
+
+async def test_who_was_down_includes_members_that_left_and_did_not_return(tmp_path):
+    joins = map(MemberJoin, ("back", "lost", "sick", "well"))
+    outage = MemberLeave("back"), MemberLeave("lost"), MemberUpdate("sick", state="down")
+    async with running(tmp_path, *map(engine, (*joins, *outage, MemberJoin("back")))) as at:
+        await at.press("f2", "enter")
+        assert (at.values(1), at.values(2)) == (["lost", "sick"], ["left", "down"])
 
 
 async def test_who_owns_what_covers_named_rings(tmp_path):
