@@ -23,10 +23,10 @@ class Table(NamedTuple):
     like: str = ""
 
 
-_RING = "the name of the ring"
+_RING = "the ring's name"
 _WHO_WROTE = {
-    "writer": "[the name in the certificate](#who-wrote) of the client that sent the command",
-    "caller": "[for whom](#who-wrote) a listener's port sent the command",
+    "writer": "the [certificate name](#who-wrote) of the client",
+    "caller": "the user or certificate that called a listener's port, if any",
 }
 _CHANGED_ROW = {
     "kind": "`config`, `member`, `lease` or `claim`",
@@ -38,23 +38,22 @@ STATE = {
         "The members of all rings.",
         {
             "id": "the member's name",
-            "address": "where the member serves, if it has said so",
+            "address": "its address, if it has one",
             "zone": "its zone, if it has one",
-            "weight": "multiplies the number of its derived tokens",
+            "weight": "its relative share of the ring",
             "state": "`joining`, `up`, `draining` or `down`. Only members that are `up` or `down` "
             "own ranges",
-            "attributes": "names with texts. Read one with `attributes->>'name'`",
-            "tokens": "its explicit tokens. `NULL`: they are derived from `id` and `weight`",
+            "attributes": "string attributes. Read one with `attributes->>'name'`",
+            "tokens": "its tokens, or `NULL` if they are derived from `id` and `weight`",
             "joined_slot": "the slot in which it joined",
             "updated_slot": "the slot that last changed this row",
-            "lease": "the lease that it lives on, or `NULL`",
-            "node": "what the log records about a [node of a store](#nodes-of-a-store). `NULL` for "
-            "other members",
+            "lease": "its lease, or `NULL`",
+            "node": "details of a [data store node](#nodes-of-a-store), or `NULL`",
         },
     ),
     "member_health": Table(
-        "[Why members are down](troubleshooting.md#members-are-down). It has a row for each "
-        "member, except the nodes of stores.",
+        "The health of each member, and [why it is down](troubleshooting.md#members-are-down). "
+        "Data store nodes are not included.",
         {
             "ring": _RING,
             "id": "the member",
@@ -66,7 +65,7 @@ STATE = {
         },
     ),
     "ring": Table(
-        "The ranges of the default ring. [Other tables](#several-rings) have all rings.",
+        "The ranges of the default ring. For named rings, see [`ring_ranges`](#ring_ranges).",
         {
             "start_token": "the first token of the range",
             "end_token": "the last token of the range",
@@ -76,8 +75,7 @@ STATE = {
     "config": Table(
         "The configuration keys.",
         {
-            "key": "a key that is not UTF-8 is `trex/bytes/HEX`: `unhex(key[12:])` makes a `BLOB` "
-            "of it",
+            "key": "a binary key appears as `trex/bytes/HEX`. Decode it with `unhex(key[12:])`",
             "value": "`NULL` if the value is not UTF-8",
             "slot": "the slot that last wrote the key",
             "value_base64": "a value that is not UTF-8",
@@ -86,35 +84,39 @@ STATE = {
         },
     ),
     "leases": Table(
-        "The leases that have not ended.",
+        "The active leases.",
         {
             "lease": "the id of the lease",
             "ttl_ms": "how long it lives without a renewal",
             "granted_slot": "the slot that granted it",
-            "alias": "the id by which etcd's clients know it. `NULL`: that is `lease`",
+            "alias": "its id for etcd clients, if different",
         },
     ),
     "leased": Table(
-        "The configuration keys that live on a lease.",
+        "The configuration keys that are attached to a lease.",
         {"key": "as in `config`", "lease": "as in `leases`"},
     ),
     "locks": Table(
-        "The holders and waiters of locks, in the order in which they are served.",
+        "The clients that hold or are waiting for a lock, in queue order.",
         {
             "name": "the name of the lock",
             "claim": "the slot of the request",
-            "value": "the text that the client gave with the request",
-            "lease": "the lease with which the claim ends",
-            "shared": "true if other shared claims can be granted together with this one",
-            "permits": "if above 1, how many claims can be granted together",
+            "value": "the value sent with the request",
+            "lease": "the client's lease",
+            "shared": "true for a shared lock",
+            "permits": "if above 1, the maximum number of holders",
             "token": "the fencing token. `NULL` for a waiter",
             "waiting": "true for a waiter",
         },
     ),
-    "elections": Table("The candidates of elections. The holder leads.", {}, like="locks"),
+    "elections": Table(
+        "The candidates in each election. The leader is the one that is not `waiting`.",
+        {},
+        like="locks",
+    ),
     "partitions": Table(
-        "Each partition of each [group of workers](add-ons/partitions.md), "
-        "also if it has no owner.",
+        "The partitions of each [group of workers](add-ons/partitions.md), including those without "
+        "an owner. To find a key's partition, filter on `partition = partition_of('KEY', count)`.",
         {
             "group_name": "the name of the group",
             "partition": "the number or name of the partition",
@@ -129,23 +131,23 @@ STATE = {
 
 LOG = {
     "commits": Table(
-        "One row for each slot, also for a rejected command, and for each copy of a command that "
-        "was sent again.",
+        "One row for each slot of the log, including rejected commands and retries.",
         {
             "slot": "the position in the log",
             "ballot": "the ballot under which the slot was first proposed",
             "voter": "the leader of that ballot",
-            "time": "by that leader's clock",
-            "kind": "the command, such as `config_put` or `member_join`. The kinds of etcd's "
-            "writes begin with `etcd_`",
-            "key": "the key, member or lease that the command names",
+            "time": "the time on that leader's clock",
+            "kind": "the command, such as `config_put` or `member_join`. etcd writes begin with "
+            "`etcd_`",
+            "key": "the key, member or lease that it affects",
             "bytes": "the size of the command",
             "chain": "a hash of the log up to this slot",
             **_WHO_WROTE,
         },
     ),
     "history": Table(
-        "One row for each change of a row. etcd's compaction removes nothing here.",
+        "One row for each change to a key, member, lease or lock request (`claim`). Compaction "
+        "through the etcd API does not delete these rows.",
         {
             "slot": "the slot that made the change",
             **_CHANGED_ROW,
@@ -156,9 +158,8 @@ LOG = {
         },
     ),
     "member_events": Table(
-        "One row when a member joins, leaves, or changes its state or the reason for it. Nodes of "
-        "stores are left out, and a gap of history has no events. A condition on `time` makes a "
-        "query of a long history fast.",
+        "One row each time a member joins, leaves or has a change of health. Data store nodes are "
+        "not included. Filter on `time` to speed up queries over a long history.",
         {
             "time": "as in `commits`",
             "slot": "the slot of the event",
@@ -184,13 +185,12 @@ LOG = {
             "applied": "the newest slot that it had applied",
             "stored": "the newest slot in these tables",
             "tip": "the newest committed slot that it knew of",
-            "lag": "by how many slots `stored` is behind `tip`",
+            "lag": "`tip` minus `stored`",
             "history_from_slot": "from this slot on, `commits` and `history` have no gap",
         },
     ),
     "ballots": Table(
-        "Past and present leaders. It is made from `commits`, so a leader that committed nothing "
-        "is missing.",
+        "Past and present leaders. A leader appears only if it committed at least one slot.",
         {
             "ballot": "as in `commits`",
             "voter": "the leader",
@@ -202,7 +202,7 @@ LOG = {
         },
     ),
     "voters": Table(
-        "Past and present voters: one row for each voter after each change of the voters.",
+        "Past and present voters. Each change to the set of voters adds one row per voter.",
         {
             "id": "the number of the voter",
             "host": "its name or address",
@@ -211,23 +211,23 @@ LOG = {
             "archive_port": "its port for downloads of missed slots",
             "key": "its public key, or `NULL`",
             "first_slot": "the first slot of this set of voters, which may lie in the future",
-            "last_slot": "the last slot of this set. `NULL`: no end is known",
+            "last_slot": "the last slot of this set, or `NULL`",
         },
     ),
 }
 
 PAST = {
-    "members_at(slot)": Table("`members` as it was at that slot.", {}, like="members"),
+    "members_at(slot)": Table("returns the members at an earlier slot.", {}, like="members"),
     "member_health_at(slot)": Table(
-        "`member_health` as it was at that slot.", {}, like="member_health"
+        "returns each member's health at an earlier slot.", {}, like="member_health"
     ),
-    "config_at(slot)": Table("`config` as it was at that slot.", {}, like="config"),
+    "config_at(slot)": Table("returns the keys at an earlier slot.", {}, like="config"),
     "ring_members_at(slot)": Table(
-        "`ring_members` as it was at that slot.", {}, like="ring_members"
+        "returns each ring's members at an earlier slot.", {}, like="ring_members"
     ),
     "diff(a, b)": Table(
-        "Every row that differs between two slots, of which `a` may be the later one. A row that "
-        "has the same value again is left out.",
+        "returns the rows that differ between two slots, which you can pass in either order. A row "
+        "that changed and then changed back is not included.",
         {**_CHANGED_ROW, "old": "the row at slot `a`", "new": "the row at slot `b`"},
     ),
 }
@@ -236,11 +236,11 @@ RINGS = {
     "rings": Table(
         "The [rings](ring.md#named-rings) and their settings.",
         {
-            "name": "in all tables, the default ring has the name `default`",
-            "prefix": "how the ids of its members begin",
+            "name": "the ring's name, or `default`",
+            "prefix": "the prefix of its members' ids",
             "replication_factor": "how many owners a key should have",
-            "spread": "the rule by which the owners of a key are chosen",
-            "tokens_per_weight": "how many tokens a member gets for each unit of its weight",
+            "spread": "the rule for choosing a key's owners",
+            "tokens_per_weight": "a member's tokens per unit of weight",
         },
     ),
     "ring_members": Table("The members, each with its ring.", {"ring": _RING}, like="members"),
@@ -250,17 +250,18 @@ RINGS = {
         {
             "ring": _RING,
             "member": "the member's id",
-            "ranges": "of how many ranges it is the first owner",
+            "ranges": "the number of ranges where it is first owner",
             "share": "the share of all keys in those ranges, from 0 to 1",
-            "copies": "the share of all keys of which it is any owner",
+            "copies": "the share of all keys that it has a copy of",
         },
     ),
 }
 
 NODES = {
     "ring_nodes": Table(
-        "The [nodes of a data store](add-ons/store.md). The other three tables also cover rings of "
-        "members that are not nodes. These count as current while they are `up`.",
+        "The [nodes of a data store](add-ons/store.md). A node is `current` when it has up-to-date "
+        "data. The next three tables also cover ordinary members, which count as current while "
+        "they are `up`.",
         {
             "ring": _RING,
             "id": "the node",
@@ -272,8 +273,9 @@ NODES = {
         },
     ),
     "ring_health": Table(
-        "The shares of each ring, from 0 to 1, that lack copies. Each share includes those after "
-        "it. A ring without any owner has 0 for all.",
+        "The share of each ring's keys, from 0 to 1, that has too few up-to-date copies. "
+        "`degraded` includes `unwritable`, which includes `unreadable`. All three are 0 for a ring "
+        "with no owners.",
         {
             "ring": _RING,
             "min_current": "how many current copies a write needs",
@@ -291,16 +293,16 @@ NODES = {
         },
     ),
     "ring_plans": Table(
-        "The changes of rings that are under way.",
+        "The ring changes that are in progress, such as a node joining or leaving.",
         {
             "ring": _RING,
-            "member": "nodes that join together have one plan, under the id of the first",
+            "member": "the node, or the first of several that join together",
             "change": "`join`, `leave`, `move`, `replace` or `settings`",
             "step": "`prepared` or `started`",
             "since": "when the plan reached that step",
             "waits_for": "the members that the plan waits for",
             "why": "what it waits for, in words",
-            "stuck": "true if it does not go on without an operator",
+            "stuck": "true if an operator must intervene",
         },
     ),
 }
@@ -379,7 +381,7 @@ def _columns(title: str) -> list[str]:
 def _paragraphs(title: str, types: dict[str, str]) -> Iterator[str]:
     table = TABLES[title]
     yield f"#### `{_name(title)}`"
-    text = f"`{title}`: {table.rows}" if "(" in title else table.rows
+    text = f"`{title}` {table.rows}" if "(" in title else table.rows
     if table.like:
         text += f" It has the columns of {_link(table.like)}"
         text += ", and:" if table.columns else "."

@@ -72,8 +72,8 @@ class ReadParameters(Level, frozen=True, kw_only=True):
     after: Annotated[
         Slot | None,
         Meta(
-            description="Answer as soon as something of it has changed after this slot, and else "
-            "when `wait` is over."
+            description="Wait until the result has changed after this slot, or until `wait` "
+            "expires."
         ),
     ] = None
 
@@ -81,7 +81,7 @@ class ReadParameters(Level, frozen=True, kw_only=True):
 class OfPrefix(ReadParameters, frozen=True, kw_only=True):
     """The parameters for reading the configuration keys with a prefix."""
 
-    prefix: Annotated[str, Meta(description="How the keys begin.")] = ""
+    prefix: Annotated[str, Meta(description="Only keys with this prefix.")] = ""
 
 
 class OfKey(ReadParameters, frozen=True, kw_only=True):
@@ -125,7 +125,7 @@ class OfPick(OfRingKey, frozen=True, kw_only=True):
     """The parameters for routing a request."""
 
     count: Annotated[
-        int, Meta(description="The most members to name in `picks`.", ge=1, le=PICKS_MAX)
+        int, Meta(description="The maximum number of members in `picks`.", ge=1, le=PICKS_MAX)
     ] = 1
 
 
@@ -192,14 +192,14 @@ class Since(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         Slot | None,
         Meta(
             description="Begin after this slot; 0: with the whole state (default: from now on). "
-            "The header `Last-Event-ID` counts more."
+            "The header `Last-Event-ID` takes precedence."
         ),
     ] = None
     kind: Annotated[
         Literal["config", "member", "lease", "claim"] | None,
         Meta(description="Only changes of this kind."),
     ] = None
-    prefix: Annotated[str, Meta(description="Only keys or ids that begin so.")] = ""
+    prefix: Annotated[str, Meta(description="Only keys or ids with this prefix.")] = ""
 
 
 class Select(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

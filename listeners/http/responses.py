@@ -145,6 +145,8 @@ class RingsAnswer(msgspec.Struct, frozen=True):
 
 class RingMember(msgspec.Struct, frozen=True, kw_only=True):
     """A member, for a client that routes by itself. The member gets requests if it `serves`.
+    That field is true if the member is `up`. It is also true for `silent` and `failing` members
+    while there are at least twice as many of them as members that are `up`.
 
     `tokens` is null if they are derived from the id and weight. `why` is `starting`, `standby`,
     `stopped`, `silent`, `failing`, `drained`, `set down` or null. `attributes` lacks the marks that
@@ -184,7 +186,8 @@ class OwnerAnswer(msgspec.Struct, frozen=True):
 
 class PickAnswer(msgspec.Struct, frozen=True):
     """The member to send a request to. `picks` has that member, and then the choices for a retry.
-    If no member serves, `id` is null, and `picks` is empty."""
+    If no member serves, `id` is null, and `picks` is empty. The choices for a retry follow the ring
+    clockwise: first the members that are `up`, and then the others that serve."""
 
     as_of: AsOf
     key: str
@@ -230,7 +233,22 @@ class NodeContact(msgspec.Struct, frozen=True):
 class KeyNodesAnswer(msgspec.Struct, frozen=True):
     """The `readers` of a key are its current owners, and its `writers` must all get a write. No
     write may be acknowledged unless there are `enough` readers, which is at least `min_current`.
-    Else `why_too_few` names those that are missing."""
+    Otherwise `why_too_few` lists the missing ones.
+
+    This response is for stores without stamps, which number their own versions. Do not write a new
+    store this way. An existing one must follow these rules:
+
+    - Hold a node with `has_data` and `disk` instead of `label`. Send `has_data: false` until the
+      node has been current. Claiming data that the ring does not know about returns 400.
+    - Report work without `label` and `answers`, and list the fully copied sources in `copied`.
+    - After 404 `lease_not_found`, the node is down. Hold it again, unless it has been current and
+      is no longer a member.
+    - Include the other node's `id` and `lease` in each request to it. That node must reject the
+      request unless both are its own.
+    - Write to all `writers`, and then ask again. Acknowledge the write only if the second response
+      has `enough`, and each of its `writers` has stored the write in the same `epoch`.
+    - Serve a read only if the node is among the `readers` both before and after reading, with its
+      own `lease` and the same `epoch`."""
 
     as_of: AsOf
     key: str
@@ -321,7 +339,12 @@ class SqlAnswer(msgspec.Struct, frozen=True):
 
 
 class Targets(msgspec.Struct, frozen=True):
-    """A member for Prometheus: its address, and labels."""
+    """A member for Prometheus: its address, and labels.
+
+    Attributes become labels: `disk-type` becomes `disk_type`, a reserved name such as `job` becomes
+    `attribute_job`, and a duplicate name gets the suffix `_2`. `__meta_trex_ring` is set only if
+    the caller may read the ring. A member that is drained or set down is left out once its process
+    has exited."""
 
     targets: tuple[str]
     labels: dict[str, str]

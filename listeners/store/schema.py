@@ -6,6 +6,8 @@ docs/sql.md describes each table and column, from the meanings in tests/sql_tabl
 ``internal.*`` hold the rest of the state, and may change. LEVEL_STEPS says which feature level adds
 what. Time travel walks back from the present through ``history``. Views and macros use CASE, not
 ``if()``: DuckDB 2 stores that as a function, which DuckDB 1.5 lacks when it opens a saved copy.
+Many public tables are views, and so have no ``rowid``. With a custom state machine, commands have
+the ``kind`` ``malformed``, and the columns ``writer`` and ``caller`` do not exist.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
 So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the

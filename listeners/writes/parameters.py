@@ -97,7 +97,8 @@ class OnceHeaders(NoHeaders, frozen=True):
         str,
         Meta(
             description="A unique name for this request, such as a UUID. If it is sent to this "
-            "listener again, it is done once, and gets the first answer.",
+            "listener again, it is applied once, and gets the original response. Each certificate "
+            "and token has its own keys, and local callers without a token share theirs.",
             pattern="^[!-~]([ -~]{0,253}[!-~])?$",
         ),
     ] = msgspec.field(default="", name="Idempotency-Key")
@@ -110,7 +111,8 @@ class IfHeaders(OnceHeaders, frozen=True):
         str,
         Meta(
             description="Only if it exists, and was not written after the slot of this `ETag`. "
-            "`*`: only if it exists.",
+            "Any listener's tag is accepted, even a weak one or one with a proxy's suffix. Of "
+            "several tags, the highest is used. `*`: only if it exists.",
             pattern=rf"^(\*|{_TAG}( *, *{_TAG})*)$",
         ),
     ] = msgspec.field(default="", name="If-Match")
