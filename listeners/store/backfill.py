@@ -31,7 +31,7 @@ from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS, AskOther, CatchupEntries, SnapshotOffer
+from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS, CatchupEntries, SnapshotOffer
 from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.machines import metadata_in
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
@@ -71,8 +71,6 @@ PAUSE_S_MAX: Final = 5.0
 """First and longest pause when no archive could help, in seconds. The pause doubles each time."""
 RECENT_SLOTS: Final = SNAPSHOT_SLOTS
 """A backfill of only the recent past wants a snapshot at least this many slots behind the tip."""
-RECENT_SLOTS_MIN: Final = RECENT_SLOTS // 2
-"""It settles for this many, since a snapshot on request may have displaced the older one."""
 YOUNG_SLOTS: Final = 3 * RECENT_SLOTS
 """It replays a log of up to this many slots from the beginning."""
 RECENT_PAUSE_S: Final = 1.0
@@ -215,22 +213,23 @@ class Backfill:
         return past
 
     async def _recent(self) -> Stored | None:
-        """The state in a recent snapshot. None if the log is short, or if the voters' snapshots are
-        all so new that they would leave too little history."""
+        """The state in a snapshot that is RECENT_SLOTS old, or else in the oldest one, since
+        frequent backups leave only new snapshots. None if the log is short, or has no snapshot."""
         while True:
             newest = await self._ask(self._writer.stored + 1)
             tip = newest.slot if isinstance(newest, Stored) else newest.tip.slot
             if tip <= YOUNG_SLOTS:
                 return None
-            voters, has_answer = self._voters(), False
-            for turn in range(self._turn, self._turn + len(voters)):
+            answers, before = [], tip - RECENT_SLOTS
+            for voter in self._voters():
+                with suppress(CatchupError):
+                    answers.append(answer := await self._archives.newest(voter, 1, before=before))
+                    if isinstance(answer, SnapshotOffer) and answer.slot < before:
+                        break
+            if offers := [each for each in answers if isinstance(each, SnapshotOffer)]:
                 with suppress(CatchupError, SnapshotError):
-                    voter = voters[turn % len(voters)]
-                    offer = await self._archives.newest(voter, 1, before=tip - RECENT_SLOTS)
-                    if isinstance(offer, SnapshotOffer) and offer.slot <= tip - RECENT_SLOTS_MIN:
-                        return await self._downloaded(offer)
-                    has_answer |= not isinstance(offer, AskOther)
-            if has_answer:
+                    return await self._downloaded(min(offers, key=lambda offer: offer.slot))
+            elif any(isinstance(each, CatchupEntries) for each in answers):
                 return None
             await anyio.sleep(RECENT_PAUSE_S)
 

@@ -235,7 +235,8 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
     [
         (True, [100, 200, 300, 400], 301),
         (True, [350, 450], 351),  # a snapshot on request has displaced an older one
-        (True, [440, 450], 1),
+        (True, [440, 450], 441),  # frequent backups
+        (True, [450], 451),
         (True, [100, 200], 1),  # a young cluster
         (False, [300, 400], 1),
     ],
@@ -243,7 +244,7 @@ async def test_it_goes_on_after_any_end(tmp_path, monkeypatch, seed):
 async def test_recent_history_begins_at_a_snapshot_that_is_old_enough(
     tmp_path, monkeypatch, only_recent, snapshots, begin
 ):
-    for name, value in {"SLOTS": 100, "SLOTS_MIN": 50, "PAUSE_S": 0}.items():
+    for name, value in {"SLOTS": 100, "PAUSE_S": 0}.items():
         monkeypatch.setattr(backfill, f"RECENT_{name}", value)
     monkeypatch.setattr(backfill, "YOUNG_SLOTS", 300)
     log = Log()
@@ -262,7 +263,8 @@ async def test_recent_history_begins_at_a_snapshot_that_is_old_enough(
         with anyio.fail_after(DEADLINE_S):
             await writer.wait_filled()
     held = rows(store, "SELECT min(slot), max(slot), count(*) FROM commits")
-    assert held == [(begin, snapshots[-1], snapshots[-1] - begin + 1)]
+    slots = range(begin, snapshots[-1] + 1)
+    assert held == [(min(slots, default=None), max(slots, default=None), len(slots))]
     assert store.history_from_slot == begin and not rows(store, "FROM history_gaps")
     store.close()
 
