@@ -24,5 +24,6 @@ P9  A voter whose storage has gone back in time halts once that is certain. It n
 P10 A close leaves no command to replay. A replay that gives other results than before is reported.
 P11 A local query sees only committed commands, and only at a voter of a founded cluster.
 P12 A divergence that was found stays with the states: through restarts, and in their copies. It
-    ends only when the states are found equal, or one of them has left the cluster.
+    ends only when the states are found equal, or one of them has left the cluster. A voter warns if
+    it copies a state from which it differed, or if only equal snapshots ended the divergence.
 """
