@@ -63,7 +63,10 @@ class Client(BaseClient):
 
     A value is a ``str``, or ``bytes`` from feature level 3 on. Bytes that are UTF-8 are kept as
     text. A distant or busy cluster needs only a longer ``deadline_s``: a first write takes up to
-    eight round trips."""
+    eight round trips.
+
+    A client belongs to its event loop, but its block may begin in one task and end in another. In a
+    notebook, enter the block with an ``AsyncExitStack``, and close that in the last cell."""
 
     # --- locks and recipes -----------------------------------------------------------------
 

@@ -325,6 +325,10 @@ def config_apply(
     A table in FILE stands for the keys that begin with its name and a slash. Values are text:
     numbers, true and false are stored as written in FILE, and a list is stored as JSON.
 
+    YAML aliases and merge keys are expanded, and tags such as !Ref are rejected. In a .env file,
+    ${NAME} expands to the value from an earlier line, except in single quotes. In a .properties
+    file, dots in keys are kept. To write bytes in TOML, use { value = [], value_base64 = "..." }.
+
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
     and 1 MiB in total are written atomically. If there are more, or keys below trex/bytes/, the
     keys are written in parts. If that is interrupted, run the same command again to complete it.

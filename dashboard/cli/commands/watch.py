@@ -60,7 +60,11 @@ def watch(
 
     The changes come from the multicast stream. Voters are only asked for what was missed. A
     reader or writer, which has no stream, follows a listener with --via. An etcd port shows only
-    keys: no members, leases or locks, and not who wrote.
+    keys: no members, leases or locks, and not who wrote. Pass --kind config to fail over between
+    HTTP and etcd ports. With --via and --credentials, no cluster file is needed.
+
+    Exit code 4: no --via address responded within --deadline (by default 5 seconds at the start,
+    and 60 later). 1: a certificate was rejected, or the changes after --since are no longer kept.
     """
     if kind not in (None, "config", "member", "lease", "claim"):
         end(USAGE, "--kind must be config, member, lease or claim")

@@ -437,7 +437,11 @@ class EngineVoter:
     async def change_voters(
         self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
     ) -> None:
-        """Add, replace or remove voters. See :meth:`Engine.change_voters`."""
+        """Add, replace or remove voters. See :meth:`Engine.change_voters`.
+
+        A change is safe to repeat, so removing an unknown id is not an error. If a replaced machine
+        boots again, it has no vote, and the others list it in ``status().warnings`` until it stops.
+        """
         check_deadline(deadline_s)
         request = self._runner.engine.change_voters(add=add, remove=remove)
         await self._runner.answer_to(request, deadline_s)
@@ -480,7 +484,8 @@ async def open_engine(
     but a :class:`TcpNetwork`.
 
     The end of the block stores a last snapshot, also after an exception or a cancellation. It waits
-    up to 30 s for the storage. ``strict_replay`` is as for :class:`Engine`.
+    up to 30 s for the storage. ``strict_replay`` is as for :class:`Engine`. It compares checksums
+    of the results, so it cannot check commands that version 0.9.0 or older has stored.
 
     A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
     trip, a sync or a call of the machine can take 20 ticks.
