@@ -12,6 +12,7 @@ from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
 from trex_paxos.dashboard.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import claimants, heard_now
 from trex_paxos.dashboard.health.evidence.majority import (
+    FULL_LINK_ADVICE,
     NO_MAJORITY,
     QUORUM_LATE_MS,
     Health,
@@ -71,7 +72,7 @@ def _how_to_write_again(judged: Health) -> str:
     if not judged.has_majority:
         return NO_MAJORITY
     if judged.is_link_full:
-        return "Nothing is lost. Write less or smaller values, or give the voters faster links."
+        return f"Nothing is lost. Write fewer or smaller values. {FULL_LINK_ADVICE}"
     return "Nothing is lost. Repair or start the voters that are named in this list."
 
 
@@ -157,7 +158,8 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
                 "leader", "bad", "cluster",
                 f"no slot has been committed for {fmt.age(stuck_ms)}, although some are proposed",
                 "They have not reached the disks of a majority. Check whether the leader's link "
-                "is full, and then the network and the disks of the other voters.",
+                "is full, and then the network and the disks of the other voters. "
+                f"{FULL_LINK_ADVICE}",
                 "stuck", "nothing is committed",
             )  # fmt: skip
     late_ms = view.now_ms - (leader.heard_ms or 0)

@@ -20,7 +20,7 @@ def stalled(*votes, follower_sync_ms=0):
 def test_a_stall_while_all_voters_are_well_is_blamed_on_the_link():
     [finding], _ = said(stalled(), "quorum")
     assert "its link is probably full" in finding.words
-    assert "faster links" in finding.advice and "Repair" not in finding.advice
+    assert "trex-shape-link" in finding.advice and "Repair" not in finding.advice
 
 
 def test_the_link_is_not_blamed_for_stuck_disks():
