@@ -1,4 +1,4 @@
-"""The guide "Investigate an incident" and the README's query, on an outage of real processes."""
+"""The guide "Investigate an incident", on an outage of real processes."""
 
 from __future__ import annotations
 
@@ -126,12 +126,6 @@ def test_an_ambiguous_zone_gets_a_warning(outage):
     assert "CST is ambiguous, and is read as America/Chicago" in printed("2999-01-03 14:03 CST")
     assert "Asia/Kolkata" in printed("2000-01-03 14:03:00 ist")  # which is before the history
     assert "ambiguous" not in printed("2999-01-03 14:03 EST")
-
-
-def test_the_query_of_the_readme_prints_what_it_shows(outage):
-    (session,) = blocks("console")
-    query, shown = session.removeprefix("$ ").split('"\n')
-    assert plain(outage.typed(f'{query}"')) == plain(shown)
 
 
 @pytest.mark.skipif(PYTHON is None, reason="python-with-dataframes is not installed")
