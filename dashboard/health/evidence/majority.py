@@ -185,11 +185,11 @@ class Health(msgspec.Struct, frozen=True):
             return NO_MAJORITY
         if self.is_crowded and self.can_lose:
             return (
-                "Stop none of the voters that run: many clients are still connecting, and could "
+                "Do not stop any running voter: many clients are still connecting, and could "
                 "lose their leases. Check again in a few seconds."
             )
         if not self.may_stop:
-            return "Stop none of the voters: writes could fail."
+            return "Do not stop any voter: writes could fail."
         if self.differs:
             return BACK_UP_FIRST
         running = {each.voter for each in self.voters if not each.is_silent}
@@ -201,9 +201,9 @@ class Health(msgspec.Struct, frozen=True):
                 f"{self.leader}, hand leadership over (`trex leader handover`) and check again."
             )
         if not running & self.may_stop:
-            return "Stop none of the voters that run: writes would fail."
+            return "Do not stop any running voter: writes would fail."
         some = listed(sorted(running & self.may_stop), "or")
-        return f"Only {some} may be stopped. Without any other one writes could fail."
+        return f"Only {some} may be stopped. Stopping any other could make writes fail."
 
     def voter(self, voter: int) -> VoterHealth:
         """The voter with that id. Raises ``StopIteration`` for an unknown id."""
@@ -622,7 +622,7 @@ NO_MAJORITY: Final = (
     + MAJORITY_LOST
 )
 ASK_AGAIN: Final = (
-    "Stop none of the voters: too little is known. If this machine is busy or far from them, wait "
+    "Do not stop any voter: too little is known. If this machine is busy or far from them, wait "
     "longer (`trex status --deadline 30`), or ask from another machine."
 )
 

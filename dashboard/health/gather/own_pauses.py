@@ -1,7 +1,8 @@
 """An event loop for ``trex status`` and ``trex doctor``, whose clock leaves out their own pauses.
 
 Each time limit of a probe is on the loop's clock. So a tool that is suspended, starved or blocked
-does not take the lost time for a voter's silence.
+does not take the lost time for a voter's silence. A tenth of each pause still counts
+(``counted_ms``), so a time limit may last ten times as long on a busy machine.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
     elif judged.can_lose == 0 and len(judged.voters) > 1:
         yield Finding(
             "quorum", "warn", "cluster", f"{words}: the cluster can lose no more voters",
-            "Repair what is named in this list.",
+            "Fix the problems that are listed here.",
             "no_reserve",
         )  # fmt: skip
     else:

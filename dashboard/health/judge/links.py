@@ -21,6 +21,6 @@ def still(evidence: Evidence) -> Iterator[Finding]:
             f"does not reach {others} by TCP, although UDP passes. "
             "So it cannot send them large values",
             "Check the firewalls between these voters (peer_port, TCP), and the MTU of the path. "
-            "A leader whose values reach no majority hands over, if the others are one.",
+            "A leader that cannot reach a majority steps down, if the others can form one.",
             "link_still", f"no TCP to {others}",
         )  # fmt: skip

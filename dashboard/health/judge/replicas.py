@@ -163,7 +163,7 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
             yield Finding("archives", "warn", who, words, advice, "archive_down", "archive down")
         if report.are_credentials_refused:
             words = "cannot use the files in its folder of credentials, and may not start again"
-            advice = "`voter.credentials.refused` in the voter's log says what to mend."
+            advice = "`voter.credentials.refused` in the voter's log says what to fix."
             code, short = "credentials_refused", "credentials refused"
             yield Finding("certificates", "warn", who, words, advice, code, short)
 

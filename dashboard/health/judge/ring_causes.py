@@ -1,7 +1,8 @@
 """The troubles of many rings in the few words of a verdict.
 
 The loss of a zone makes a dozen rings sick at once. The verdict then names the zone instead of
-those rings. Of other sick rings, it names the worst and counts the rest.
+those rings. Of other sick rings, it names the worst and counts the rest. Only the dashboard knows
+the zones of members that have already left their ring, so ``trex doctor`` may blame fewer zones.
 """
 
 from __future__ import annotations

@@ -219,8 +219,9 @@ them stay below (p99). `_` is zero, and `·` is a second without data. Below are
 nearly all are committed. ← → choose one.
 
 **Events.** The newest at the bottom. ↑ ↓ go through them, end follows again. `▸` stands for many
-like events, at the time of the last one: Enter lists them. Above *dashboard was opened* is what the
-history says of members and leaders, and that line says how far back the history reaches.
+similar events, at the time of the last one: Enter lists them. Above *dashboard was opened* is what
+the history says of members and leaders, and that line says how far back the history reaches. The
+last change of leader and the largest burst of faults stay *pinned* at the top for an hour.
 """
 
     def compose(self) -> ComposeResult:

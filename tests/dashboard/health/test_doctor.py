@@ -522,7 +522,7 @@ def test_all_tools_name_a_link_that_is_cut_also_directly_after_a_handover():
     )
     for says in three_tools(shown, answers):
         assert "oters 1 and 3 cannot reach each other" in says, says
-        assert "Stop none of the voters" in says, says
+        assert "Do not stop any" in says, says
 
 
 @pytest.mark.parametrize("ended", [{4}, {LEADER}, set(VOTERS)])
@@ -541,7 +541,7 @@ def test_all_tools_say_the_same_of_certificates_that_ended(ended):
         if ended == {4}:
             assert "Any one voter but the leader may be stopped" in says, says
         else:
-            assert "Stop none of the voters" in says and "no new client can connect" in says, says
+            assert "Do not stop any" in says and "no new client can connect" in says, says
 
 
 def test_the_list_never_contradicts_itself_about_what_can_be_lost():

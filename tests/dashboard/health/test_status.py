@@ -23,11 +23,11 @@ POLLS = {"role": "polling", "ballot": Ballot(), "quorum_age_ms": 5_000}
     ("cluster", "writes", "may_stop", "words"),
     [
         (Cluster(), True, {1, 2, 3, 4, 5}, "Any one voter may be stopped."),
-        (Cluster(1, leader=1), True, set(), "Stop none"),
+        (Cluster(1, leader=1), True, set(), "Do not stop any"),
         (Cluster(changes={4: FULL}), True, {1, 2, 3, 4, 5}, "its disk is full (1.0 MiB free)"),
         (Cluster(changes={4: FULL, 5: FULL}), True, {4, 5}, "Only voters 4 or 5 may be stopped."),
         (Cluster(changes={1: FULL, 4: FULL, 5: FULL}), False, set(), "only 2 voters can accept"),
-        (Cluster(changes={1: None, 2: None}), True, {1, 2}, "Stop none of the voters that run"),
+        (Cluster(changes={1: None, 2: None}), True, {1, 2}, "Do not stop any running voter"),
         (Cluster(changes={1: {"fixed": 9}, 2: {"fixed": 9}}), True, {1, 2}, "49,991 slots behind"),
         (Cluster(3, cuts=((2, 3), (3, 2))), True, {2, 3}, "no contact with the leader"),
         (Cluster(3, cuts=((2, 3),)), True, {2, 3}, "although the leader hears it"),
