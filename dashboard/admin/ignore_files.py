@@ -3,6 +3,9 @@
 Git reads a ``.gitignore`` in every folder, so one lies beside the keys, and is copied with them. A
 build reads ``.dockerignore`` only at the root of its context, so each root above the keys needs
 rules. The user's lines are never changed, and a rule that the user has negated stays negated.
+
+The search for build contexts stops at the root of the repository. A git submodule counts as part of
+the repository around it.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The voters know which authorities each rule's holders use, but report no names. So a narrower
 pattern or right counts as soon as the rule has any holder.
+
+A machine counts as using an authority until it presents a renewed certificate, its certificate
+expires, or no leader has seen it for a day. Listeners present their certificates to the leader
+every hour. The callers of a listener's ports never do, so they are not counted.
 """
 
 from __future__ import annotations

@@ -196,7 +196,7 @@ def cert_renew(
     rows = [_certificate_row(call, folder, holder, frozenset()) for folder, holder in renewed]
     call.show(rows, f"no certificates in {base / FOLDER}")
     if renewed:
-        say("Now copy each folder to the machine of its holder.")
+        say("Now copy each directory to the machine that uses it.")
     lengthened = [
         f"{folder.name} ({plural(old_days, 'day')})"
         for folder, new in renewed
@@ -204,8 +204,9 @@ def cert_renew(
     ]
     if lengthened and days is None:
         say(
-            f"These had a shorter lifetime, and now have the default: {', '.join(lengthened)}. To "
-            "keep one short, run `trex cert renew NAME --days N` before you copy its folder."
+            "These certificates had a shorter lifetime, and now have the default: "
+            f"{', '.join(lengthened)}. To keep one short, run `trex cert renew NAME --days N` "
+            "before you copy its directory."
         )
     skipped, expired = f"Not renewed, for lack of a folder in {base / FOLDER}", []
     absent = authority.absent(base).values() if everybody else ()
