@@ -176,7 +176,17 @@ class MemoryReads(ABC):
         """A number to keep with a value that ``member`` caches for ``key``; None if that member is
         not the :meth:`pick`. Take the stamp before you load the value. The value is valid while
         this call gives the same number: no other member has been the pick since then. Raises as
-        :meth:`pick`."""
+        :meth:`pick`.
+
+        Keys that stay with ``member`` keep their stamps when other members join or leave. However,
+        a stamp also changes:
+
+        - at every change of the ring, while ``member`` is only a fallback for the key's first
+          owner, or is silent or failing;
+        - when the member's address, zone or weight changes, or ``tokens_per_weight`` is set;
+        - when the listener misses changes, and whenever 1,000 members or 200,000 tokens have left.
+
+        The first call may block while it indexes the members that have left recently."""
         return self._confirmed_view("which members serve").cache_stamp(key, member, ring)
 
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
