@@ -443,7 +443,7 @@ def _warn_of(harm: Harm) -> None:
     undo = "To end the drain, repeat it with --undo"
     if harm.emptied:
         say(
-            f"Warning: the drain has taken the last member that was up in {harm.emptied}. "
+            f"Warning: the drain has taken out the last member that was up in {harm.emptied}. "
             f"A proxy may keep its old list. {undo}"
         )
     if harm.opened:
@@ -461,7 +461,7 @@ async def _drain_unless_harmful(drain: Drain, members: list[str]) -> Rows:
     except HarmError as error:
         emptied, opened = error.harm
         if emptied:
-            harm = f"take the last member that is up in {emptied}"
+            harm = f"take out the last member that is up in {emptied}"
         else:
             harm = f"make {opened} fail open, so that silent or failing members get requests again"
         end(

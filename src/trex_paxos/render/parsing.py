@@ -1,4 +1,9 @@
-"""The filters ``bool`` and ``from_json``, which turn text into other values."""
+"""The filters ``bool`` and ``from_json``, which turn text into other values.
+
+``bool`` ignores case and surrounding white space. Invalid text in a key fails the whole file, but
+invalid text in a member only leaves that member out. From a member's JSON, a template can print
+only plain words, which excludes lists, objects and negative numbers.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 The leader removes silent members one by one, and an empty list replaces no file. So a file that
 followed each removal would send all requests to the last member, for as long as the fault lasts.
+The removed members are remembered only in memory, so a restart or a reload forgets them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """The file that ``trex render`` writes, and the commands that run before and after a change.
 
 Apache and Caddy read hidden files too when they include a folder. So each file that stays beside
-the rendered one holds only comments or empty lines.
+the rendered one holds only comments or empty lines. Only TRex's user and root can open them:
+
+- ``.FILE.trex`` is the lock, and records whether ``then`` must still run after a crash.
+- ``.FILE.rings`` records the members that the file was rendered from. While an idle ring keeps the
+  old file in place, this shows whether the rest of the file is current.
+
+A new version keeps the old one's mode and owner, so only root can render another user's file.
 """
 
 from __future__ import annotations
