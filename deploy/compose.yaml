@@ -1,6 +1,6 @@
 # Three voters and a listener on one machine. docs/production.md describes how to start them.
-# The data is in the folder `cluster` beside this file. No node sees the keys of another, or
-# cluster/authority. None formats a journal: a voter that has lost its own does not start.
+# The data is in the directory `cluster` beside this file. Voters and the listener see only their own
+# keys. Journals are never formatted automatically, so a voter that has lost its journal does not start.
 name: trex
 
 x-container: &container
@@ -71,7 +71,7 @@ services:
     volumes:
       - ./cluster/cluster.toml:/etc/trex/cluster.toml:ro
       - ./cluster/credentials/admin:/etc/trex/credentials/admin:ro
-      # For the socket that `trex sql` asks.
+      # `trex sql` connects to the listener's socket here.
       - ./cluster/listener:/etc/trex/listener:ro
   # For `trex cert` and `trex keys`. It has all private keys.
   authority:

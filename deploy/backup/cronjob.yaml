@@ -7,7 +7,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # 169 backups of the largest state, 256 MiB, take 43 GiB. On less, fewer are kept.
+    # 169 backups of the largest state, 256 MiB, take 43 GiB. A smaller volume keeps fewer.
     requests: {storage: 50Gi}
 ---
 apiVersion: batch/v1
@@ -20,7 +20,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # A failed run is tried again after 10 s, then after twice as long each time, up to 6 minutes.
+      # A failed run is retried after 10 s. The delay doubles each time, up to 6 minutes.
       backoffLimit: 14
       # A run that hangs must fail before the next one is due.
       activeDeadlineSeconds: 3300
@@ -37,7 +37,7 @@ spec:
           containers:
             - name: backup
               image: trex:0.11.0
-              # 168 are those of one week.
+              # Keep one week of hourly backups.
               command: [sh, /etc/trex/script/trex-backup, /var/lib/trex, "168"]
               env:
                 - {name: TREX_CONFIG, value: /etc/trex/cluster/cluster.toml}

@@ -1,5 +1,5 @@
 # The functions of docs/install.md, for bash on the operator's machine. ~/trex/settings.sh loads them.
-# They come out of the wheel, so each version brings its own way to be installed.
+# They are loaded from the wheel, so each version supplies its own installation steps.
 
 TREX_DEPLOY=~/trex/unpacked/trex_paxos/deploy
 
@@ -27,7 +27,7 @@ _run_installer() {
     python3 -I "$sent/install.py"' "$action" '"$sent/wheel"' "$@"
 }
 
-# send HOST USER NAME: the cluster file, and the credentials NAME, which only USER may read.
+# send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.
 send() {
   _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@"
 }
@@ -50,7 +50,7 @@ _send_files() {
     mv * $5; sync -f $5"
 }
 
-# healthy: wait up to five minutes until no voter has a problem, and any one may stop.
+# healthy: wait up to five minutes until no voter has a problem, and it is safe to stop any one of them.
 healthy() {
   for _ in $(seq 60); do
     [ "$(trex status --json | jq 'all(.may_stop and .problems == [])')" = true ] && return
@@ -61,7 +61,7 @@ healthy() {
   return 1
 }
 
-# _voters: a word ID@HOST for each voter, the leader last.
+# _voters: print ID@HOST for each voter, the leader last.
 _voters() {
   local rows
   rows=$(trex voters --json) || return
@@ -99,7 +99,7 @@ upgrade_all() {
     _on_each_voter install_on && trex upgrade
 }
 
-# back_all: undo upgrade_all on the voters and the listener, also if it has stopped halfway.
+# back_all: undo upgrade_all on the voters and the listener, even if it stopped halfway.
 back_all() {
   _on_each_voter back_on && back_on "$APP" "trex-listener@$APP" && trex upgrade
 }

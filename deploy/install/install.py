@@ -207,7 +207,7 @@ def take_into_use(old: Path | None, units: list[str]) -> None:
     """Run ``units`` with the version in /opt/trex. If that fails, the units that ran before go on
     with the environment ``old``."""
     running = [unit for unit in units if unit_is("active", unit)]
-    # A restart would take the agent's members out. After a failed reload, it runs on as before.
+    # A restart would take the agent's members out of service. A failed reload leaves it running.
     reloaded = [unit for unit in running if unit.removesuffix(".service") in AGENTS]
     upgraded = []
     try:
@@ -261,7 +261,7 @@ def install(wheels: Path, units: list[str]) -> None:
             f"{error}. {LINK} and the units are as before. Mend the cause above, and try again"
         ) from None
 
-    # A second install of the same version must not cost the way back.
+    # Reinstalling the same version must not discard the previous one, which a downgrade needs.
     is_repeated = content_of(wheels) == content_of(LINK / "wheel")
     if is_repeated and (LINK / "previous").exists():
         (new / "previous").symlink_to((LINK / "previous").resolve())

@@ -43,7 +43,7 @@ spec:
         # Backups and recordings are lost with the pod: copy them out.
         - name: home
           emptyDir: {}
-        # In memory, because trex-with-authority puts the keys of datagrams here while it runs.
+        # In memory, because trex-with-authority puts the cluster's secret keys here while it runs.
         - name: tmp
           emptyDir: {medium: Memory}
         - name: cluster

@@ -11,7 +11,7 @@ spec:
     metadata:
       labels: {app: trex, part: listener}
     spec:
-      # A program on a tainted machine reaches no other listener. To leave machines out, extend nodeSelector.
+      # Programs reach only their own node's listener, so run on tainted nodes too. To exclude nodes, extend nodeSelector.
       tolerations:
         - operator: Exists
       nodeSelector: {kubernetes.io/os: linux}
@@ -58,7 +58,7 @@ spec:
             failureThreshold: 6
           resources:
             # When a disk gets full, the kubelet first evicts the pods that use more than they request.
-            # 4Gi hold the history and the largest state. Raise it together with --history.
+            # 4Gi is enough for the history and the largest state. Raise it together with --history.
             requests: {cpu: 100m, memory: 512Mi, ephemeral-storage: 4Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trex}
@@ -68,7 +68,7 @@ spec:
             - {name: listener, mountPath: /etc/trex/credentials/listener}
             - {name: etcd, mountPath: /etc/trex/credentials/etcd}
       volumes:
-        # What a listener stores can be deleted: it fetches the state again, but only the newest history.
+        # This data is safe to lose: the listener downloads the state again, but only the recent history.
         - name: data
           emptyDir: {}
         - name: tmp
@@ -91,7 +91,7 @@ metadata:
   labels: {app: trex}
 spec:
   internalTrafficPolicy: Local
-  # Without voters a listener is not ready, but still answers reads. Its machine has no other.
+  # While the voters are down, a listener is not ready but still serves reads. Its node has no other listener.
   publishNotReadyAddresses: true
   selector: {app: trex, part: listener}
   ports:

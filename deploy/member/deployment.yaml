@@ -23,7 +23,7 @@ spec:
     metadata:
       labels: {app: web}
     spec:
-      # The server's preStop hook, and then its last requests.
+      # Long enough for the server's preStop hook and its last requests.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -41,7 +41,7 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}
           lifecycle:
-            # The server goes on while the holder unlists the member, and the routers learn of it.
+            # Keep serving until the member is out of service and the routers have noticed.
             preStop:
               sleep: {seconds: 10}
           securityContext: &container
@@ -79,8 +79,8 @@ spec:
             - {name: MEMBER, value: web/$(POD)}
             - {name: TREX_CONFIG, value: /etc/trex/cluster/cluster.toml}
             - {name: TREX_CREDENTIALS, value: /etc/trex/credentials/web}
-          # An update goes on only when the new member is up, so it cannot empty the ring.
-          # Not a readiness probe: that would fail in all pods while the voters are away.
+          # A rollout continues only when the new member is up, so it cannot empty the ring.
+          # Not a readiness probe: that would fail in all pods while the voters are down.
           startupProbe:
             exec:
               command:

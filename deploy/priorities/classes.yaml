@@ -1,6 +1,6 @@
 # Priorities for the pods of deploy/kubernetes. docs/kubernetes.md describes how to use them.
-# They are apart, because a namespace's admin may not create them, and Kubernetes refuses a pod
-# that names a missing class.
+# They are separate because a namespace admin cannot create them, and Kubernetes rejects a pod
+# whose class does not exist.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:

@@ -63,7 +63,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: store}
-      # A node reports that it goes down, so that no write waits for its lease to end.
+      # Give a node time to report its shutdown, so that writes do not wait for its lease to expire.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -113,7 +113,7 @@ spec:
               path: /
               port: http
               httpHeaders: [{name: Probe, value: live}]
-            # A start answers nothing while it waits for the voters, and then for its old lease.
+            # A starting node does not respond until it reaches the voters and its old lease has expired.
             initialDelaySeconds: 120
             periodSeconds: 10
             timeoutSeconds: 5
