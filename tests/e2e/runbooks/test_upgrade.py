@@ -87,7 +87,7 @@ async def test_a_cluster_is_upgraded_and_raised(tmp_path):
 
 
 async def test_a_cluster_is_upgraded_and_taken_back(tmp_path):
-    show, check = quoted_in(section("upgrading.md", "Going back"))
+    show, check = quoted_in(section("upgrading.md", "Downgrade"))
     async with on_the_older_release(tmp_path) as (operator, install_old):
         await upgrade(operator)
         await operator.all_agree()
