@@ -2,6 +2,9 @@
 
 Operators and log rotation send it to ask for a reload. systemd takes a death by SIGHUP for a clean
 end, so it would not start the command again.
+
+``trex watch`` and ``trex status --watch`` exit on SIGHUP only in a terminal. ``trex dev``, the demo
+and the dashboard exit on it.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 Where other listeners refuse to start or stop, this one goes on:
 
-- A store of the same cluster is used, whichever listener has made it.
+- A store of the same cluster is used, whichever listener has made it. Its ``listener`` table keeps
+  the name under which it was created.
 - A store of another cluster is never read. It counts as a disk that refuses writes, until the
   listener has reached its voters. Only they show that the cluster file is right, and not the store.
   Then it is renamed. It is never deleted, because its history may be an audit trail.

@@ -70,7 +70,7 @@ def test_another_encoding_is_named(file, encoding):
         ('"2m"', "\u201c2m\u201d", r"\u201c"),
         ('"2m"', '"2 min"', "grace: '2 min' is no usable time"),
         ('"2m"', "0", "> 0"),
-        ('"2m"', '"2m"\nstrict = true', "no grace time"),
+        ('"2m"', '"2m"\nstrict = true', "no grace period"),
         ('"2m"', '"2m"\ncheck_command = "true"', "one check"),
         ('"2m"', '"2m"\nattribute = { version = 1.10 }', "a table of texts"),
         ('"2m"', '"2m"\ntoken = [1, 1]', "tokens"),
@@ -126,7 +126,7 @@ def test_an_ignored_file_that_looks_like_its_own_is_a_warning(file, name, text, 
     ignored, folder = file.with_name(name), str(file.parent)
     ignored.write_bytes(text.encode(encoding))
     ran = Ran("agent", "check", folder)
-    assert ran.code == 0 and f"ignores {ignored}," in ran.err and "No fault" not in ran.out
+    assert ran.code == 0 and f"ignores {ignored}," in ran.err and "No problems" not in ran.out
     assert Ran("agent", "check", folder, "--fail-on-warning").code == 1
     assert Ran("agent", "check", str(file), "--fail-on-warning").code == 0
     ignored.rename(file.with_name("web.disabled"))

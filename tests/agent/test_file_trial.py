@@ -49,7 +49,7 @@ def test_a_file_that_would_not_be_updated_changes_nothing(machine, trex_cluster)
     assert "Reload when the voters answer" in failure("reload")
     for name in ("proxy", "second"):
         (machine.files / f"{name}.toml").unlink()
-    assert "no table at all" in failure("reload")
+    assert "has no tables" in failure("reload")
     assert "agent.reload.started" not in machine.log()
     assert out.read_text() == "good;"
     assert f"640 {machine.files}/.proxy.try" in (machine.files / "checked").read_text()
@@ -108,7 +108,7 @@ def test_an_agent_of_0_8_0_cannot_try_files(machine, tmp_path):
     table(machine)
     start(machine)
     machine.install("new")
-    assert "too old to try files" in machine.do("reload", STRICT).err
+    assert "too old to test files" in machine.do("reload", STRICT).err
     assert machine.do("reload", STRICT).err == ""
 
 

@@ -38,7 +38,7 @@ async def test_commands_name_a_hung_run_folder_and_no_reload_begins(tmp_path):
         with pytest.raises(ConfigError, match="run does not answer"):
             await agent._answer({"verb": "status", "name": None})
         await until_async(stalled_paths)
-        with pytest.raises(ConfigError, match=r"runs on as before.*run does not answer"):
+        with pytest.raises(ConfigError, match=r"Reload rejected.*run does not answer"):
             await agent._answer({"verb": "reload", "name": None})
     assert (await agent._answer({"verb": "status", "name": None}))["members"]
 

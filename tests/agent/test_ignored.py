@@ -15,7 +15,7 @@ def test_a_misnamed_file_removes_nothing(machine):
     for name, table in ("list", "files.list"), ("web", "members.web"):
         wrong = (machine.files / f"{name}.toml").rename(machine.files / f"{name}.tml")
         ran = Ran("agent", "reload", STRICT)
-        assert ran.code == 1 and f"remove {table}, since it ignores {wrong}" in ran.err
+        assert ran.code == 1 and f"remove {table}, because the agent ignores {wrong}" in ran.err
         wrong.rename(wrong.with_suffix(".toml"))
     assert "agent.reload.started" not in machine.log()
 

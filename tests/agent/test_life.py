@@ -53,7 +53,7 @@ def test_a_restart_of_one_of_two_servers_fails_no_request(machine, trex_client):
 def test_only_a_sound_file_and_installation_are_taken_up(machine, trex_client):
     def refusal():
         ran = Ran("agent", "reload")
-        assert ran.code == 1 and "runs on as before" in ran.err
+        assert ran.code == 1 and "Reload rejected" in ran.err
         return ran.err
 
     server = machine.server("a")
@@ -67,7 +67,7 @@ def test_only_a_sound_file_and_installation_are_taken_up(machine, trex_client):
         machine.write("top", f'http = "127.0.0.1:{server.port}"')
         assert "not possible to listen" in refusal()
         machine.write("top", 'store = "a.toml/store"')
-        assert "no folder that the agent may write" in refusal()
+        assert "is not a writable directory" in refusal()
         machine.write("top", f'http = "127.0.0.1:{machine.port}"')
         machine.install("broken", "sys.modules['uvicorn'] = None")
         assert "uvicorn" in refusal()
@@ -167,7 +167,7 @@ def test_it_starts_without_a_certificate_or_voters(machine, trex_cluster, trex_c
     machine.until(lambda: str(machine.folder / "late") in machine.row("a")["error"])
     shutil.copytree(trex_cluster.credentials(), machine.folder / "late")
     machine.until(lambda: "voters" in machine.row("a")["error"])
-    assert "run `trex agent relist`" in machine.do("relist", "a").err
+    assert "Run `trex agent relist`" in machine.do("relist", "a").err
     trex_cluster.start(1)
     machine.wait(a="stopped")
     machine.do("relist")
@@ -185,7 +185,7 @@ def test_without_voters_it_keeps_its_ring_and_notes_an_unlisting(machine, trex_c
     with machine.steady_requests():
         trex_cluster.stop(1)
         refusal = Ran("agent", "reload").err
-        assert "does not hear the voters" in refusal and "A restart loses the ring" in refusal
+        assert "cannot reach the voters" in refusal and "A restart loses the ring" in refusal
         assert "have not confirmed" in machine.do("unlist").err
     assert machine.status()["ring"]["age_s"] > 10
     trex_cluster.start(1)

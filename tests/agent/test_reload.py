@@ -62,11 +62,11 @@ def test_with_the_flag_a_typo_changes_nothing(machine, trex_client):
     for reason, typo in typos.items():
         machine.member("a", **good | typo)
         refusal = failure("reload")
-        assert "would take out web/1" in refusal and reason in refusal
+        assert "web/1 would go out of service" in refusal and reason in refusal
     machine.member("a", **good, ttl="3000m")
     assert "ttl: it is over a day" in failure("reload")
     (machine.files / "a.toml").rename(machine.files / "a.tml")
-    assert "no table at all" in failure("reload")
+    assert "has no tables" in failure("reload")
     assert "has a table" in failure("check", str(machine.files))
     assert "has a table" in machine.do("check", str(machine.files)).err
     (machine.files / "a.tml").unlink()
@@ -162,7 +162,7 @@ def test_an_agent_of_0_7_0_cannot_try_first(machine, tmp_path):
     machine.until(lambda: Ran("agent", "status", STRICT).code == 0)
     machine.install("new")
     (machine.files / "gone.toml").unlink()
-    assert "could not try first" in failure("reload")
+    assert "does not support a dry run" in failure("reload")
     assert "agent.reload.started" not in machine.log()
     assert "Removed the member gone" in machine.do("reload").err
     machine.do("reload", STRICT)

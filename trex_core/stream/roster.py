@@ -427,7 +427,8 @@ class Roster:
     def heard(self, report: ListenerReport, now_ms: int) -> bool:
         """Record a :func:`sane` report.
 
-        Returns False if the report was ignored because the roster is full.
+        Returns False if the report was ignored because the roster is full. A voter that misses a
+        listener's final report, for example while cut off, sees it as silent despite a clean stop.
         """
         report = incoming(report)
         key = (report.name, report.instance)

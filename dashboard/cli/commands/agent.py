@@ -44,7 +44,7 @@ RunDir = Annotated[
     typer.Option(
         "--run-dir",
         envvar="TREX_AGENT_RUN_DIR",
-        help="The folder of the agent's socket, and of the marker files of unlisted members.",
+        help="The directory for the agent's socket and the marker files of unlisted members.",
     ),
 ]
 
@@ -79,10 +79,10 @@ def _using(directory: Path) -> Iterator[None]:
         end(
             REFUSED,
             f"Only the agent's user and root may use {directory}. Run the command as one of them, "
-            "or give --run-dir",
+            "or pass --run-dir",
         )
     except TimeoutError:
-        end(UNKNOWN, "The agent does not answer, but may still do this later. See its log")
+        end(UNKNOWN, "The agent has not responded, but may still act on the request. See its log")
 
 
 def _ask(directory: Path, verb: str, deadline_s: float, **more: object) -> Answer:
@@ -91,12 +91,12 @@ def _ask(directory: Path, verb: str, deadline_s: float, **more: object) -> Answe
     with _using(directory):
         answer = control.ask(directory, verb, None, deadline_s, **more)
     if answer is None:
-        end(REFUSED, f"No agent runs in {directory}. See its log, start it, or give --run-dir")
+        end(REFUSED, f"No agent runs in {directory}. See its log, start it, or pass --run-dir")
     if MOVED_TRIAL in answer.get("error", ""):
         end(
             REFUSED,
-            "The agent runs on as before. It runs an older version than the installed one, and so "
-            "cannot try its first file. Reload once without --fail-on-warning, which upgrades it",
+            "Reload rejected: the running agent is older than the installed version, so it cannot "
+            "test its first file. Reload once without --fail-on-warning, which upgrades it",
         )
     if "error" in answer:
         end(REFUSED, answer["error"])
@@ -144,10 +144,10 @@ def _warn(findings: Iterable[Finding]) -> bool:
 @agent_app.command()
 @on_cluster(deadline=None, json=False)
 def run(call: Call, file: File, directory: RunDir = RUN_DIR) -> None:
-    """Run the agent of FILE, which may be a folder of *.toml files. See docs/agent.md.
+    """Run an agent configured by FILE, which may be a directory of *.toml files. See docs/agent.md.
 
-    It waits for the cluster file, the certificate and the voters. SIGHUP reloads it. SIGTERM
-    unlists all members, and ends the agent after their linger.
+    The agent waits for the cluster file, its certificate and the voters. SIGHUP reloads it. On
+    SIGTERM, it takes all of its members out of service, waits for their linger period, and exits.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until there is a handler
     from trex_paxos.agent.life import run_agent
@@ -164,10 +164,10 @@ def run(call: Call, file: File, directory: RunDir = RUN_DIR) -> None:
 @reports_errors
 def check(
     file: File,
-    fail_on_warning: Annotated[bool, _fail_on_warning("Exit with 1 after a warning.")] = False,
+    fail_on_warning: Annotated[bool, _fail_on_warning("Exit with 1 on any warning.")] = False,
     held_port: Annotated[str | None, typer.Option("--held-port", hidden=True)] = None,
 ) -> None:
-    """Check FILE and its templates, and list what it sets. This needs no cluster."""
+    """Validate FILE and its templates, and list what it configures. No cluster is needed."""
     from trex_paxos.agent.checking import check_agent, warnings_of
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.dashboard.fmt import one_line
@@ -184,7 +184,7 @@ def check(
     if settings.dns:
         _print_dns(settings.dns.addresses(), settings.dns.domains)
     if not _warn(warnings_of(file, settings)):
-        _print("No fault was found.")
+        _print("No problems were found.")
     elif fail_on_warning:
         raise typer.Exit(REFUSED)
 
@@ -196,17 +196,18 @@ def reload(
     fail_on_warning: Annotated[
         bool,
         _fail_on_warning(
-            "Try first. Change nothing, and exit with 1, if the reload would take out a member or "
-            "stop the updates of a file that still has a table, or if no table is left. Then run "
-            "each changed `then` once. A new problem gives 1 too."
+            "Do a dry run first, and reject the reload if it would take a healthy member out of "
+            "service, break a rendered file, or leave no tables. Deleting a table is otherwise "
+            "allowed. After reloading, run each changed `then` once. Exit with 1 if the reload is "
+            "rejected or causes a new problem."
         ),
     ] = False,
 ) -> None:
-    """Load a changed file, changed templates, and a newly installed version of TRex.
+    """Apply a new configuration, new templates or a newly installed version of TRex.
 
-    This does what SIGHUP does, and waits for the result. It names each member that it has removed,
-    and each new or changed one that is not up after its first check. If the file or the
-    installation is faulty, the agent runs on as before, and the command exits with 1.
+    Unlike SIGHUP, this command waits for the result. It lists the members that were removed, and
+    any new or changed member that is not up after its first check. If the configuration or the
+    installation is invalid, the agent keeps its old settings and the command exits with 1.
     """
     from trex_paxos.agent.status import (
         files_on_trial,
@@ -219,8 +220,8 @@ def reload(
     if fail_on_warning and "refused_reload" not in before:  # same release as try_first
         end(
             REFUSED,
-            f"The agent still runs {before['version']}, so the command could not try first, and "
-            "has changed nothing. Reload once without --fail-on-warning, which upgrades the agent",
+            f"The agent still runs {before['version']}, which does not support a dry run. "
+            "Nothing has changed. Reload once without --fail-on-warning, which upgrades the agent",
         )
     asked = {"try_first": fail_on_warning, "after_file": os.environ.get("TREX_FILE")}
     begun = _ask(directory, "reload", RELOAD_S + (TRIAL_S if fail_on_warning else 0), **asked)
@@ -233,7 +234,7 @@ def reload(
     wait_s = done.get("checks_s", FILES_S)
     after = _status_when(directory, lambda now: is_settled(before, now, changed), wait_s)
     if after is None:
-        end(REFUSED, "The agent has ended after the reload. See its log")
+        end(REFUSED, "The agent exited after the reload. See its log")
     for removal in removals(before, after):
         say(removal)
     has_new_problem = _warn(member_warnings(before, after, changed))
@@ -246,8 +247,8 @@ def reload(
     if fail_on_warning and after["files"] and "tries_files" not in before:
         # No refusal: a script that upgrades agents of 0.8.0 with this command must keep working.
         say(
-            f"Warning: the agent ran {before['version']}, which is too old to try files. It has "
-            "reloaded without that trial, and has not run a changed `then`"
+            f"Warning: the agent ran {before['version']}, which is too old to test files. It has "
+            "reloaded without testing them, and has not run a changed `then`"
         )
     if fail_on_warning and has_new_problem:
         end(REFUSED, "The agent has reloaded, but the warnings above need your attention")
@@ -261,23 +262,24 @@ def unlist(
     fail_on_warning: Annotated[
         bool,
         _fail_on_warning(
-            "Still unlist, but exit with 1 if no voter has confirmed that, or if a file is not up "
-            "to date."
+            "Exit with 1 if the cluster has not confirmed the change, or a rendered file is out of "
+            "date. The member is unlisted either way."
         ),
     ] = False,
     ended: Annotated[
         bool,
         typer.Option(
             "--ended",
-            help="For a unit's ExecStopPost: the server has ended or has not started, so do not "
-            "wait for routers.",
+            help="For a unit's ExecStopPost: the server has exited or failed to start, so do not "
+            "wait for traffic to move.",
         ),
     ] = False,
 ) -> None:
-    """Set the member NAME, or all, to stopped, and wait while routers learn of that.
+    """Take the member NAME, or all members, out of service, and wait for traffic to move away.
 
-    That lasts until `trex agent relist` or a reboot. It needs neither the agent nor the voters.
-    In a server's unit, it reports a crash or a failed start as a failure.
+    The member is marked as stopped until `trex agent relist` or a reboot. If the agent or the
+    voters are unreachable, the change takes effect when they return. When run from a server's
+    systemd unit, the command reports a crash or a failed start as a failure.
     """
     from trex_paxos.agent import control
 
@@ -286,7 +288,7 @@ def unlist(
         note(directory, name, os.environ)
         answer = control.ask(directory, "status" if ended else "unlist", name, ANSWER_S)
     if answer is None:
-        say(f"No agent runs in {directory}. The unlisting holds when one starts")
+        say(f"No agent runs in {directory}. The change takes effect when one starts")
         raise typer.Exit(REFUSED if fail_on_warning else 0)
     if "error" in answer:
         control.relist(directory, name)
@@ -311,18 +313,18 @@ def unlist(
 @agent_app.command()
 @reports_errors
 def relist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
-    """End the unlisting of the member NAME, or of all. A member is up once a new check passes."""
+    """Return the member NAME, or all members, to service once a new health check passes."""
     from trex_paxos.agent import control
 
     with _using(directory):
         control.relist(directory, name)
         answer = control.ask(directory, "status", name, ANSWER_S)  # the agent rereads markers
     if answer is None:
-        say(f"No agent runs in {directory}. The checks decide when one starts")
+        say(f"No agent runs in {directory}. The change takes effect when one starts")
     elif "error" in answer:
         end(REFUSED, answer["error"])
     if name and control.is_unlisted(directory, name):
-        say(f"{name} stays unlisted, as the whole machine is. To end that, run `trex agent relist`")
+        say(f"{name} stays unlisted, because the whole machine is. Run `trex agent relist`")
 
 
 @agent_app.command()
@@ -333,12 +335,12 @@ def status(
     fail_on_warning: Annotated[
         bool,
         _fail_on_warning(
-            "Exit with 1 if a part has an error, or if a member is not up, unless it is unlisted, "
-            "drained, set down or on standby."
+            "Exit with 1 if the status shows an error, or if a member is not up and is not "
+            "unlisted, drained, set down or on standby."
         ),
     ] = False,
 ) -> None:
-    """Show the age of the ring, each member with its last check, and each file with its error."""
+    """Show how current the agent's ring is, and the state of each member and rendered file."""
     import json
 
     from trex_paxos.agent.status import problems_in
@@ -378,7 +380,7 @@ def _print_status(answer: Answer) -> None:
     for file in answer.get("old_stores", ()):
         _print(f"store: {file} is another cluster's store. It stays until you delete it")
     if refusal := answer.get("refused_reload"):
-        _print("reload: refused, so the agent runs with its old settings", error=refusal)
+        _print("reload: refused, so the agent still uses its old settings", error=refusal)
 
 
 def _print_dns(addresses: Iterable[str], domains: Iterable[str]) -> None:

@@ -35,7 +35,7 @@ is too slow to import here.
 """
 LEADER_S: Final = 2.0
 """Seconds until a missing leader is reported. Trying a voter that drops packets takes 1 s."""
-SHOWN: Final = "`trex voters` shows who votes. You may give the same command again"
+SHOWN: Final = "`trex voters` shows who votes. It is safe to run the same command again"
 Id = Annotated[int, typer.Argument(metavar="ID", min=1, max=65535, help="Id of the voter.")]
 
 
@@ -91,7 +91,7 @@ def add(
         typer.Argument(metavar="HOST:PORT...", help="Host and client_port of each new voter."),
     ],
 ) -> None:
-    """Add new voters. They must be running already: see docs/changing-voters.md.
+    """Add new voters, which must already be running: see docs/changing-voters.md.
 
     The command waits until each new voter has copied the log. If the command is interrupted before
     that, nothing has changed. It is safe to run it again at any time.

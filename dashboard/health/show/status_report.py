@@ -117,6 +117,10 @@ def status_json(evidence: Evidence) -> list[dict[str, object]]:
 
     ``problems`` has the codes of the causes that keep the voter from counting towards a majority,
     and the codes of the alarms about the voter's state.
+
+    ``writes`` is only about the voters. ``rings`` lists each ring of nodes with its ``ring``,
+    ``state`` (healthy, degraded, unwritable or unreadable) and ``why``, or is null if the rings
+    could not be read.
     """
     objects: list[dict[str, object]] = []
     judged, problems = evidence.health, _problems(evidence)

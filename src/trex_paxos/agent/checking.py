@@ -67,14 +67,14 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     if settings.store and held_port is not None and is_new_store:
         nearest = next(each for each in (settings.store, *settings.store.parents) if each.exists())
         if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
-            raise ConfigError(f"{place('store')}: {nearest} is no folder that the agent may write")
+            raise ConfigError(f"{place('store')}: {nearest} is not a writable directory")
     return settings
 
 
 def warnings_of(path: Path, settings: Settings) -> Iterator[Finding]:
     """What the agent of ``path`` can run with, but is probably a mistake."""
     for file, _ in ignored_files(path, settings):
-        yield Finding(f"the agent ignores {file}, although it looks like one of its own. {ADVICE}")
+        yield Finding(f"the agent ignores {file}, which looks like a configuration file. {ADVICE}")
     for name, member in settings.members.items():
         if settings.dns and settings.dns.ttl and settings.dns.ttl >= member.options.linger_s:
             yield Finding(
@@ -83,6 +83,6 @@ def warnings_of(path: Path, settings: Settings) -> Iterator[Finding]:
             )
     if path.is_dir() and not settings.has_tables():
         yield Finding(
-            f"no *.toml file in {path} has a table, so the agent would hold no member and "
-            "keep no file. Check the folder, and the names of its files"
+            f"no *.toml file in {path} has a table, so the agent would register no members and "
+            "render no files. Check the directory and the names of its files"
         )

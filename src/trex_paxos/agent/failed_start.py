@@ -1,4 +1,9 @@
-"""The alarm of an agent or its listener that cannot start, and the name that it remembers."""
+"""Reports to the voters that an agent or its listener cannot start.
+
+The report needs a readable cluster file and credentials, and a voter that responds within
+DELAY_S_MAX. Otherwise only the agent's log shows the failure. The agent's own configuration may be
+unreadable, so it reports under the name that it saved at its last successful start.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The agent's own copy of the state answers that. If each machine of a fleet that shuts down read its
 whole ring from the leader, that would stop the leader.
+
+The result is only a warning, and never changes the exit code of ``trex agent unlist``, because the
+server is going to stop anyway.
 """
 
 from __future__ import annotations

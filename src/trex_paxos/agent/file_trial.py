@@ -55,12 +55,11 @@ class FileTrial:
                     for name, new in files.items():
                         tasks.start_soon(self._try_file, new, before[name])
         except TimeoutError:
-            self._reasons.append(f"its files, since trying them has taken over {TRY_S:g} s")
+            self._reasons.append(f"the dry run of the files has taken over {TRY_S:g} s")
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         if self._reasons:
-            reasons = "; and ".join(sorted(self._reasons))
-            raise ConfigError(f"a reload would not update {reasons}. {ADVICE}")
+            raise ConfigError(f"{'; '.join(sorted(self._reasons))}. {ADVICE}")
         return self._results
 
     def _match(self, files: Mapping[str, FileOptions]) -> dict[str, KeptFile | None]:
@@ -76,7 +75,9 @@ class FileTrial:
             # It is no loss to correct a `to` that could never be written.
             is_in_use = not old.error or os.path.exists(path)  # noqa: PTH110 - it raises nothing
             if is_in_use and new and path not in paths.values():
-                self._reasons.append(f"{path}, since its `to` is now {new.to}")
+                self._reasons.append(
+                    f"{path} would not be updated, because its `to` is now {new.to}"
+                )
         return {name: by_path.get(path) for name, path in paths.items()}
 
     async def _try_file(self, new: FileOptions, old: KeptFile | None) -> None:
@@ -98,15 +99,15 @@ class FileTrial:
         if old_failure and _cause(old_failure) == _cause(failure):
             self._results.warnings[str(new.to)] = f"its old settings fail too: {failure}"
         else:
-            self._reasons.append(f"{new.to}, since {failure}")
+            self._reasons.append(f"{new.to} would not be updated, because {failure}")
 
     async def _facts(self) -> Facts:
         try:
             if self.listener is None:
-                raise TimeoutError("it does not follow the cluster")
+                raise TimeoutError("the agent is not connected to the cluster")
             await self.listener.barrier()
         except TimeoutError as error:
-            message = f"it could not try first: {error}. Reload when the voters answer"
+            message = f"the dry run could not be completed: {error}. Reload when the voters answer"
             raise ConfigError(message) from None
         return ListenerSource(self.listener).facts()
 

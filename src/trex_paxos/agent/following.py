@@ -2,6 +2,9 @@
 
 They have a thread and an event loop of their own. So health checks and lease renewals never queue
 behind requests and changes, however many of those wait.
+
+A reload starts a new listener. Without a store, it catches up by replaying the log since the
+voters' newest snapshot, which can take over 10 s on an overloaded machine.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ class Handover(msgspec.Struct, frozen=True):
     """The descriptor of a file with the whole handover, if that is too large for the variable.
     0.7.0 ignores it, and so joins its members again as after a crash."""
     on_trial: dict[str, bool] = {}
-    """The files that a careful reload has changed, and whose ``then`` has not passed since. True
+    """The files changed by a reload with a dry run, whose ``then`` has not passed since. True
     means that ``then`` is new, and must run even if the file stays the same."""
 
 

@@ -13,7 +13,7 @@ from trex_paxos.agent.settings import Settings
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.runtime.files import read_regular
 
-ADVICE: Final = "Rename it to NAME.toml, or to NAME.disabled if it is not meant to be read"
+ADVICE: Final = "Rename it to NAME.toml, or to NAME.disabled if the agent should ignore it"
 _MISNAMED: Final = re.compile(r"\.(toml|tml|tmol|toml\.txt)[. ]*$", re.IGNORECASE)
 _ON_PURPOSE: Final = (".disabled", ".example", ".sample", ".md", ".j2", ".jinja", ".jinja2")
 _BACKUP: Final = re.compile(r"[.#_]*(.+?)\.(?:toml(?!\.txt).*|bak|old|orig)")
@@ -63,4 +63,6 @@ def check_no_table_is_ignored(path: Path, old: Settings) -> None:
         lost.add("dns")
     for file, tables in ignored_files(path, new):
         if names := ", ".join(sorted(tables & lost)):
-            raise ConfigError(f"a reload would remove {names}, since it ignores {file}. {ADVICE}")
+            raise ConfigError(
+                f"it would remove {names}, because the agent ignores {file}. {ADVICE}"
+            )

@@ -32,7 +32,7 @@ from trex_paxos.agent.members import CONFIRM_S, Members
 from trex_paxos.agent.parts import LOG, FindCluster
 from trex_paxos.agent.reading import read_settings
 from trex_paxos.agent.settings import Settings
-from trex_paxos.agent.trial import ADVICE, FileResults, try_settings
+from trex_paxos.agent.trial import ADVICE, NO_TABLES, FileResults, try_settings
 from trex_paxos.core.cluster import ConfigError
 from trex_paxos.core.metadata.state import MetadataState
 from trex_paxos.render.options import ThenTrial
@@ -93,7 +93,7 @@ def _listen(
     """The agent's listening sockets, by address."""
     make_private(folder)
     if not handover.sockets and ask(folder, "status", None, CONFIRM_S):
-        raise ConfigError(f"another agent runs in {folder}. Stop it, or give another --run-dir")
+        raise ConfigError(f"another agent runs in {folder}. Stop it, or use another --run-dir")
     inherited, sockets = dict(handover.sockets), {}
     wanted = [("--run-dir", _address_in(folder)), ("http", settings.http)]
     wanted += [("dns", each) for each in settings.dns_sockets()]
@@ -260,7 +260,7 @@ class Agent:
             self._reloading.release()
             self._refusal = str(error) or repr(error)
             log_event(LOG, logging.ERROR, "agent.reload.refused", {"why": str(error)})
-            raise ConfigError(f"The agent runs on as before: {error}") from error
+            raise ConfigError(f"Reload rejected: {error}") from error
         self._may_hand_over.set()
 
     async def _try_first(self) -> None:
@@ -272,9 +272,9 @@ class Agent:
         if new.files:
             self._tried = await self._listener.try_files(new)
         elif self._settings.files and not new.has_tables():
-            raise ConfigError(f"it would keep no file, since there is no table at all. {ADVICE}")
+            raise ConfigError(f"no file would be updated, because {NO_TABLES}. {ADVICE}")
         elif self._settings.dns and not new.has_tables():
-            raise ConfigError(f"it would answer no DNS, since there is no table at all. {ADVICE}")
+            raise ConfigError(f"DNS would stop, because {NO_TABLES}. {ADVICE}")
 
     def _check_reload(self) -> None:
         """Raise :class:`ConfigError` if the next program could not replace this one."""
@@ -284,14 +284,14 @@ class Agent:
             Credentials(credentials, cluster.cluster_id_bytes)
             if self._listener.has_other_cluster(cluster.cluster_id_bytes):
                 raise ConfigError(
-                    "the cluster file is now that of another cluster, as after a restore. A reload "
-                    "would keep the leases of the old one. Restart the agent"
+                    "the cluster file now describes another cluster, for example after a restore. "
+                    "A reload would keep the leases of the old cluster. Restart the agent"
                 )
         if (self._http or self._settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
-                "it does not hear the voters, so after a reload its port would have no ring to "
-                "answer from. Reload when the voters are back. A restart loses the ring too, "
-                "unless the agent has a store"
+                "the agent cannot reach the voters, so it could not answer lookups after a reload. "
+                "Reload when the voters are back. A restart loses the ring too, unless the agent "
+                "has a store"
             )
 
     async def _hand_over(self) -> None:
@@ -314,7 +314,7 @@ class Agent:
             lost_lines = flush_log()
         on_trial = self._tried.on_trial
         for to, trial in self._trials.items():
-            if trial.state != "passed":  # or a second careful reload would call that an old problem
+            if trial.state != "passed":  # or the next dry run would call that an old problem
                 on_trial[to] = on_trial.get(to, False) or trial.must_run
         members = self._members.for_handover()
         run_installed(Handover(members, sockets, lost_lines, on_trial=on_trial))

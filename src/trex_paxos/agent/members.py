@@ -195,7 +195,8 @@ class Members:
         return {"linger_s": linger_s, "unconfirmed": sorted(unconfirmed), "refusals": refusals}
 
     async def reload_result(self) -> Answer:
-        """Wait until removed members are deregistered, and say which others the reload affects."""
+        """Wait until removed members are deregistered, and say which others the reload affects.
+        ``trex agent reload`` then waits for ``linger_s``, so a removed server is safe to stop."""
         if self._dropped:
             with anyio.move_on_after(CONFIRM_S):
                 await self._has_dropped.wait()

@@ -1,4 +1,7 @@
-"""The tables of an agent's file. The manual's list of keys is made from these types."""
+"""The tables of an agent's file. The manual's list of keys is made from these types.
+
+The keys of members and files mirror the flags of ``trex members join`` and ``trex render``.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +44,11 @@ class TopTable(Struct, frozen=True):
     """The keys above the first table."""
 
     http: str = ""
-    """Serve reads, `/readyz` and `/metrics` at this loopback HOST:PORT, or at unix:PATH."""
+    """Where to serve lookups, `/readyz` and `/metrics`: a loopback HOST:PORT, or unix:PATH."""
     store: str = ""
-    """The folder of a DuckDB file, for `trex sql --dir`. The port answers no SQL."""
+    """The store's directory. Query it with `trex sql --dir`, since `http` serves no SQL."""
     history: int | str = "auto"
-    """What the store keeps of the log: `"all"`, `"none"`, slots or a size. `"auto"` is 2GiB."""
+    """How much history to store: `"all"`, `"none"`, a slot count or a size. `"auto"` is 2GiB."""
     name: str = "agent-${HOSTNAME}"
     """The name that `trex listeners` shows."""
 
@@ -61,15 +64,15 @@ class DnsTable(Struct, frozen=True):
     """The keys of ``[dns]``."""
 
     listen: tuple[str, ...] = ("127.0.0.1:8600",)
-    """Answer over UDP and TCP at each IP:PORT. An address beyond loopback needs `allow`."""
+    """The addresses to listen on, over UDP and TCP. Non-loopback addresses require `allow`."""
     allow: tuple[str, ...] = ()
-    """The networks that may ask besides loopback, such as `["172.17.0.0/16"]`."""
+    """Other networks that may send queries, such as `["172.17.0.0/16"]`."""
     domains: tuple[str, ...] = ("trex.internal",)
-    """The domains of the names. The longest match counts."""
+    """The domains to serve. The longest match wins."""
     ttl: float = 0.0
-    """For how long an answer may be cached, in whole seconds. Keep it below each `linger`."""
+    """How long an answer may be cached, in whole seconds. Keep it below each `linger`."""
     zone: str = ""
-    """The zone whose members the names with `near` prefer."""
+    """The zone that `near` lookups prefer."""
 
     def __post_init__(self) -> None:
         for key in ("listen", "domains"):
@@ -114,41 +117,41 @@ class MemberTable(Struct, frozen=True):
     id: str
     """The member's id, which no other machine may use."""
     ring: str = ""
-    """The member joins only once this ring exists, and the id belongs to it."""
+    """The member waits to join until this ring exists and covers its id."""
     address: str = ""
     """Where other programs reach the server."""
     zone: str = ""
     """Where the server runs."""
     weight: Weight = 1
-    """With 2, the member gets about twice as many keys as with 1."""
+    """The member's relative share of the keys."""
     attribute: dict[str, str] = {}
-    """Its attributes, such as `{ version = "2" }`."""
+    """Metadata, such as `{ version = "2" }`."""
     token: tuple[int, ...] = ()
-    """Its places on the ring, if not those that follow from the id and the weight."""
+    """Explicit ring positions. By default, they are derived from the id and weight."""
     ttl: Annotated[float, Meta(ge=TTL_S_MIN)] = TTL_MS / 1000
-    """The time until the member is down if this machine fails."""
+    """How long the member's lease lasts without renewal."""
     check: Url = ""
-    """The member is up only while this URL answers: `http://`, `https://` or `tcp://HOST:PORT`."""
+    """A health check URL: `http://`, `https://` or `tcp://HOST:PORT`."""
     check_command: Shell = ""
-    """The member is up only while this command exits with 0."""
+    """A health check command, which must exit with status 0."""
     check_interval: Time = CHECK_INTERVAL_S
-    """The time from the start of one check to the next."""
+    """How often the check runs."""
     check_timeout: Time = CHECK_TIMEOUT_S
-    """A check that takes longer has failed."""
+    """How long a check may take."""
     check_failures: Count = CHECK_FAILURES
-    """The member goes down after this many failed checks in a row."""
+    """How many consecutive failures take the member down."""
     strict: bool = False
-    """The member gets no requests while it is down, even if most of its ring is."""
+    """Never route to this member while it is down, even if most of its ring is down."""
     grace: Time = 0.0
-    """After a stop or a crash of the agent, the member keeps its place for this time."""
+    """How long the member keeps its place in the ring after the agent stops or crashes."""
     linger: float = LINGER_S
-    """The time that routers get to learn that the member is unlisted."""
+    """How long `unlist` waits for traffic to move elsewhere."""
 
     def __post_init__(self) -> None:
         if self.check and self.check_command:
             raise ValueError("a member has one check. Omit check or check_command")
         if self.strict and self.grace:
-            raise ValueError("a strict member has no grace time. Omit strict or grace")
+            raise ValueError("a strict member has no grace period. Omit strict or grace")
         rules = self.check_interval, self.check_timeout, self.check_failures, self.strict
         has_rules = rules != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S, CHECK_FAILURES, False)
         if has_rules and not (self.check or self.check_command):
@@ -200,11 +203,11 @@ class FileTable(Struct, frozen=True):
     allow_empty: bool = False
     """Write the file even if a list of members, or the whole text, is empty."""
     var: dict[str, str] = {}
-    """What the template sees as `var`, such as `{ zone = "${ZONE}" }`."""
+    """Template variables, such as `{ zone = "${ZONE}" }`."""
     pause: float = 0.0
     """The minimum time from one run of `then` to the next change."""
     deadline: Time = 30.0
-    """A command that takes longer is killed."""
+    """The timeout for `check` and `then`."""
 
     def options(self, folder: Path) -> FileOptions:
         """The options of the file's renderer. Paths are relative to ``folder``."""
@@ -250,8 +253,12 @@ class Settings(Struct):
         return bool(self.members or self.files or self.dns)
 
     def must_be_heard(self) -> bool:
-        """True if the agent's silence is to raise a warning. With DNS, the alarms of its members
-        suffice, so that a lost spot machine does not fail the doctor."""
+        """True if the tools should warn when this agent stops reporting.
+
+        An agent with DNS and members relies on its members' alerts instead, so that a lost spot
+        machine does not fail ``trex doctor``. Members that are drained, or unlisted by name, raise
+        no alert. If it has no other members, such an agent's silence appears only as a note.
+        """
         return bool(self.files or (self.dns and not self.members))
 
     def dns_sockets(self) -> list[str]:

@@ -115,7 +115,7 @@ def member_warnings(before: Answer, after: Answer, changed: list[str]) -> Iterat
 
 
 def files_on_trial(status: Answer) -> list[Answer]:
-    """The files that a careful reload has changed, and whose first commands have not ended."""
+    """The files changed by a reload with a dry run, whose first commands are still running."""
     return [each for each in status["files"] if each.get("trial") == "waiting" and each["pending"]]
 
 
@@ -132,4 +132,4 @@ def file_warnings(
             is_known = file["to"] in old_problems or file["to"] in excuses
             yield Finding(text, is_new=not is_known or file.get("trial") in ("waiting", "failed"))
         elif excuse := excuses.get(file["to"]):
-            yield Finding(f"{file['to']} has not passed its trial, but {excuse}", is_new=False)
+            yield Finding(f"{file['to']} has not passed the dry run, but {excuse}", is_new=False)

@@ -1,4 +1,4 @@
-"""``trex agent reload --fail-on-warning``: tries new settings on the members that are up."""
+"""``trex agent reload --fail-on-warning``: a dry run of new settings on the members that are up."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from trex_paxos.voters.client.holding.agent_holder import AgentHolder
 from trex_paxos.voters.client.holding.checks import Checker
 from trex_paxos.voters.client.holding.health import Outcome
 
-ADVICE: Final = "Correct that. Only if this result is meant, reload without --fail-on-warning"
+ADVICE: Final = "Fix the configuration, or reload without --fail-on-warning if this is intended"
+NO_TABLES: Final = "the new configuration has no tables"
 
 
 class FileResults(NamedTuple):
@@ -37,13 +38,14 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
         member_id = old.options.join.id
         changed = by_id.get(member_id) or new.members.get(name)
         if not new.has_tables():
-            reasons.append(f"{member_id}, since there is no table at all")
+            reasons.append(f"{member_id} would go out of service, because {NO_TABLES}")
         elif changed is None or changed.digest == old.digest:
             return
         elif changed.options.join.id != member_id:
-            reasons.append(f"{member_id}, since its id is now {changed.options.join.id!r}")
+            new_id = changed.options.join.id
+            reasons.append(f"{member_id} would go out of service, because its id is now {new_id!r}")
         elif reason := await _failure_of(client, old, changed):
-            reasons.append(f"{member_id}, since {reason}")
+            reasons.append(f"{member_id} would go out of service, because {reason}")
 
     try:
         async with anyio.create_task_group() as tasks:
@@ -53,10 +55,10 @@ async def try_settings(client: Client, up: dict[str, MemberSettings], new: Setti
         error = errors.exceptions[0]
         if not isinstance(error, TrexError):
             raise
-        message = f"it could not try first: {error}. Reload when the voters answer"
+        message = f"the dry run could not be completed: {error}. Reload when the voters answer"
         raise ConfigError(message) from None
     if reasons:
-        raise ConfigError(f"a reload would take out {'; and '.join(sorted(reasons))}. {ADVICE}")
+        raise ConfigError(f"{'; '.join(sorted(reasons))}. {ADVICE}")
 
 
 async def _failure_of(client: Client, old: MemberSettings, new: MemberSettings) -> str:

@@ -154,7 +154,8 @@ class OwnSource(ListenerSource):
         self._name = name
 
     def report_on(self, renderer: Renderer) -> None:
-        """Have the listener's reports carry the problems of ``renderer``."""
+        """Have the listener's reports carry the problems of ``renderer``. Their durations are not
+        saved, so a restart resets them. With ``--via`` there is no listener, and so no report."""
         from trex_paxos.listeners.listener import report_files, report_problems
 
         report_files(self._listener, keeps_files=True)

@@ -6,6 +6,7 @@ and ``then`` runs afterwards, as to reload a proxy. A *run* is one execution of 
 A proxy reads all its files at each reload, and may ignore a reload that comes during another. So
 before each run of a ``then``, all its files write their changes. During the run and its pause, no
 file is replaced. A change so waits for one run and one pause, however many runs are owed.
+Every changed file still gets its own run, in its own directory and with its own ``$TREX_FILE``.
 
 Each file has two tasks in one event loop. One writes: ``writing``, inside it ``checking`` and
 ``wait_to_replace``, and afterwards ``ask_to_run``. The other runs ``then``: ``running``, and inside

@@ -100,7 +100,7 @@ def test_a_reload_loses_no_query(machine, port):
         machine.do("reload", "--fail-on-warning")
         assert lookup(port + 1, "web.service") == FOUND
     machine.write("dns", "# nothing")
-    assert "no table at all" in Ran("agent", "reload", "--fail-on-warning").err
+    assert "has no tables" in Ran("agent", "reload", "--fail-on-warning").err
     assert f"No longer answers DNS at 127.0.0.1:{port}" in machine.do("reload").err
     with socket.socket(type=socket.SOCK_DGRAM) as free:
         free.bind(("127.0.0.1", port))
@@ -114,7 +114,7 @@ def test_without_voters(machine, port, trex_cluster, has_store):
     machine.write("top", 'store = "store"' if has_store else "# no port")
     start(machine, port)
     trex_cluster.stop(1)
-    assert "does not hear the voters" in Ran("agent", "reload").err
+    assert "cannot reach the voters" in Ran("agent", "reload").err
     assert (lookup(port, "web.service"), lookup(port, "no.service")) == (FOUND, "NXDOMAIN")
     machine.process.kill()
     machine.process.wait()
@@ -123,7 +123,7 @@ def test_without_voters(machine, port, trex_cluster, has_store):
     assert lookup(port, "no.service") == "SERVFAIL"
     assert ("answered from the store" in Ran("agent", "status").out) == has_store
     if has_store:
-        assert "does not hear the voters" in Ran("agent", "reload").err
+        assert "cannot reach the voters" in Ran("agent", "reload").err
     trex_cluster.start()
     machine.until(lambda: lookup(port, "no.service") == "NXDOMAIN")
 

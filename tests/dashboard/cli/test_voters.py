@@ -189,7 +189,7 @@ def test_what_a_voter_says_is_text_in_every_terminal(fake):
 def test_an_answer_that_does_not_come_leaves_the_outcome_open(fake):
     fake.change = lambda _: None
     ran = Ran("voters", "remove", "3", "--deadline", "2")
-    assert ran.code == 5 and "You may give the same command again" in ran.err
+    assert ran.code == 5 and "safe to run the same command again" in ran.err
 
 
 def test_for_whom_it_waits_is_said_before_the_deadline(fake, monkeypatch):

@@ -3,6 +3,13 @@
 A node that has just died, or whose disk has just failed, counts as current until its lease ends. So
 the other owners of the keys must show that they work. One transaction asks them, and each owner
 answers with one write. No other node writes or is asked anything.
+
+An owner that has been reported or is held out does not count. The others have RUNNING_S to respond:
+
+- A node with a label must return the right label from ``load_label``.
+- A node over HTTP must send its next request for work, with the right label if it has one. A copy
+  or a deletion in progress delays that request.
+- A Python node with ``has_data`` must apply a new slot, which proves nothing about its disk.
 """
 
 from __future__ import annotations
