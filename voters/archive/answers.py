@@ -76,6 +76,7 @@ class Archive:
     ) -> None:
         self._signer = signer
         self.files = Files(paths, cluster_id)
+        self.files.on_bad_sector = partial(self.log_error, "archive.disk.failed")
         self._tip_cursor: Cursor | None = None
         self._far_behind_slots = far_behind_slots
         self._tip_lock = asyncio.Lock()

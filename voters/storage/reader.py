@@ -16,6 +16,7 @@ import errno
 import os
 from bisect import bisect_left, bisect_right
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -100,6 +101,8 @@ class Files:
         self.heads: list[Head] = []
         self.snapshots: list[tuple[int, bytes]] = []
         """(slot, chain) of the snapshots, ascending."""
+        self.on_bad_sector: Callable[[str], None] = lambda _why: None
+        """Called for each read of a segment that the disk fails."""
         self._noted: list[Base] = []
 
     def refresh(self) -> list[int]:
@@ -168,7 +171,9 @@ class Files:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            raise DamagedError(f"{segment_name(number)}: {error.strerror}") from error
+            why = f"{segment_name(number)}: {error.strerror}"
+            self.on_bad_sector(why)
+            raise DamagedError(why) from error
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
         """Read from a snapshot. Returns fewer bytes at the end of the file."""

@@ -83,8 +83,9 @@ def test_a_snapshot_is_offered_for_a_corrupt_segment(tmp_path, monkeypatch, logg
     else:
         damage(voter, 3, kind)
     assert offers_until_the_tip(voter, past=past) == [older if past else newer]
-    event, why = logged[0]
-    assert (event, segment_name(3) in why) == ("archive.journal.damaged", True)
+    expected = ["archive.disk.failed"] * (kind == "bad sectors") + ["archive.journal.damaged"]
+    assert list(dict(logged)) == expected
+    assert all(segment_name(3) in why for _, why in logged[: len(expected)])
 
 
 def test_the_log_continues_after_a_snapshot_at_the_corrupt_end_of_a_segment(tmp_path, logged):
