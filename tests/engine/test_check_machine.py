@@ -238,6 +238,22 @@ def test_a_harmless_cache_passes(machine):
     assert "has passed" in check_machine(machine, COMMANDS, [b"nobody", b"a"])
 
 
+def test_snapshots_that_differ_between_machines_are_not_blamed_on_queries():
+    numbers = count()
+
+    class Unordered(Roles):
+        """Its bytes depend on the object, as those of a pickled set of objects do."""
+
+        def __init__(self):
+            super().__init__()
+            self.padding = bytes(next(numbers) // 2 % 2)
+
+        def snapshot(self):
+            return [pickle.dumps({"roles": self.roles}), self.padding]
+
+    assert "has passed" in check_machine(Unordered, COMMANDS, [b"a"])
+
+
 def test_commands_must_be_a_list_of_bytes():
     with pytest.raises(ValueError, match="at least one command"):
         check_machine(Tape, [])

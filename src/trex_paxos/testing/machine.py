@@ -142,10 +142,22 @@ class _Trial:
 
     def check_snapshot_without_queries(self) -> None:
         """Look for a change by the queries that only the snapshot shows."""
+        if not self._queries_change_a_snapshot():
+            return  # those of separate machines may differ by chance, as with a set of objects
         before, queried, after = map(self._last_snapshot, ([], self._queries, []))
         # Equal states may give unequal bytes, or the same items in another order.
         if before == after and Counter(queried) != Counter(before):
             _require_same("snapshot", queried, before)
+
+    def _queries_change_a_snapshot(self) -> bool:
+        machine = self._new()
+        for slot in self._commands:
+            self._apply(machine, slot)
+            before = _snapshot(machine)
+            list(self._ask(machine, self._queries))
+            if _snapshot(machine) != before:
+                return True
+        return False
 
     def _last_snapshot(self, queries: list[bytes]) -> bytes:
         machine = self._new()
