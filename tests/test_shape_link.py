@@ -60,6 +60,10 @@ def test_the_archives_queue_holds_200_ms():
     assert (queue["parent"], queue["options"]["limit"]) == (ARCHIVE, 90_000_000 // 8 // 5)
 
 
+def test_a_very_fast_link_is_accepted():
+    assert "ceil 360Gbit" in output("shape lo 400gbit 7402; tc class show dev lo")
+
+
 def test_undo_restores_the_default_and_keeps_rules_for_incoming_traffic():
     show = "tc qdisc add dev lo ingress; {} tc -j qdisc show dev lo"
     undone = output(show.format("shape lo 100mbit 7402; shape --undo lo;"))
