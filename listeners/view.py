@@ -116,9 +116,9 @@ class ListenerView:
 
     def _placing(self, ring: str) -> Placing | Ring:
         name = known_ring(self, ring)
-        settings = settings_in(self.state, name)
-        if settings.spread == "balanced" or self._built.has_only_ring(name):
+        if self._built.owners_need_ring(self.state, name):
             return self._placings.setdefault(ring, self._ring(name))
+        settings = settings_in(self.state, name)
         routing = self._built.routing(self.state, name, self._versions.of(name), for_owners=True)
         return self._placings.setdefault(ring, Placing(routing.table, settings))
 
@@ -157,9 +157,9 @@ def owner_steps(view: ListenerView, name: str) -> Iterator[None] | None:
     """As :func:`routing_steps`, for ``owners`` in a ring whose routing is built."""
     if name and name not in view.state.rings:
         return None
-    if settings_in(view.state, name).spread == "balanced":
-        return ring_steps(view, name)
     built, version = view._built, version_of(view, name)  # noqa: SLF001 - same module
+    if built.owners_need_ring(view.state, name):
+        return ring_steps(view, name)
     if built.known_routing(name, version, for_owners=True):
         return None
     return built.routing_steps(view.state, name, version, for_owners=True)

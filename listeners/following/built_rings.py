@@ -80,9 +80,10 @@ class BuiltRings:
         self.keep(state, name, ring, version)
         return ring
 
-    def has_only_ring(self, name: str) -> bool:
-        """True if readers have built the ``Ring`` of this name, but not its routing."""
-        return name in self._rings and name not in self._routings
+    def owners_need_ring(self, state: MetadataState, name: str) -> bool:
+        """True if owners are looked up in the ``Ring``, and not in the routing. A program that has
+        built the ``Ring`` anyway would otherwise pay for each change twice."""
+        return name in self._rings or settings_in(state, name).spread == "balanced"
 
     def routing(
         self, state: MetadataState, name: str, version: Version, *, for_owners: bool = False

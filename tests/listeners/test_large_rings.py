@@ -141,6 +141,20 @@ async def test_owners_builds_no_second_copy_of_a_ring(voters, monkeypatch, sprea
         assert [each.id for each in listener.owners("k", ring="r")] == ["r/old"]
 
 
+async def test_a_program_that_uses_the_ring_too_applies_a_change_once(voters, monkeypatch):
+    async with following(voters) as listener:
+        await listener.wait_ready(DEADLINE_S)
+        listener.owners("k", ring="r"), listener.writers("k", ring="r")
+        changes = engine(MemberLeave("r/old")), engine(MemberJoin("r/new"))
+        await listener.wait_applied(commit(voters, *changes), DEADLINE_S)
+        with monkeypatch.context() as patch:
+            patch.delattr(table.RoutingTable, "with_rows")
+            assert [each.id for each in listener.owners("k", ring="r")] == ["r/new"]
+        await listener.wait_applied(commit(voters, engine(MemberJoin("r/next"))), DEADLINE_S)
+        await listener.prepare_ring("r")
+        assert sorted(prepared_owners(listener, monkeypatch)) == ["r/new", "r/next"]
+
+
 async def test_a_replacement_costs_the_same_in_a_larger_ring(backbone, monkeypatch):
     async def lines_among(count):
         joins = (engine(MemberJoin(f"{count}/{number}")) for number in range(count))
