@@ -420,7 +420,7 @@ async def _who_lacks(client: Client, slot: int) -> list[str]:
                 break
             await anyio.sleep(LOOK_S)
     return [
-        f"Voter {voter} has not confirmed this. If it runs, it admits and refuses as before "
+        f"Voter {voter} has not confirmed this. If it runs, it keeps using the old rules "
         "until it has caught up."
         for voter in sorted(lacking)
     ]

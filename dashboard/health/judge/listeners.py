@@ -106,7 +106,7 @@ TEXTS: Final = {
         "unable to join a member", "has a member that cannot join", PROBLEM_ADVICE
     ),
     Fault.RELOAD_REFUSED: Text(
-        "not reloaded", "has refused a reload, and runs on as before", PROBLEM_ADVICE
+        "not reloaded", "has rejected a reload, and still uses its old settings", PROBLEM_ADVICE
     ),
     Fault.IDLE_RING: Text(
         "keeping a file for an idle ring",

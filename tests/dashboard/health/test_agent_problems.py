@@ -39,7 +39,7 @@ def by_stream(*reports):
     [
         (agent("stale_file", "files.a", total=400), "not up to date: files.a and 399 more", 1),
         (agent("cannot_join", "members.web"), "cannot join: members.web", 1),
-        (agent("reload_refused"), "has refused a reload, and runs on as before", 1),
+        (agent("reload_refused"), "has rejected a reload, and still uses its old settings", 1),
         (agent("idle_ring", "files.a"), "its ring is idle: files.a", 0),
     ],
 )
