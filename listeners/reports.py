@@ -51,7 +51,8 @@ class Reports:
         self._next_look_ms = 0
         self.keeps_files: bool | None = None
         """True if the voters are to warn when this listener falls silent."""
-        self._is_announced = False
+        self._announced_with_leader: bool | None = None
+        """Whether a leader had been heard at the last announcement; None before the first."""
         self.port_certificate = Standing()
         """The most urgent of the certificates of the listener's ports."""
         self.first_caller = 0, ""
@@ -124,11 +125,7 @@ class Reports:
         ring, or the nodes of a data store."""
         if plans_changed and self._is_awaited():
             self.soon()
-        if self.keeps_files and not self._is_announced and self._replica.news.led_s > -math.inf:
-            # The voters cannot miss a process that they have not heard from, and the program before
-            # a reload has reported a clean stop. A heartbeat shows that a report can reach them.
-            self._is_announced = True
-            self._report()
+        self.announce()
         if self.look_for_problems and self._confirmed_ms() >= self._next_look_ms:
             self._problems()  # among thousands of listeners, reports are too rare to time a problem
         member = self._replica.state.members.get(self._name)
@@ -137,6 +134,18 @@ class Reports:
         if is_kept(self._replica.cluster_id, member.lease):
             self._lease = member.lease
             self.soon()
+
+    def announce(self) -> None:
+        """Report as soon as a listener that keeps files is ready, which is when a reload returns.
+        The previous program has reported a clean stop, and the voters cannot miss a process that
+        they have not heard from. Without the stream that report may be lost, so it is repeated
+        after the first heartbeat."""
+        if not (self.keeps_files and self._timer and self._replica.ready.is_set()):
+            return
+        has_leader = self._replica.news.led_s > -math.inf
+        if has_leader != self._announced_with_leader:
+            self._announced_with_leader = has_leader
+            self._report()
 
     def _confirmed_ms(self) -> int:
         confirmed = self._replica.network.freshness.confirmed
