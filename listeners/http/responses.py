@@ -341,6 +341,7 @@ class SqlAnswer(msgspec.Struct, frozen=True):
 class Targets(msgspec.Struct, frozen=True):
     """A member for Prometheus: its address, and labels.
 
+    The labels include `__meta_trex_id`, `__meta_trex_zone` and `__meta_trex_state`.
     Attributes become labels: `disk-type` becomes `disk_type`, a reserved name such as `job` becomes
     `attribute_job`, and a duplicate name gets the suffix `_2`. `__meta_trex_ring` is set only if
     the caller may read the ring. A member that is drained or set down is left out once its process

@@ -8,6 +8,11 @@ what. Time travel walks back from the present through ``history``. Views and mac
 ``if()``: DuckDB 2 stores that as a function, which DuckDB 1.5 lacks when it opens a saved copy.
 Many public tables are views, and so have no ``rowid``. With a custom state machine, commands have
 the ``kind`` ``malformed``, and the columns ``writer`` and ``caller`` do not exist.
+Only ``commits``, ``ballots``, ``voters`` and ``listener`` then have rows.
+
+``writer`` is NULL for the leader's own changes, such as expiring a lease, and for writes that were
+applied after the client's session had ended. A slot's time comes from the leader's clock, so around
+a change of leader ``slot_at`` can be off by the difference between the two leaders' clocks.
 
 Every statement costs 1 to 3 ms of planning, and every bound Python object 0.4 µs with the GIL held.
 So rows are inserted as JSON lines: ``msgspec`` builds one text for a table, and DuckDB splits the

@@ -51,7 +51,8 @@ NOTE_S: Final = 1.0
 """A new tip (the newest committed slot) that came without slots is written after this many
 seconds."""
 PAUSE_S_MAX: Final = 120.0
-"""Seconds for which the writer may pause while the store's files are copied."""
+"""Seconds for which the writer may pause while the store's files are copied. The copy fails
+after that, or once 16,384 slots or 16 MiB of changes are waiting."""
 REST_RATIO: Final = 5.0
 """Pause after a refused transaction, as a multiple of that transaction's duration."""
 

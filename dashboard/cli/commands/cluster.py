@@ -557,6 +557,9 @@ def doctor(
 
     Exit code 0: no problems (there may be notes); 1: a problem was found; 4: there is no leader.
 
+    With --json, each finding has the keys check, level (ok, note, warn or bad), subject, words and
+    advice. The last finding is the overall verdict.
+
     Without credentials/admin, the credentials of this machine's voter or listener are used.
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
