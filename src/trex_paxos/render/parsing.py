@@ -3,6 +3,9 @@
 ``bool`` ignores case and surrounding white space. Invalid text in a key fails the whole file, but
 invalid text in a member only leaves that member out. From a member's JSON, a template can print
 only plain words, which excludes lists, objects and negative numbers.
+
+``bool`` reads true, yes, on and 1 as true, and false, no, off and 0 as false. If a template treats
+a value such as false as true, TRex logs ``render.template.doubted`` and still renders the file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides when the file is written, and tries again what has failed."""
+"""Decides when the file is written, and tries again what has failed.
+
+A rendered file that somebody deletes is recreated within 5 seconds.
+"""
 
 from __future__ import annotations
 

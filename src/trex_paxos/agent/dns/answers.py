@@ -1,4 +1,8 @@
-"""From the bytes of a query and a listener's view to the bytes of the answer."""
+"""From the bytes of a query and a listener's view to the bytes of the answer.
+
+The agent does not support DNSSEC, and serves no PTR, TXT or NS records. If it starts without
+voters, it returns SERVFAIL for any name that has no members in its copy on disk.
+"""
 
 from __future__ import annotations
 

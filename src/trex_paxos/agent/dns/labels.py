@@ -1,4 +1,8 @@
-"""The labels of rings: the part of a DNS name that stands for a ring."""
+"""The labels of rings: the part of a DNS name that stands for a ring.
+
+A ring can be missing from DNS if its label exceeds 63 characters or matches another ring's. ``trex
+agent status`` warns about such rings.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The names below one domain: which members each of them stands for."""
+"""The names below one domain: which members each of them stands for.
+
+The key in ``KEY.RING.pick`` is converted to lower case before it is hashed, so programs that call
+``pick`` must use lower case to reach the same member. glibc rejects a key with characters other
+than letters, digits, ``-``, ``_`` and dots.
+"""
 
 from __future__ import annotations
 

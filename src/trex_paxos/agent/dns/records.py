@@ -1,4 +1,11 @@
-"""The records of members, and which of them go into an answer of limited size."""
+"""The records of members, and which of them go into an answer of limited size.
+
+An A or AAAA response contains a random sample that fits, which is about 29 IPv4 addresses in 512
+bytes. An SRV response over TCP holds about 1,300 members.
+
+If every member has a host name, the response is a single CNAME record. The agent does not resolve
+host names, so a proxy must then query a resolver that follows the record, such as unbound.
+"""
 
 from __future__ import annotations
 
