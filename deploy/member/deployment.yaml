@@ -65,6 +65,8 @@ spec:
             # With IPv6, write [$(POD_IP)] in these two lines.
             - --address=$(POD_IP):8000
             - --check=http://$(POD_IP):8000/
+            # With --check-command and another image or `command`, set shareProcessNamespace: true
+            # on the pod. Otherwise, checks that are killed accumulate as zombie processes.
             - --check-timeout=5s
             # Short, because a deleted pod never returns under its name.
             - --grace=30s

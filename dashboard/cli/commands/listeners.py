@@ -53,6 +53,9 @@ def listeners(
 
     A row shows a listener's last report. The age of the ring includes the age of that report.
 
+    A wait includes every listener that has reported in the last minute and has not shut down
+    cleanly, so a killed listener delays it by a minute or more, even if it has been replaced.
+
     Exit code of a wait: 0 if all listeners have the slot, 1 if some have not reported it, and 4 if
     the answer cannot be known. --deadline limits each request to a voter, not the wait.
     """
