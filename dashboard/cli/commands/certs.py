@@ -123,6 +123,15 @@ def cert_issue(
     If NAME has a certificate already, the new one replaces the old one in NAME's folder. The old
     certificate stays valid until it expires or is revoked. A running process uses the new one
     within seconds.
+
+    A writer with --prefix cannot revoke a lease inside a transaction, or one that has anything
+    outside its prefixes attached. It also cannot compact etcd's history, or send commands to a
+    service or a `Machine` of your own.
+
+    A client with --read-prefix can read a named ring only if it can read the ring's prefix. It
+    cannot create or delete rings, read the default ring, run SQL or make backups. Its transaction
+    is rejected if either branch uses an unreadable key, or if a range overlaps two readable
+    prefixes.
     """
     import shlex
 

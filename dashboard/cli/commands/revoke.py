@@ -50,6 +50,8 @@ def cert_revoke(
     remove them (`trex members leave`).
 
     Where the authority is, this also takes certificates off the list that expired over a week ago.
+    That needs all voters to respond, and their clocks to agree. `authority/revoked.json` keeps the
+    removed certificates, so that no renewal or restore undoes a revocation.
 
     With a `Machine` of your own, each voter must confirm. Exit code 4 names the voters that have
     not.

@@ -99,6 +99,11 @@ def cert_trust(
 
     With --ca, --match and --role, this makes or replaces the rule. A holder is then called
     RULE/NAME. After a restore, a rule stays off until you give --confirm.
+
+    Exactly one name in a certificate must match, and wildcard certificates are rejected. If several
+    rules match, the first applies: rules without * come first, and each group is sorted by name. A
+    credentials directory may use the file names tls.crt and tls.key, as cert-manager does, but TRex
+    has not been tested with cert-manager. Rules do not work with a `Machine` of your own.
     """
     from msgspec.structs import replace
 
