@@ -119,7 +119,11 @@ class MemoryReads(ABC):
     def last_known(self) -> ListenerView:
         """The newest state and rings that the listener has, also before the listener is ready.
         After a start without voters, they come from the listener's ``directory`` or from other
-        listeners, and the view's ``confirmed`` is False."""
+        listeners, and the view's ``confirmed`` is False.
+
+        Without a ``directory``, the ring is empty unless another listener in the same multicast
+        group still has the whole log in memory.
+        """
         return self._view()
 
     @property

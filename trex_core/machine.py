@@ -94,7 +94,19 @@ class Machine(Protocol):
     and the same snapshot bytes, regardless of host, time and hash seed.
 
     An exception in ``apply`` is undone, at the cost of restoring the whole state. A machine with
-    the attribute ``undo = False`` keeps what ``apply`` changed before the exception."""
+    the attribute ``undo = False`` keeps what ``apply`` changed before the exception.
+
+    With ``open_voter``, a machine can give its set of commands a version number, called its level.
+    The attribute ``level_known`` is the highest level that the code supports, starting at 1.
+    ``level`` is the cluster's current level, initially 1, and belongs in the snapshot.
+    ``level_command(level)`` returns the command that raises the level, and applying that command
+    must never lower it. If the new level is above ``level_known``, ``apply`` must raise
+    :class:`TooOld`, which stops the voter until you upgrade it.
+
+    If a client sends a new command before the cluster has reached that command's level, have
+    ``apply`` raise :class:`TooOld`. The client then gets ``LevelNotReached``, and the state does
+    not change.
+    """
 
     def apply(self, slot: int, command: bytes) -> bytes:
         """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX

@@ -1,4 +1,8 @@
-"""The packages that the engine needs, from the folders of the whole project."""
+"""The packages that the engine needs, from the folders of the whole project.
+
+The package has the same name as the full TRex package. If an index has both, pip chooses the full
+one, so pin the version that ends in ``.dev0+engine``.
+"""
 
 import shutil
 from pathlib import Path

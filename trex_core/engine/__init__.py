@@ -26,4 +26,7 @@ P11 A local query sees only committed commands, and only at a voter of a founded
 P12 A divergence that was found stays with the states: through restarts, and in their copies. It
     ends only when the states are found equal, or one of them has left the cluster. A voter warns if
     it copies a state from which it differed, or if only equal snapshots ended the divergence.
+
+A divergence clears without a repair only when the voters' snapshots become identical and their last
+1,024 results match.
 """

@@ -147,7 +147,11 @@ class Engine:
 
     def take_work(self) -> EngineWork:
         """Return what must be done now. Each item is returned once. The next write comes only
-        after :meth:`stored`."""
+        after :meth:`stored`.
+
+        You can do the tasks in any order, because the engine holds back anything that must wait for
+        the disk until you call :meth:`stored`.
+        """
         return self._call(self._take_work)
 
     def stored(self, number: int) -> None:

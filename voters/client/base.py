@@ -210,7 +210,11 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Rows[ConfigEntry]:
-        """All entries whose key begins with ``prefix``, sorted by key."""
+        """All entries whose key begins with ``prefix``, sorted by key.
+
+        A long list is fetched in several requests. If keys change meanwhile, the result can mix
+        older and newer values.
+        """
         return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
 
     async def wait_changed(

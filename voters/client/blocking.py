@@ -340,6 +340,9 @@ def connect_blocking(
     thread.
 
     Use the client in a ``with`` statement, or call ``close()`` when you no longer need it.
+
+    The blocking API needs real threads. With gevent, use ``monkey.patch_all(thread=False)``. With
+    trio, call it through ``trio.to_thread.run_sync``.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     return BlockingClient(

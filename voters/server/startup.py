@@ -316,6 +316,12 @@ async def open_voter(
     The voter and the archive process log to ``trex.voter``. Each record has ``trex_event`` and
     ``trex_fields``. Set the level before you open the voter: the archive takes over the level when
     starting.
+
+    To start a new cluster with initial data, pass every voter a ``machine`` that already holds
+    identical data. Do so on every start until the voters have logged ``voter.snapshot.written``.
+
+    Only one process can open a given voter, so turn off a development server's auto-reloading
+    (``manage.py runserver --noreload`` or ``flask run --no-reload``).
     """
     if sys.flags.optimize:
         raise StartError("a voter does not run under python -O: its assertions are part of it")

@@ -332,6 +332,8 @@ def config_apply(
     A key that another client has changed since the comparison is not overwritten. Up to 2,048 keys
     and 1 MiB in total are written atomically. If there are more, or keys below trex/bytes/, the
     keys are written in parts. If that is interrupted, run the same command again to complete it.
+
+    TOML integers are stored in decimal. To keep a value such as 0o644 as written, put it in quotes.
     """
     from trex_paxos.dashboard.cli.edits import carry_out, refusals
     from trex_paxos.dashboard.keyfiles import formats

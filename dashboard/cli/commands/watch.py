@@ -65,6 +65,9 @@ def watch(
 
     Exit code 4: no --via address responded within --deadline (by default 5 seconds at the start,
     and 60 later). 1: a certificate was rejected, or the changes after --since are no longer kept.
+
+    With --via, the command resumes after a broken connection without repeating changes. It exits
+    with status 4 if all the listeners stay unreachable.
     """
     if kind not in (None, "config", "member", "lease", "claim"):
         end(USAGE, "--kind must be config, member, lease or claim")

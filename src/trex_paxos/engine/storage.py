@@ -68,7 +68,8 @@ def first_records(
 
     To found a cluster with data, give all founders the same ``state``, and a new ``cluster_id``.
     That is a saved state, from ``save_state`` or :func:`salvage`, or else the bytes that the
-    machine's ``restore`` takes. The slots of the new cluster begin far above the saved one.
+    machine's ``restore`` takes. The slots of the new cluster start far above the saved ones, so
+    fencing tokens keep increasing.
     """
     given: object = cluster_id
     if not isinstance(given, UUID):

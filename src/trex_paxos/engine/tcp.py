@@ -64,6 +64,9 @@ class TcpNetwork(ManagedNetwork):
 
     All traffic is TLS 1.3. ``key`` is a secret of at least 32 random characters, with which anyone
     can act as any voter. Of a list of keys, the first is used and all are accepted.
+
+    To change the key without downtime, do three rolling restarts. Pass ``[old, new]`` in the first
+    round, ``[new, old]`` in the second, and only ``new`` in the third.
     """
 
     def __init__(

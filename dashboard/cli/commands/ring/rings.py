@@ -1,4 +1,9 @@
-"""The commands of ``trex ring`` that show, judge, create and delete rings."""
+"""The commands of ``trex ring`` that show, judge, create and delete rings.
+
+For a storage node, the JSON output has ``stores`` (the node's share of all keys, counting copies),
+``zone``, ``status``, ``since_ms`` (Unix time) and ``report`` (null, or ``by``, ``why`` and
+``held``).
+"""
 
 from __future__ import annotations
 

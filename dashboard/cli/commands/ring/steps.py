@@ -69,7 +69,10 @@ async def ring_plans(
     name: RingName = None,
 ) -> None:
     """List the ring changes in progress, and whom each waits for and why. With MEMBER, list the
-    ranges that its plan moves."""
+    ranges that its plan moves.
+
+    The JSON fields include members, waits_for, why, stuck and since_ms.
+    """
     from trex_paxos.node.health.ring_report import RingReport
     from trex_paxos.voters.client.plans.view import look
 

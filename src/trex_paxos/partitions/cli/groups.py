@@ -1,4 +1,12 @@
-"""The commands that show and change groups of workers."""
+"""The commands that show and change groups of workers.
+
+With ``--json``, the list of groups has ``group``, ``count`` (0 for named partitions), ``workers``,
+``partitions``, ``unowned``, ``kept``, ``moving``, ``failing``, ``overdue`` and ``returned``.
+``show`` prints a list with one ``GroupInfo``. ``owner`` prints ``group``, ``partition``, ``owner``,
+``address`` and ``token`` (0 if there is no owner). ``add`` and ``remove`` print ``group``, and
+``added`` or ``removed``. ``drain`` and ``end-hold`` print ``group``, ``worker`` and ``drained``,
+and ``end-hold`` also prints ``taken``.
+"""
 
 from __future__ import annotations
 

@@ -124,6 +124,12 @@ def partitions_run(
     --restart.
 
     SIGTERM or Ctrl-C ends all commands, and then the worker with exit code 0.
+
+    COMMAND becomes the parent of its orphaned descendants, and must reap them.
+
+    Exit code 1: the worker was not allowed to join, or lost its lease while waiting for a command
+    to stop. 4: it could not reach a majority of the voters to join. 118: its helper process,
+    worker-keeper, was killed. 126 or 127: COMMAND is not executable or does not exist.
     """
     from trex_paxos.core.metadata.commands import LEASE_TTL_MS_MAX
     from trex_paxos.dashboard.cli.wrapper.front import run_keeper
