@@ -1,9 +1,4 @@
-"""The commands of ``trex ring`` that show, judge, create and delete rings.
-
-For a storage node, the JSON output has ``stores`` (the node's share of all keys, counting copies),
-``zone``, ``status``, ``since_ms`` (Unix time) and ``report`` (null, or ``by``, ``why`` and
-``held``).
-"""
+"""The commands of ``trex ring`` that show, judge, create and delete rings."""
 
 from __future__ import annotations
 
@@ -34,7 +29,12 @@ if TYPE_CHECKING:
     from trex_paxos.core.metadata.nodes.view import NodeRing
     from trex_paxos.voters.client import Client
 
-ring_app = typer.Typer(help="Manage the consistent hash rings that map keys to members.")
+ring_app = typer.Typer(
+    help="Manage the consistent hash rings that map keys to members.\n\n"
+    "Without a subcommand, show the ring's members. With --json, a storage node has the keys "
+    "stores (its share of all keys, counting copies), zone, status, since_ms (Unix time) and "
+    "report (null, or an object with by, why and held)."
+)
 
 NewName = Annotated[str, typer.Argument(metavar="NAME")]
 EVEN: Final = 1.5

@@ -1,12 +1,4 @@
-"""The commands that show and change groups of workers.
-
-With ``--json``, the list of groups has ``group``, ``count`` (0 for named partitions), ``workers``,
-``partitions``, ``unowned``, ``kept``, ``moving``, ``failing``, ``overdue`` and ``returned``.
-``show`` prints a list with one ``GroupInfo``. ``owner`` prints ``group``, ``partition``, ``owner``,
-``address`` and ``token`` (0 if there is no owner). ``add`` and ``remove`` print ``group``, and
-``added`` or ``removed``. ``drain`` and ``end-hold`` print ``group``, ``worker`` and ``drained``,
-and ``end-hold`` also prints ``taken``.
-"""
+"""The commands that show and change groups of workers."""
 
 from __future__ import annotations
 
@@ -34,7 +26,11 @@ from trex_paxos.partitions.cli.advice import command_line
 if TYPE_CHECKING:
     from trex_paxos.voters.client import Client
 
-partitions_app = typer.Typer(help="Divide work among workers, as in a Kafka consumer group.")
+partitions_app = typer.Typer(
+    help="Divide work among workers, as in a Kafka consumer group.\n\n"
+    "Without a subcommand, list the groups. With --json, each has the keys group, count (0 for "
+    "named partitions), workers, partitions, unowned, kept, moving, failing, overdue and returned."
+)
 
 Group = Annotated[str, typer.Argument(metavar="GROUP")]
 Names = Annotated[list[str], typer.Argument(metavar="NAME")]
@@ -97,6 +93,8 @@ async def partitions_show(client: Client, call: Call, group: Group) -> None:
 
     Partitions that are alike share a line. Of a large group, what needs attention comes first, and
     only --json has all.
+
+    The JSON output is a list with one GroupInfo, as in the Python API.
     """
     import msgspec
 
@@ -124,6 +122,8 @@ async def partitions_owner(client: Client, group: Group, key: Key) -> Rows:
     """Show the partition of KEY, and its owner, address and fencing token.
 
     In a group with named partitions, KEY is the name of the partition.
+
+    The JSON keys are group, partition, owner, address and token (0 if there is no owner).
     """
     import msgspec
 
@@ -147,6 +147,8 @@ async def partitions_add(client: Client, group: Group, names: Names) -> Rows:
     """Add named partitions to a group of workers, which is created if necessary.
 
     Workers begin the partitions at once. A name that is there already is not counted.
+
+    The JSON keys are group and added.
     """
     with _checking_names(), _saying_warnings():
         return [{"group": group, "added": await client.partitions.add(group, names)}]
@@ -159,6 +161,8 @@ async def partitions_remove(client: Client, group: Group, names: Names) -> Rows:
 
     The owners of the partitions are asked to stop; the command does not wait for them. A name that
     is not there is not counted.
+
+    The JSON keys are group and removed.
     """
     with _checking_names():
         return [{"group": group, "removed": await client.partitions.remove(group, names)}]
@@ -200,6 +204,8 @@ def partitions_drain(
     WORKER gets no partitions until --undo, also after a restart. Only a default name (host and
     process id) is forgotten, when no worker has run under it for a day. Exit code 4: WORKER still
     owned partitions at the deadline, and stays drained.
+
+    The JSON keys are group, worker and drained.
     """
     from trex_paxos.core.request_errors import Behind
 
@@ -230,6 +236,8 @@ def partitions_end_hold(call: Call, group: Group, worker: WorkerName) -> None:
 
     WORKER is drained, and gets the time to stop that it has asked for. Then its lease is ended.
     Work that still runs there is kept from writing only by its fencing token.
+
+    The JSON keys are group, worker, drained and taken.
     """
     from trex_paxos.dashboard.fmt import plural
 
