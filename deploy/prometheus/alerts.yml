@@ -1,5 +1,10 @@
 # Alerts for a TRex cluster. The jobs are called trex-voters and trex-listeners, as in
 # docs/monitoring.md. What to do is in docs/troubleshooting.md.
+# A listener's etcd port exports only these of etcd's own metrics: etcd_server_has_leader,
+# etcd_mvcc_db_total_size_in_bytes, etcd_mvcc_db_total_size_in_use_in_bytes,
+# etcd_server_quota_backend_bytes and grpc_server_handled_total.
+# Every listener exports the same values for data stores and worker groups, so in rules of your own,
+# aggregate those with `max by (ring)` or `max by (group)`, not with a sum.
 groups:
   - name: trex-voters
     rules:

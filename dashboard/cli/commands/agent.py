@@ -208,6 +208,10 @@ def reload(
     Unlike SIGHUP, this command waits for the result. It lists the members that were removed, and
     any new or changed member that is not up after its first check. If the configuration or the
     installation is invalid, the agent keeps its old settings and the command exits with 1.
+
+    An agent that answers DNS or HTTP lookups rejects a reload while it cannot reach the voters,
+    because it would lose the ring in its memory. With --fail-on-warning, deleting a member or a
+    file from the configuration counts as intentional.
     """
     from trex_paxos.agent.status import (
         files_on_trial,

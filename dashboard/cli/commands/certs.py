@@ -132,6 +132,9 @@ def cert_issue(
     cannot create or delete rings, read the default ring, run SQL or make backups. Its transaction
     is rejected if either branch uses an unreadable key, or if a range overlaps two readable
     prefixes.
+
+    A command that needs a complete view of the data, such as `trex config apply --prune`, fails
+    unless the client can read every key that the command depends on.
     """
     import shlex
 

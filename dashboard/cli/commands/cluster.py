@@ -409,6 +409,14 @@ def status(
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service.
+
+    With --json, a voter's `problems` says why it does not count towards a majority: voter_silent
+    (not responding), voter_learns (has a new disk and does not vote yet), voter_missed, one_way,
+    voter_alone or voter_isolated (cut off from other voters, or cannot find a leader), disk_full,
+    disk_stalled, voter_not_accepting (sends heartbeats but accepts no writes), certificate_ended,
+    certificate_revoked, voter_behind (by 1,000 slots or more), voter_starting, or promised_higher
+    (promised a higher ballot than the leader's). `compared` shows the slots at which the voter last
+    agreed with a majority.
     """
     if watch:
         outlast_hangup_without_terminal()
@@ -564,6 +572,13 @@ def doctor(
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service.
+
+    To test a voter's disk, run this on that voter's machine. To test a listener's disk, run it on
+    the listener's machine with --dir.
+
+    A certificate is reported in the last third of its lifetime (the last twentieth if another CA
+    issued it), but at most 30 days before it expires. Apart from the voters' certificates, only the
+    eight that expire first are listed.
     """
     for_each_group(call, lambda one: _doctor(one, directory, seconds))
 

@@ -58,6 +58,9 @@ def listeners(
 
     Exit code of a wait: 0 if all listeners have the slot, 1 if some have not reported it, and 4 if
     the answer cannot be known. --deadline limits each request to a voter, not the wait.
+
+    A name like render-HOST-... belongs to `trex render`. If it has a problem, read that process's
+    log.
     """
     if wait_s is not None and not math.isfinite(wait_s):
         end(USAGE, f"--wait must be a number of seconds, not {wait_s}")

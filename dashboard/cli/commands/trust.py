@@ -102,8 +102,11 @@ def cert_trust(
 
     Exactly one name in a certificate must match, and wildcard certificates are rejected. If several
     rules match, the first applies: rules without * come first, and each group is sorted by name. A
-    credentials directory may use the file names tls.crt and tls.key, as cert-manager does, but TRex
-    has not been tested with cert-manager. Rules do not work with a `Machine` of your own.
+    credentials directory may use the file names tls.crt and tls.key. Rules do not work with a
+    `Machine` of your own.
+
+    In --prefix, the slash after {name} is required, because a7 could otherwise write the keys of
+    a70.
     """
     from msgspec.structs import replace
 

@@ -150,6 +150,10 @@ def raise_(
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service. No group is raised unless all are ready for the same levels.
+
+    The command is also refused if a voter has recently had more listeners than it can track. A
+    process that is too old for the level exits without harming its files: upgrade it and start it
+    again.
     """
     if call.groups:
         from trex_paxos.add_ons import load_add_on

@@ -95,6 +95,8 @@ def add(
 
     The command waits until each new voter has copied the log. If the command is interrupted before
     that, nothing has changed. It is safe to run it again at any time.
+
+    Copying can take minutes. The quorum is unchanged if a new voter fails to start.
     """
     _change(call, addresses, [])
 
@@ -130,7 +132,11 @@ def remove(
         list[int], typer.Argument(metavar="ID...", min=1, max=65535, help="Ids of voters.")
     ],
 ) -> None:
-    """Remove voters from the cluster. Stop them after this command has finished, not before."""
+    """Remove voters from the cluster. Stop them after this command has finished, not before.
+
+    If you remove the leader while no other voter is up to date, writes pause until a new leader is
+    elected.
+    """
     _change(call, [], ids)
 
 

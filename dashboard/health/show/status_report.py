@@ -116,18 +116,8 @@ def status_json(evidence: Evidence) -> list[dict[str, object]]:
     """One JSON object for each voter: the voter's status, or ``error`` if there was no answer.
 
     ``problems`` has the codes of the causes that keep the voter from counting towards a majority,
-    and the codes of the alarms about the voter's state. The causes are:
-
-    - ``voter_silent``: the voter is not responding.
-    - ``voter_learns``: it has a new disk and does not vote yet.
-    - ``voter_missed``, ``one_way``, ``voter_alone``, ``voter_isolated``: it is cut off from other
-      voters or cannot find a leader.
-    - ``disk_full``, ``disk_stalled``: its disk is full, or a sync has taken over 2 seconds.
-    - ``voter_not_accepting``: it responds to heartbeats but accepts no writes.
-    - ``certificate_ended``, ``certificate_revoked``: its certificate has expired or been revoked.
-    - ``voter_behind``: it is at least 1,000 slots behind.
-    - ``voter_starting``: it is starting.
-    - ``promised_higher``: it has promised a higher ballot than the leader's.
+    and the codes of the alarms about the voter's state.
+    The help of ``trex status`` lists the causes.
 
     ``writes`` is only about the voters. ``rings`` lists each ring of nodes with its ``ring``,
     ``state`` (healthy, degraded, unwritable or unreadable) and ``why``, or is null if the rings

@@ -2,10 +2,6 @@
 
 An event has a name, ``part.noun.verb``, and fields. Standard error gets JSON lines, or text for
 people on a terminal. The handlers of another program get the events as such text.
-
-To follow one write through the cluster, set ``TREX_LOG_LEVEL=debug`` for the client and the
-servers, and search their logs for the same ``command`` field. The events ``voter.run.ended`` and
-``listener.run.ended`` say why a process exited.
 """
 
 from __future__ import annotations

@@ -6,9 +6,6 @@
 ``/metrics``         for Prometheus
 ``/status``          the whole report, as JSON
 ===================  ==========================================================================
-
-Every listener exports the same values for data stores and worker groups, so aggregate those metrics
-with ``max by (ring)`` or ``max by (group)``, not with a sum.
 """
 
 from __future__ import annotations
