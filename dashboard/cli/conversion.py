@@ -31,15 +31,13 @@ def convert(value: object, kind: object, info: ParameterInfo) -> object:
     """Convert ``value`` as typer does for a parameter of type ``kind``. Raises
     :class:`UnusualValueError` if the value is invalid or no simple case, so that typer has to
     convert the value."""
+    if value is None:
+        return None
     if kind is Path and isinstance(value, Path):  # a default
         value = str(value)
     if get_origin(kind) is list:
-        if value is None:
-            return ()
         if isinstance(value, list | tuple):
             return [convert(each, get_args(kind)[0], info) for each in value]
-    elif value is None:
-        return None
     elif kind is int or kind is float:
         return _number(value, int if kind is int else float, info)
     elif isinstance(value, str) and not any("\ud800" <= each <= "\udfff" for each in set(value)):

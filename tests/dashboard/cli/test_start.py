@@ -123,7 +123,7 @@ def test_no_later_typer_is_allowed_than_the_one_whose_internals_are_tested():
     """``conversion``, ``suggestions`` and ``commands`` override parts that typer may change. Raise
     the bound in pyproject.toml when the tests of this folder pass with the new version."""
     assert typer.__version__ in REQUIRED["typer"].specifier
-    assert "0.31" not in REQUIRED["typer"].specifier
+    assert "0.37" not in REQUIRED["typer"].specifier
 
 
 def test_every_parameter_takes_and_refuses_what_it_does_in_typer(tmp_path):
