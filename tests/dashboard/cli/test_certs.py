@@ -57,7 +57,7 @@ def test_all_are_renewed_without_a_cluster(base):
     before = [path.read_bytes() for path in files]
     renewed = run("renew", "--all", "--json")
     assert renewed.exit_code == 0 and len(json.loads(renewed.stdout)) == 5
-    assert "copy each folder" in renewed.stderr
+    assert "copy each directory" in renewed.stderr
     assert not set(before) & {path.read_bytes() for path in files}
 
 

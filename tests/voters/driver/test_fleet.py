@@ -211,8 +211,10 @@ async def test_the_doctor_says_that_the_leader_waits_for_late_holders(trio, monk
 
     monkeypatch.setattr("trex_paxos.voters.net.crowds.CROWDED_S", 100)
     monkeypatch.setattr("trex_paxos.voters.server.lease_clock.LATE_RENEWAL_SHARE", -1)
-    for fleet_size, count in ((256, 0), (1, 1)):
+    for fleet_size, witnesses, count in ((256, 1, 0), (1, 2, 0), (1, 1, 1)):
         monkeypatch.setattr("trex_paxos.voters.net.clients.FLEET", fleet_size)
+        # All leases are renewed on one connection, which is one witness.
+        monkeypatch.setattr(trio.leader._clients.crowds._late_holders, "_count", witnesses)
         granted = [(await trio.client.grant(120_000)).slot for _ in range(16)]
         await until_async(lambda: trio.leader._leadership.leases)
         await trio.client.driver.renew(tuple(granted))
