@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 SCRIPT = Path(__file__).parent.parent / "deploy" / "trex-shape-link"
-OTHER, ARCHIVE = "7472:10", "7472:20"
+OTHER, VOTERS, ARCHIVE = "7472:10", "7472:15", "7472:20"
 SEND = """
 import socket, sys
 host, port = sys.argv[1], int(sys.argv[2])
@@ -41,18 +41,26 @@ def needs_tc():
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-@pytest.mark.parametrize(("port", "expected"), [(7402, ARCHIVE), (7401, OTHER)])
-def test_only_the_archive_port_gets_the_lower_priority(host, port, expected):
-    send = f'shape lo 100mbit 7402; "$0" -c "$1" {host} {port}'
+@pytest.mark.parametrize(
+    ("port", "voters", "expected"),
+    [
+        (7402, "", ARCHIVE),
+        (7402, "127.0.0.2 ::2", ARCHIVE),
+        (7402, "127.0.0.2 127.0.0.1 ::1", VOTERS),
+        (7401, "127.0.0.1 ::1", OTHER),
+    ],
+)
+def test_only_the_archive_port_gets_the_lower_priority(host, port, voters, expected):
+    send = f'shape lo 100mbit 7402 {voters}; "$0" -c "$1" {host} {port}'
     words = output(f"{send}; tc -s class show dev lo classid {expected}").split()
     assert int(words[words.index("Sent") + 1]) > 20_000
-    assert words[words.index("prio") + 1] == {OTHER: "0", ARCHIVE: "1"}[expected]
+    assert words[words.index("prio") + 1] == {OTHER: "0", VOTERS: "1", ARCHIVE: "2"}[expected]
 
 
 def test_a_second_run_sets_the_new_rate():
     classes = output("shape lo 100mbit 7402; shape lo 1gbit 7402; tc class show dev lo")
-    assert classes.count("ceil 900Mbit") == 3
-    assert "prio 1 rate 180Mbit" in classes
+    assert classes.count("ceil 900Mbit") == 4
+    assert "prio 2 rate 180Mbit" in classes
 
 
 def test_the_archives_queue_holds_200_ms():
@@ -95,6 +103,7 @@ def test_undo_leaves_an_operators_setup_alone():
     [
         *("", "--undo", "lo 100mbit", "lo 100 7402", "lo 100mbps 7402", "lo 0mbit 7402"),
         *("lo 1gbit 0", "lo 1gbit 65536", "lo 1gbit port", "--force lo 1gbit 7402"),
+        *("lo 1gbit 7402 voter-2", "lo 1gbit 7402 10.0.0.256", "--undo lo 1gbit 7402"),
     ],
 )
 def test_bad_arguments_print_the_usage(words):

@@ -138,7 +138,7 @@ def uplink(stage: Stage) -> None:
         fleet.start(fleet.real)
         stage.wait_settled()
         stage.wait_all_have(stage.write())
-        run(f"{script} eth0 {mbit}mbit {port}")
+        run(f"{script} eth0 {mbit}mbit {port} {' '.join(host.ip for host in others.values())}")
         measure("with_script")
         with _under_load(stage, "with_script_and_restart", leader) as figures:
             figures["voter_catch_up_s"] = _restart(stage, min(others))
