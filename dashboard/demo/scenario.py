@@ -63,8 +63,10 @@ WRITES: Final = 500
 """Writes before the repairs are shown, before the leader is killed, and again after the kill."""
 VOTER_CHOICES: Final = (3, 5, 7)
 MEMBERS_MIN: Final = 2
-LEASE_MS: Final = 5_000
-"""Lease of a member, in milliseconds: longer than any change of leader here."""
+LEASE_MS: Final = 3_000
+"""Lease of a server, in milliseconds. The demo waits for one to expire, so it is short."""
+NODE_LEASE_MS: Final = 5_000
+"""Lease of a storage node, which must survive the change of leader even on a slow machine."""
 START_S: Final = 120.0
 """Timeout for a start, an election, a catch-up or a query, in seconds. This leaves a wide margin
 for a busy machine.
@@ -341,7 +343,7 @@ class _Scenario:
         self._cluster = LocalCluster(directory, voters, name="demo")
         self._is_watched = bool(os.environ.get(WATCHED))
         self._shown_s = SHOWN_S if self._is_watched else 0.0
-        self._store = DemoStore(self._cluster, LEASE_MS, START_S) if store else None
+        self._store = DemoStore(self._cluster, NODE_LEASE_MS, START_S) if store else None
         self._acknowledged: dict[str, int] = {}
         """The slot of each acknowledged write. No key is written twice, so none can hide a loss."""
         self._slot = 0
