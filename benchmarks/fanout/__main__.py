@@ -53,7 +53,7 @@ USUAL = (
     "idle deploy burst import --voters 1 --lean 327 --listeners 6",
     "idle deploy burst --voters 1 --lean 994 --listeners 6",
     "commits --lean 997 --listeners 3",
-    "uplink --seconds 20 --wait 400",
+    "uplink --seconds 8 --wait 160",
 )
 RELEASES = {
     "this": ("this", ["this"]),
