@@ -747,7 +747,7 @@ def _way(status: ListenerStatus) -> str:
     """How the stream reaches a listener: "multicast", "unicast", or "" if it does not yet."""
     if status.stream.startswith("unicast"):
         return "unicast"
-    # A new listener reports multicast until it has waited for it in vain.
+    # A new listener reports multicast until its wait for multicast times out.
     return "multicast" if status.stream == "multicast" and status.counters.get("datagrams") else ""
 
 

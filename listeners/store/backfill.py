@@ -72,9 +72,9 @@ PAUSE_S_MAX: Final = 5.0
 RECENT_SLOTS: Final = SNAPSHOT_SLOTS
 """A backfill of only the recent past wants a snapshot at least this many slots behind the tip."""
 YOUNG_SLOTS: Final = 3 * RECENT_SLOTS
-"""It replays a log of up to this many slots from the beginning."""
+"""Such a backfill still replays a log of up to this many slots from the beginning."""
 RECENT_PAUSE_S: Final = 1.0
-"""Its pause when no archive could offer a snapshot, in seconds."""
+"""The pause of such a backfill when no archive could offer a snapshot, in seconds."""
 
 _RESTING: Final = threading.Lock()
 """The backfills of a process pause one after the other, so together they use about half a core."""

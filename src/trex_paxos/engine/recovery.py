@@ -32,7 +32,7 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     The state has all that these voters had accepted, so it may have commands that were never
     answered. From a minority of the voters, answered commands may be missing: the logger
     ``trex.engine`` then warns. It also warns if a storage records that voters differed, and names
-    the voter whose state is used. **Stop all old voters for good first.** Raises
+    the voter whose state is used. **Stop all old voters permanently first.** Raises
     :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
     """
     seeds: list[Seed] = []

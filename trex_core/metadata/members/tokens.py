@@ -96,7 +96,7 @@ class MemberTokens(msgspec.Struct, frozen=True):
     size: int
     """How many tokens the index has."""
     former: Map[str, Member] = Map()
-    """Those of ``members`` that have left, but whose tokens are still in the index."""
+    """The ``members`` that have left, but whose tokens are still in the index."""
 
     def covering(
         self, members: Map[str, Member], changed: Iterable[str], per_weight: int

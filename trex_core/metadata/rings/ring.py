@@ -774,7 +774,7 @@ def _placing(member: Member, count: int) -> Generator[None, None, _Placed]:
 
 
 def counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
-    """The numbers of members in ``zones``, with that of ``zone`` changed ``by`` so many."""
+    """The numbers of members in ``zones``, with that of ``zone`` changed by ``by``."""
     if zone is None:
         return zones
     count = zones.get(zone, 0) + by
@@ -782,7 +782,7 @@ def counted(zones: Map[str, int], zone: str | None, by: int) -> Map[str, int]:
 
 
 def wanted(settings: RingSettings, members: int, zones: Map[str, int]) -> tuple[int, int]:
-    """How many owners a walk picks among so many ``members``, and in how many different zones.
+    """How many owners a walk picks among ``members`` members, and in how many different zones.
     ``zones`` has the number of members in each zone."""
     want = min(settings.replication_factor, members)
     zoneless = members - sum(zones.values()) if len(zones) < want else want
