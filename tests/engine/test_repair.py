@@ -79,7 +79,7 @@ def test_the_repair_works_under_load_with_each_voter_as_the_only_right_one(right
                     load(wrong[0], snapshots=3)
                 start(right)
             else:
-                assert step.startswith("Format")
+                assert "format" in step.lower()
                 for voter in wrong:
                     format_and_start(voter, joining=True)
             load(right)
