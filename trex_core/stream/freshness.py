@@ -148,18 +148,20 @@ class ListenerFreshness(Freshness):
         """The voter whose answer to a poll was the last to confirm the copy; 0: none."""
         self._first_slot = 0
         self.is_ahead = False
-        """True if the log of the voter that was heard last ends before this copy began."""
+        """True if the log of the last voter that was not stale ends before this copy began."""
 
     def begin(self, slot: int) -> None:
         """Record that the copy begins at ``slot``, with the state of a store or a snapshot."""
         self._first_slot = slot
 
-    def _confirm_by_tip(self, slot: int, at_ms: int) -> None:
+    def _confirm_by_tip(self, slot: int, age_ms: int, at_ms: int) -> None:
         """Confirm the copy with a voter's newest slot. A follower's tip often lags behind the copy,
         and still counts. But a log that ends before the copy began may be a different log, for
         example after all voters were formatted again."""
-        self.is_ahead = slot < self._first_slot
-        if not self.is_ahead:
+        is_ahead = slot < self._first_slot
+        if age_ms <= self._stale_ms:  # a voter that is cut off has a short log too
+            self.is_ahead = is_ahead
+        if not is_ahead:
             self.confirm(slot, at_ms)
 
     def hear_tip(self, voter: int, tip: StreamTip, now_ms: int) -> int:
@@ -172,7 +174,7 @@ class ListenerFreshness(Freshness):
         if age_ms < 0:
             return NEVER
         at_ms = sent_ms - age_ms
-        self._confirm_by_tip(tip.tip_slot, at_ms)
+        self._confirm_by_tip(tip.tip_slot, age_ms, at_ms)
         self._stream_ms = max(self._stream_ms, at_ms)
         return now_ms - at_ms
 
@@ -188,7 +190,7 @@ class ListenerFreshness(Freshness):
         if age_ms < 0:
             return True
         at_ms = asked_ms - age_ms  # A3
-        self._confirm_by_tip(slot, at_ms)
+        self._confirm_by_tip(slot, age_ms, at_ms)
         if age_ms > self._stale_ms:
             return True
         self._poll_ms, self.polled_voter = max(self._poll_ms, at_ms), voter

@@ -144,6 +144,19 @@ def test_a_log_that_ends_before_the_copy_began_confirms_nothing(listener, way, s
     assert listener.is_ahead != confirms
 
 
+@pytest.mark.parametrize("way", ["heartbeat", "poll"])
+@pytest.mark.parametrize(("current", "stale"), [(900, 40), (40, 900)])
+def test_a_stale_voter_does_not_decide_whether_the_copy_is_ahead(listener, way, current, stale):
+    listener.begin(100)
+    listener.hear_answer(1, current, age_ms=0, asked_ms=20_000)
+    if way == "poll":
+        listener.hear_answer(3, stale, age_ms=15_000, asked_ms=20_001)
+    else:
+        listener.hear_tip(3, replace(tip(age_ms=15_000), tip_slot=stale), 20_001)
+    assert listener.is_ahead == (current < 100)
+    assert listener.age_ms(20_002) == NEVER
+
+
 def test_an_older_voter_is_not_stale_while_a_majority_confirms_the_copy(listener):
     listener.hear_answer(0, slot=0, age_ms=0, asked_ms=5_000)
     assert not listener.hear_answer(1, slot=0, age_ms=None, asked_ms=6_000)
