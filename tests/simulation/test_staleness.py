@@ -54,6 +54,20 @@ def test_listeners_leave_a_cut_voter_and_then_need_no_polls(writes_per_s):
         assert counts(world, "polls") == before
 
 
+def test_the_short_log_of_a_cut_voter_does_not_make_a_listener_seem_ahead():
+    with open_world(seed=3, writes_per_s=3) as world:
+        cut(world.any_follower())
+        world.run(5)
+        stored_slot = world.judge.slot
+        world.run(2)
+        world.add_listeners()
+        for each in world.listeners:
+            each.freshness.begin(stored_slot)
+        for _ in range(50):
+            world.run(0.1)
+            assert not any(each.freshness.is_ahead for each in world.listeners)
+
+
 def test_listeners_keep_their_feeds_while_no_voter_has_a_majority():
     with open_world(seed=4) as world:
         before = counts(world, "feeds")

@@ -50,8 +50,7 @@ MUTANTS = (
         FRESHNESS,
         "if age_ms <= self._stale_ms:  # a voter that is cut off has a short log too",
         "if True:",
-        "core/stream/test_freshness.py::"
-        "test_a_stale_voter_does_not_decide_whether_the_copy_is_ahead[900-40-poll]",
+        _TESTS + "test_the_short_log_of_a_cut_voter_does_not_make_a_listener_seem_ahead",
     ),
     one(
         "ring-age-of-a-slot-not-reached",
