@@ -28,13 +28,16 @@ from tests.releases import (
     TENTH,
     THIRD,
     TWELFTH,
+    VERSIONS,
     check_out,
+    versions_from,
 )
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import Child, LocalCluster
 
 pytestmark = pytest.mark.full
 COMMITS = (*RELEASES, LAST)
+SINCE_0_12 = [VERSIONS[number] for number in versions_from("0.12.0")]
 VENV = Path(sys.executable).parent.parent
 PLAIN = {name: text for name, text in os.environ.items() if not name.startswith("TREX_")}
 
@@ -89,6 +92,16 @@ def test_the_two_terminals_of_its_readme(releases, commit, tmp_path):
         assert [follow_the_ring(tmp_path, readme, free.ports[0])] == blocks("text", readme)
 
 
+@pytest.mark.parametrize("commit", SINCE_0_12)
+def test_the_two_terminals_and_the_query_of_its_readme(releases, commit, tmp_path):
+    readme = releases[commit] / "README.md"
+    (tmp_path / ".venv").symlink_to(VENV)
+    with closing(PortBlock()) as free:
+        routed = follow_the_ring(tmp_path, readme, free.ports[0])
+    answer = "\n".join(map(str.rstrip, (tmp_path / "answer").read_text().splitlines()))
+    assert [routed, answer] == blocks("text", readme)
+
+
 def test_the_endless_program_of_the_first_readme(releases, cluster, tmp_path):
     (program,) = blocks("python", releases[FIRST] / "README.md")
     program = program.replace("rex/", f"{cluster.directory}/")
@@ -125,6 +138,7 @@ def test_its_replicated_stack(releases, commit, tmp_path):
         (TENTH, "examples/engine/README.md"),
         (ELEVENTH, "examples/engine/README.md"),
         (TWELFTH, "examples/engine/README.md"),
+        *((commit, "examples/engine/README.md") for commit in SINCE_0_12),
     ],
 )
 def test_its_three_engines_in_one_loop(releases, commit, page, tmp_path):
