@@ -63,6 +63,7 @@ ALWAYS_IN_GATE = (
     "tests/e2e/operations/test_rolling_upgrade.py::",
     "tests/e2e/test_backbone_alone.py::",
     "tests/test_released.py::",
+    "tests/core/metadata/test_released_results.py::",
     "tests/test_rule_tags.py::",
     # A short simulation of each add-on.
     "tests/node/test_simulation.py::test_the_histories_repeat",
