@@ -110,7 +110,8 @@ TABLES: Final[dict[str, type[msgspec.Struct]]] = {
 }
 
 
-def _toml(value: object) -> str:
+def toml_value(value: object) -> str:
+    """A string or a number as TOML text."""
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
@@ -124,7 +125,7 @@ def _setting_lines(table: str, changed: Mapping[str, object]) -> list[str]:
         shown = f'"{default}"' if isinstance(default, str) else str(default)
         lines.append(f"# {meaning} (default: {shown})")
         if setting in changed:
-            lines.append(f"{setting} = {_toml(changed[setting])}")
+            lines.append(f"{setting} = {toml_value(changed[setting])}")
         else:
             lines.append(f"# {setting} = {shown}")
     return lines
@@ -178,6 +179,15 @@ def file_of(config: ClusterConfig) -> str:
     return _file(config.name, config.cluster_id, tables, config.voters)
 
 
+def check_settings(voter: VoterEntry) -> str:
+    """The warning for a voter whose address in the log is not the one in the cluster file."""
+    return (
+        f"Voter {voter.id} was added or moved, and the cluster records only its address. Copy its "
+        "directory, journal_directory, listen_host, http and health from the cluster file on "
+        f"{voter.host}, or it may fail to start with these settings"
+    )
+
+
 def _file(
     name: str,
     cluster_id: str,
@@ -191,14 +201,14 @@ def _file(
         "# Settings in comments show their default. Unknown settings are refused.",
         "",
         "# display name of this cluster",
-        f"name = {_toml(name)}",
+        f"name = {toml_value(name)}",
         "# never change it: every message and every journal contains it (32 hexadecimal digits)",
         f'cluster_id = "{cluster_id}"',
         "",
         "# Voters multicast every change here. Listeners ask for repairs on the next port. Where",
         "# multicast does not arrive, listeners get the same through TCP.",
         "[stream]",
-        f"group = {_toml(stream['group'])}",
+        f"group = {toml_value(stream['group'])}",
         f"port = {stream['port']}",
         *_setting_lines("stream", stream),
         "",
@@ -222,7 +232,9 @@ def _file(
     ]
     for voter in voters:
         values = msgspec.structs.asdict(voter).items()
-        written = (f"{'# ' if value == '' else ''}{key} = {_toml(value)}" for key, value in values)
+        written = (
+            f"{'# ' if value == '' else ''}{key} = {toml_value(value)}" for key, value in values
+        )
         lines += ["[[voters]]", *written, ""]
     return "\n".join(lines[:-1]) + "\n"
 

@@ -18,6 +18,7 @@ from trex_paxos.dashboard.cli.common import (
     end,
     on_cluster,
     output,
+    say,
 )
 
 if TYPE_CHECKING:
@@ -71,8 +72,13 @@ def voters(
     if all(each.is_silent for each in judged.voters):
         end(NO_QUORUM, f"unavailable: {next(iter(found.values()))}")
     if toml:
+        from trex_paxos.dashboard.admin.cluster_init import check_settings
+
         with output():
             print(tables_of(driver.cluster), end="")
+        for entry in driver.cluster.voters:
+            if entry not in cluster.voters:
+                say(f"Warning: {check_settings(entry)}.")
         return
     call.show(_rows(driver.cluster, found, judged, as_json=call.as_json))
     if not call.as_json:
@@ -350,19 +356,12 @@ def _sum(eras: Eras, failed: int, why: str = "") -> str:
 
 def tables_of(cluster: ClusterConfig) -> str:
     """The ``[[voters]]`` tables of ``cluster``, as TOML text for a cluster file."""
+    from msgspec.structs import asdict
+
+    from trex_paxos.dashboard.admin.cluster_init import toml_value
+
     lines = []
     for entry in cluster.voters:
-        lines += [
-            "[[voters]]",
-            f"id = {entry.id}",
-            f'host = "{entry.host}"',
-            f"peer_port = {entry.peer_port}",
-            f"client_port = {entry.client_port}",
-            f"archive_port = {entry.archive_port}",
-            f'directory = "{entry.directory}"',
-        ]
-        for name in ("journal_directory", "listen_host", "http", "health"):
-            if value := getattr(entry, name):
-                lines.append(f'{name} = "{value}"')
-        lines.append("")
+        values = [each for each in asdict(entry).items() if each[1] or each[0] == "directory"]
+        lines += ["[[voters]]", *(f"{key} = {toml_value(value)}" for key, value in values), ""]
     return "\n".join(lines)

@@ -78,14 +78,16 @@ def test_voters_of_today_are_shown_not_those_of_the_file(fake):
     assert [row["voter"] for row in Ran("voters", "--json").rows] == [3, 4, 5]
     assert {row["voter"] for row in Ran("status", "--json").rows} == {3, 4, 5}
     text = Path(os.environ["TREX_CONFIG"]).read_text().partition("[[voters]]")[0]
-    written = parse_cluster(text + Ran("voters", "--toml").out)
+    ran = Ran("voters", "--toml")
+    assert [n for n in (3, 4, 5) if f"Voter {n} was added or moved" in ran.err] == [4, 5]
+    written = parse_cluster(text + ran.out)
     assert written.voter_ids == (3, 4, 5)
     assert written.voter(5).client_port == fake.config.voter(5).client_port
 
 
 def test_the_tables_keep_every_key_of_a_voter(fake):
     optional = {
-        "journal_directory": "journal",
+        "journal_directory": 'the "fast" disk\\journal',
         "listen_host": "127.0.0.2",
         "http": "127.0.0.1:8081",
         "health": "127.0.0.1:8082",

@@ -156,6 +156,22 @@ MUTANTS = (
         "core/wire/test_address_marks.py::test_any_other_address_of_an_archive_gives_another_mark",
     ),
     one(
+        "moved-voter-loses-its-settings",
+        "a voter that only changes its ports keeps all its settings",
+        CLUSTER,
+        "    if entry.host != seat.host:\n",
+        "    if True:\n",
+        "core/test_cluster.py::test_a_moved_voter_keeps_the_settings_that_work_on_its_new_host",
+    ),
+    one(
+        "moved-voter-binds-to-its-old-host",
+        "a voter on a new host does not listen on an address of the old one",
+        CLUSTER,
+        "    if entry.host != seat.host:\n",
+        "    if False:\n",
+        "core/test_cluster.py::test_a_moved_voter_keeps_the_settings_that_work_on_its_new_host",
+    ),
+    one(
         "new-voters-at-once",
         "an era begins ERA_SLOTS after its change",
         ERAS,
