@@ -7,10 +7,12 @@ from the old cluster's folder. Nothing is written there. No key is carried over.
 
 from __future__ import annotations
 
+import os
 import secrets
 import shutil
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -45,13 +47,14 @@ from trex_paxos.dashboard.admin.authority import (
     Authority,
     revoked_here,
 )
-from trex_paxos.dashboard.admin.cluster_init import file_of, write_cluster
+from trex_paxos.dashboard.admin.cluster_init import check_settings, file_of, write_cluster
 from trex_paxos.runtime.cluster_file import ADMIN, read_cluster
 from trex_paxos.runtime.credentials import date, etcd_hosts
 from trex_paxos.runtime.files import read_regular
-from trex_paxos.voters.config import voter_paths
-from trex_paxos.voters.recovery.restore import machine_name
+from trex_paxos.voters.config import LIFE_FILE, voter_paths
+from trex_paxos.voters.recovery.restore import machine_name, read_life
 from trex_paxos.voters.server.replica import Replica
+from trex_paxos.voters.storage.snapshots import snapshot_slots
 
 LISTENER: Final = "listener"
 
@@ -80,12 +83,14 @@ class OldCluster(msgspec.Struct, frozen=True):
 class Witness(msgspec.Struct, frozen=True):
     """The set of voters (``eras``) and the serial numbers of revoked certificates, according to a
     backup or to the running old cluster. ``name`` says which of the two is the source. A field is
-    None if the source lacks that information.
+    None if the source lacks that information. ``slot`` is the highest committed slot that a running
+    voter reported.
     """
 
     name: str
     eras: Eras | None
     revoked: frozenset[str] | None
+    slot: int = 0
 
 
 class Successor(msgspec.Struct, frozen=True):
@@ -141,6 +146,26 @@ def read_old(place: Path) -> OldCluster:
             f"`{AUTHORITY_FOLDER}` to {base}. If it is lost, omit --like and use `trex cert issue`"
         )
     return OldCluster(base, config, tuple(each for _, each in sorted(found)), revoked)
+
+
+def highest_slot(old: OldCluster, running: Sequence[Witness], warn: Callable[[str], None]) -> int:
+    """The highest slot that ``old`` is known to have reached, according to its ``running`` voters,
+    their snapshots on this machine, and its own seed file. If ``old`` was itself restored, this can
+    be far above the backup's slot. ``warn`` is called if that seed file cannot be used."""
+    slots = [0, *(each.slot for each in running)]
+    for voter in old.config.voter_ids:
+        directory = voter_paths(old.config, voter, old.base).snapshots
+        with suppress(OSError):  # the directory is usually on another machine
+            slots += snapshot_slots(each.name for each in directory.iterdir())
+    if os.path.lexists(seed := old.base / LIFE_FILE):
+        try:
+            slots.append(read_life(seed, old.config).snapshot.slot)
+        except ConfigError:
+            warn(
+                f"{seed} suggests an earlier restore, but is unreadable, corrupt or from another "
+                "cluster. Pass --after-slot, or fencing tokens may be issued twice."
+            )
+    return max(slots)
 
 
 def witness_of(replica: Replica) -> Witness:
@@ -242,7 +267,7 @@ def _seated(config: ClusterConfig, witnesses: Sequence[Witness], notes: list[str
     )
     notes.extend(
         f"Voter {voter.id} is at {voter.host}, client port {voter.client_port}, as in {source}. "
-        "The old cluster file differs"
+        f"The old cluster file differs. {check_settings(voter)}"
         for voter in seated.voters
         if voter not in config.voters
     )

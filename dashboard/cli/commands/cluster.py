@@ -173,6 +173,8 @@ def init(
     """Create the configuration file (DIR/cluster.toml) and certificates for a new cluster.
     With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
     old one's addresses, and certificates with the same names and rights."""
+    import anyio
+
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin import successor
     from trex_paxos.dashboard.admin.authority import AUTHORITY_FOLDER
@@ -204,11 +206,12 @@ def init(
             f"--{clash[0].replace('_', '-')}, or change a copy of that file",
         )
     old = successor.read_old(like) if like else None
+    running = anyio.run(_ask_old, old) if old else []
     life, runs = None, ""
     witnesses: list[Witness] = []
     if seed:
         given = machine_named(service, machine)
-        life, runs, witnesses = _seed_encoder(seed, after_slot, accept_loss, given, old)
+        life, runs, witnesses = _seed_encoder(seed, after_slot, accept_loss, given, old, running)
     if old is None:
         path, config = init_cluster(
             directory, voters, host or [], base_port, name, life, stream,
@@ -216,7 +219,7 @@ def init(
         )  # fmt: skip
     else:
         renamed = name if "name" in typed else None
-        path, config = _init_like(directory, old, witnesses, renamed, life, format_)
+        path, config = _init_like(directory, old, witnesses, running, renamed, life, format_)
     print(path)
     typer.echo(
         f"Certificates and keys are in {path.parent / FOLDER}, a folder for each holder. Copy each "
@@ -243,17 +246,16 @@ def _init_like(
     directory: Path,
     old: OldCluster,
     witnesses: list[Witness],
+    running: list[Witness],
     name: str | None,
     life: Callable[[ClusterConfig], Iterable[bytes]] | None,
     format_: bool,
 ) -> tuple[Path, ClusterConfig]:
     """Make a cluster like ``old``, and print what to copy where. Returns the path and the content
-    of the new cluster file. ``witnesses`` tell the old cluster's voters and revoked certificates.
-    ``life`` encodes the initial data (None: the cluster is empty). ``format_`` says that the caller
-    will format the voters: the command then exits if the old cluster keeps data outside
-    ``directory``."""
-    import anyio
-
+    of the new cluster file. ``witnesses`` (from the seeds) and ``running`` (from the old voters)
+    tell the old cluster's voters and revoked certificates. ``life`` encodes the initial data (None:
+    the cluster is empty). ``format_`` says that the caller will format the voters: the command then
+    exits if the old cluster keeps data outside ``directory``."""
     from trex_paxos.dashboard.admin.successor import init_like, outside
 
     if format_ and (places := outside(directory, old.config)):
@@ -262,7 +264,6 @@ def _init_like(
             f"The old cluster keeps data in {places[0]}, which --format would write to. Omit it, "
             "move the old data away, and use `trex-voter format`",
         )
-    running = anyio.run(_ask_old, old)
     made = init_like(directory, old, [*witnesses, *running], name, life)
     say(f"Every voter, listener and client needs {made.path}, and its own folder:")
     for line in made.copies:
@@ -277,8 +278,8 @@ def _init_like(
 
 
 async def _ask_old(old: OldCluster) -> list[Witness]:
-    """Ask the old cluster for its voters and revoked certificates. Returns [] if no voter
-    answers."""
+    """Ask the old cluster for its voters, revoked certificates and highest slot. Returns [] if no
+    voter answers."""
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.core.request_errors import TrexError, Unavailable
@@ -295,11 +296,12 @@ async def _ask_old(old: OldCluster) -> list[Witness]:
         found = await driver.statuses(OLD_S)
     except (TrexError, ConfigError):
         return []
-    if all(isinstance(each, Unavailable) for each in found.values()):
+    slots = [each.fixed for each in found.values() if not isinstance(each, Unavailable)]
+    if not slots:
         return []
     with suppress(TrexError, ConfigError):
         revoked = await read_revoked(driver.cluster, folder, found)
-    return [Witness("the old cluster", driver.eras, revoked)]
+    return [Witness("the old cluster", driver.eras, revoked, max(slots))]
 
 
 def _start_step(path: Path, machine: str, service: str | None) -> str:
@@ -323,24 +325,27 @@ def _seed_encoder(
     accept_loss: bool,
     machine: Machine | None,
     old: OldCluster | None,
+    running: list[Witness],
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
     """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
     initial data, the name of the state machine, and the voters and revoked certificates of ``old``
     according to the files. Asks the user for confirmation if writes may be lost, unless
-    ``accept_loss`` is set. The new cluster starts above ``after_slot``. Exits if the data cannot be
-    restored.
+    ``accept_loss`` is set. The new cluster starts above ``after_slot``, and above every slot that
+    the files of ``old`` or its ``running`` voters show. Exits if the data cannot be restored.
     """
     from trex_paxos.core.machine import TooOld
     from trex_paxos.core.metadata.state import StateError
     from trex_paxos.core.seed import AFTER_SLOT_MAX
     from trex_paxos.dashboard.admin import backup
-    from trex_paxos.dashboard.admin.successor import rules_in, witness_of
+    from trex_paxos.dashboard.admin.successor import highest_slot, rules_in, witness_of
     from trex_paxos.dashboard.health.judge.certificates import how_to_confirm
     from trex_paxos.voters.recovery.restore import encode_life, first_life, machine_name
 
     if after_slot > AFTER_SLOT_MAX:
         end(USAGE, f"--after-slot is too high. The limit is {AFTER_SLOT_MAX}")
     merged = backup.read_seeds(files).after(after_slot)
+    if old is not None:
+        merged = merged.after(highest_slot(old, running, lambda text: say(f"Warning: {text}")))
 
     @contextmanager
     def refusing() -> Iterator[None]:

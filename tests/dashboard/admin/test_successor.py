@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
+from contextlib import nullcontext
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from trex_paxos.core.access import REVOKED_KEY, Grant, revoked_text
 from trex_paxos.core.cluster import JournalConfig, ListenersConfig, TimingConfig
 from trex_paxos.core.metadata.commands import ConfigPut, encode_command
 from trex_paxos.core.metadata.machine import MetadataMachine
-from trex_paxos.core.seed import SeedTail, encode_seed
+from trex_paxos.core.seed import LIFE_SLOTS, SeedTail, encode_seed
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import encode_snapshot
 from trex_paxos.core.wire.messages import Era, Eras, Genesis, Seat
@@ -28,6 +29,7 @@ from trex_paxos.dashboard.admin.cluster_init import file_of, init_cluster
 from trex_paxos.runtime.cluster_file import read_cluster
 from trex_paxos.runtime.credentials import etcd_hosts
 from trex_paxos.voters import ConfigError, Unauthorized, open_voter_blocking
+from trex_paxos.voters.recovery.restore import read_life
 
 SOON_S = 60
 STANDARD = {"admin", "listener", "voter-1", "voter-2", "voter-3"}
@@ -180,6 +182,38 @@ def test_the_voters_are_those_of_the_backup(old, is_same_cluster):
     assert set(grants(old.new)) == {"admin", "listener", *(f"voter-{n}" for n in made.voter_ids)}
     assert ("Voter 2 of the old cluster file is left out" in ran.err) is is_same_cluster
     assert ("of another cluster" in ran.err) is not is_same_cluster
+    assert ("Voter 4 was added or moved" in ran.err) is is_same_cluster
+
+
+@pytest.mark.parametrize("evidence", ["seed file", "snapshot", "running voter", "corrupt seed"])
+def test_a_second_restore_continues_above_the_first(old, tmp_path, monkeypatch, evidence):
+    monkeypatch.setattr("trex_paxos.dashboard.cli.commands.cluster.OLD_S", SOON_S)
+    old.path.write_text(file_of(replace(old.config, voters=old.config.voters[:1])))
+    seed, second = old.backup(), tmp_path / "second"
+
+    def first_slot(base):
+        return read_life(base / "life.seed", read_cluster(base / "cluster.toml")[0]).snapshot.slot
+
+    assert old.like(*seed, "--format").code == 0
+    assert first_slot(old.new) == LIFE_SLOTS
+    # The operator's copy of the restored cluster's directory has only one kind of evidence.
+    copy = shutil.copytree(old.new, tmp_path / "copy")
+    if evidence != "snapshot":
+        shutil.rmtree(copy / "voter-1")
+    if evidence == "corrupt seed":
+        (copy / "life.seed").write_bytes(b"corrupt")
+    elif evidence != "seed file":
+        (copy / "life.seed").unlink()
+    is_running = evidence == "running voter"
+    if not is_running:
+        shutil.rmtree(copy / "credentials")  # so that nothing waits for the stopped voter
+    with open_voter_blocking(old.new / "cluster.toml", 1) if is_running else nullcontext():
+        ran = Ran("init", str(second), "--like", str(copy), *seed)
+    assert ran.code == 0, ran.err
+    if evidence == "corrupt seed":
+        assert "Pass --after-slot" in ran.err
+    else:
+        assert first_slot(second) == 2 * LIFE_SLOTS and "Warning" not in ran.err
 
 
 def test_what_cannot_be_taken_over_writes_nothing(old):

@@ -45,4 +45,12 @@ MUTANTS = (
         "False",
         "dashboard/admin/test_successor.py::test_the_voters_are_those_of_the_backup",
     ),
+    one(
+        "like-repeats-fencing-tokens",
+        "a second restore continues above the slots of the first",
+        SUCCESSOR,
+        "    return max(slots)\n",
+        "    return 0\n",
+        "dashboard/admin/test_successor.py::test_a_second_restore_continues_above_the_first",
+    ),
 )
