@@ -1,7 +1,8 @@
-"""Loading the two add-ons that can be deleted: services (``service``) and etcd's API (``etcd``).
+"""Loads the two add-ons that may be removed from an installation: services (``service``) and etcd's
+API (``etcd``).
 
-The backbone loads a part of these only when a user asks for the feature. So a process without a
-service has none of that code.
+The rest of TRex imports their modules only when a user requests the feature, so a process that runs
+no service never loads that code.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Entry points of the installed commands.
+"""Entry points of the installed commands, which handle interruptions and errors during import.
 
-Importing a program may take seconds on a busy machine. Ctrl-C during that time also ends the
-program without a traceback.
+Importing a program may take seconds on a busy machine. Ctrl-C exits without a traceback, even
+during that time.
 
-A failed import ends with 70, as any program error does. Python's own exit code is 1, which here
-means "refused", and after which systemd does not start a voter or listener again. This module
-imports nothing at its top that could be broken.
+A failed import exits with code 70, like any other program error. Python would exit with 1, which in
+TRex means "refused", and systemd does not restart a voter or listener after that code. The
+top-level imports of this module include nothing that a broken installation could affect.
 """
 
 import gc

@@ -1,7 +1,9 @@
-"""The earlier places of public classes, so that the pickles of earlier releases load.
+"""Lets pickles from earlier releases load, although their public classes have moved to other
+modules.
 
-A pickle names a class by the module that defined it. Loading imports that module, and asks it for
-the name. Only then is the class's present module imported, so no other program pays for this.
+A pickle refers to a class by the module that defined it. Unpickling imports that old module and
+looks up the name. The class's current module is imported only at that point, so programs that load
+no old pickles pay nothing for this.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,7 +1,8 @@
-"""The import names ``voters``, ``listeners``, ``dashboard`` and ``trex_core`` as aliases.
+"""Makes ``voters``, ``listeners``, ``dashboard`` and ``trex_core`` importable as top-level names.
 
-Each is the same module as in ``trex_paxos``, not a second copy, down to its submodules. A module or
-package of that name that belongs to the user's own program is imported instead of the alias.
+Each name is an alias for the corresponding package in ``trex_paxos``. It gives the same module
+objects, including submodules, and never a second copy. If the user's program has its own module or
+package with one of these names, that is imported instead of the alias.
 """
 
 import runpy

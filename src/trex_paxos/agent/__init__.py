@@ -1,7 +1,8 @@
-"""``trex agent``: one process that holds a machine's members, keeps its files, and answers reads.
+"""``trex agent``: one process that registers a machine's servers as members, renders its
+configuration files, and answers lookups.
 
-Start reading at ``life.py``. ``settings.py`` has the keys of the agent's file.
+Start reading at ``life.py``. ``settings.py`` defines the keys of the agent's configuration file.
 
-A reload keeps the process, and replaces its code by ``exec``. The *previous program* and the *next
-program* are the agent before and after that.
+A reload keeps the process but replaces its code with ``exec``. In this package, the *previous
+program* is the agent before a reload, and the *next program* is the agent after it.
 """

@@ -1,4 +1,5 @@
-"""``trex agent check``: finds what would fail in a running agent. It needs no cluster."""
+"""``trex agent check``: finds configuration errors before they reach a running agent. The check
+does not need a cluster."""
 
 from __future__ import annotations
 

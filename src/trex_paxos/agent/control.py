@@ -1,11 +1,15 @@
-"""The agent's folder below ``/run``: marker files for unlisted members, and the control socket.
+"""How ``trex agent`` commands talk to the agent: a control socket and marker files, in the agent's
+directory under ``/run``.
 
-Only the folder's owner and root can enter it. A request and its answer are one line of JSON each.
-After an upgrade, a new command talks to an old agent, so the keys of both must not change.
+Only the directory's owner and root can enter it. On the socket, each request and each response is
+one line of JSON. Their keys must not change, because after an upgrade a new command talks to an old
+agent.
 
-A marker is an empty file if the unlisting was requested. Once the server's unit has ended, it is a
-symbolic link whose target is ENDED, or says how the server has failed. An agent of any version
-sees that the link exists, and a link is readable whatever its writer's umask.
+A *marker* records that a member, or the whole machine, is unlisted (taken out of service). If the
+unlisting was requested, the marker is an empty file. Once the server's systemd unit has stopped,
+the marker is a symbolic link, whose target is either ENDED or a description of how the server
+failed. A link is used because an agent of any version can see that it exists, and because it is
+readable regardless of the writer's umask.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The rings that an unlisting makes fail open.
+"""Finds the rings that start to fail open because members have been unlisted.
 
-The agent's own copy of the state answers that. If each machine of a fleet that shuts down read its
-whole ring from the leader, that would stop the leader.
+A ring *fails open* when so many of its members look unhealthy that requests are routed to unhealthy
+members too. The check uses the agent's own copy of the state. Otherwise, when a whole fleet shuts
+down, every machine would read its entire ring from the leader and overwhelm it.
 
 The result is only a warning, and never changes the exit code of ``trex agent unlist``, because the
 server is going to stop anyway.

@@ -1,6 +1,8 @@
-"""``trex agent reload --fail-on-warning``: tries each new or changed file in a draft.
+"""The dry run of rendered files for ``trex agent reload --fail-on-warning``.
 
-This runs in the listener's event loop, where the files take their turns, and no lease waits for it.
+Each new or changed file is rendered to a temporary draft, and its ``check`` command runs on that
+draft. This happens in the listener's event loop, where it can take turns with the commands of the
+running files (``render.turns``), and where it cannot delay lease renewals.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The agent's listener, with its ports and its files.
+"""Runs the agent's listener, along with the HTTP port, DNS server and rendered files that read it.
 
-They have a thread and an event loop of their own. So health checks and lease renewals never queue
-behind requests and changes, however many of those wait.
+They run in a separate thread with its own event loop, so health checks and lease renewals never
+queue behind lookups or state changes, however many are waiting.
 
 A reload starts a new listener. Without a store, it catches up by replaying the log since the
 voters' newest snapshot, which can take over 10 s on an overloaded machine.

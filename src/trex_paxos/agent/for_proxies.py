@@ -1,4 +1,7 @@
-"""The limits of the agent of trex-proxy-agent.service, which runs its commands as root."""
+"""Restricts the agent that ``trex-proxy-agent.service`` starts, because it runs commands as root.
+
+That agent may only render files, and it rejects configuration that other users can modify.
+"""
 
 from __future__ import annotations
 

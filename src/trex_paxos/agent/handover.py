@@ -1,7 +1,9 @@
-"""A reload: the installed version checks the file, and then replaces this program by ``exec``.
+"""Reloads the agent: the installed version of TRex checks the configuration, and then replaces the
+running code with ``exec``.
 
-The next program may be of an older or a newer version. So the types here, and the command line
-of ``trex agent check``, must stay as they are. A new field needs a default.
+The *handover* passes the members' leases and the listening sockets to the new code, which may be an
+older or a newer version. The types here, and the command line of ``trex agent check``, must
+therefore stay compatible. Any new field needs a default.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Finds files in an agent's folder that it ignores, but that look as if it should read them."""
+"""Finds files in the agent's configuration directory that look like configuration, but that the
+agent does not read, for example because of a misspelled ``.toml`` extension."""
 
 from __future__ import annotations
 

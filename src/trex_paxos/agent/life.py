@@ -1,4 +1,5 @@
-"""The lifecycle of an agent: its start, the commands at its socket, a reload, and its stop."""
+"""The agent's lifecycle: startup, handling commands from the control socket, reloading and
+shutdown."""
 
 from __future__ import annotations
 

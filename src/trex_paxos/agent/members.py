@@ -1,4 +1,8 @@
-"""The members of an agent: one client, and a holder for each."""
+"""Keeps the agent's members registered in the cluster.
+
+Each member has a *holder*, which renews its lease and runs its health check. All holders share one
+client.
+"""
 
 from __future__ import annotations
 

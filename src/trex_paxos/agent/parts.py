@@ -1,4 +1,4 @@
-"""The parts of the agent. Each retries after a failure, while the others keep running."""
+"""Retries a failed component (*part*) of the agent, while the other components keep running."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent's HTTP port: a listener's reads, health and metrics."""
+"""The agent's HTTP port, which serves read-only lookups, health probes and metrics."""
 
 from __future__ import annotations
 

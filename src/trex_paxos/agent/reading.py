@@ -1,4 +1,7 @@
-"""Reads an agent's file or folder. Each fault is a ``ConfigError`` that names its file and key."""
+"""Reads the agent's configuration from a file or directory.
+
+Each mistake is raised as a ``ConfigError`` that identifies the file and the key.
+"""
 
 from __future__ import annotations
 

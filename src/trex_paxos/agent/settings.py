@@ -1,6 +1,8 @@
-"""The tables of an agent's file. The manual's list of keys is made from these types.
+"""The schema of the agent's TOML configuration. The manual's list of keys is generated from these
+types.
 
-The keys of members and files mirror the flags of ``trex members join`` and ``trex render``.
+The keys of ``[members.NAME]`` and ``[files.NAME]`` mirror the flags of ``trex members join`` and
+``trex render``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What the commands conclude from an agent's status. The agent may be of any version."""
+"""Interprets an agent's status report, so that ``trex agent`` commands can show problems and
+warnings.
+
+The report may come from an agent of any version.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Opens the listener of an agent with ``store``. No trouble of the store stops that listener."""
+"""Opens the agent's listener with an on-disk store, if the configuration sets ``store``.
+
+A problem with the store never stops the listener, which then follows the log in memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""``trex agent reload --fail-on-warning``: a dry run of new settings on the members that are up."""
+"""The dry run of member settings for ``trex agent reload --fail-on-warning``.
+
+It tests whether the new settings would take a member that is currently up out of service.
+"""
 
 from __future__ import annotations
 

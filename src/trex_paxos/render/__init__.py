@@ -1,5 +1,6 @@
-"""``trex render``: keeps a file up to date with members and keys.
+"""``trex render``: generates a file from a template, and updates it as members and keys change.
 
-Start with ``renderer``. ``sources`` follows the cluster, ``template`` makes the text, ``members``
-keeps a member's unsafe text out of it, and ``target`` replaces the file. The agent enters at
-``kept_file``."""
+Start reading at ``renderer``. ``sources`` follows the cluster, ``template`` produces the text,
+``members`` keeps members' unsafe text out of it, and ``target`` replaces the file. The agent uses
+this package through ``kept_file``.
+"""

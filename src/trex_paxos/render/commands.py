@@ -1,4 +1,8 @@
-"""Runs a ``check`` or a ``then``, and passes its output on to the log."""
+"""Runs a rendered file's shell commands, and copies their output to the log.
+
+``check`` validates the new text before it replaces the file. ``then`` runs afterwards, for example
+to reload a proxy.
+"""
 
 from __future__ import annotations
 

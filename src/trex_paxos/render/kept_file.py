@@ -1,4 +1,7 @@
-"""One file in a process that has other work: no fault of the file ends that process."""
+"""Keeps one rendered file up to date inside a process that has other work, such as the agent.
+
+An error in rendering the file never stops that process.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Members as a template sees them.
+"""Exposes members to templates, without letting a member inject text into the rendered file.
 
-Each program has its own quoting, so no escaping is safe for all files. Instead a template never
-gets a member's text as a string unless it is one plain word. So no filter or macro can leak other
-text. If the template prints such text, the member is left out, and the template runs again.
+Every program has its own quoting rules, so no escaping is safe for all files. Instead, a template
+receives a member's text as a string only if it is one plain word (see ``words``), so no filter or
+macro can leak anything else. If the template prints any other text from a member, that member is
+left out and the template is rendered again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What an operator says about one file. This module does not import Jinja2."""
+"""The options and errors of one rendered file. This module does not import Jinja2."""
 
 from __future__ import annotations
 

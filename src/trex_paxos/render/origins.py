@@ -1,8 +1,8 @@
-"""Where a template's value comes from.
+"""Tracks whether each value in a template came from a key or from a member.
 
-Bad text in a key must fail the file, but bad text in a member must only leave that member out. A
-filter sees nothing but the value, so the value carries its origin. The sandbox hides that from the
-template, like all names that begin with an underscore.
+Invalid text in a key must fail the whole file, but invalid text in a member must only leave that
+member out. A Jinja2 filter sees nothing but the value, so each value carries its *origin*.
+Templates cannot read the origin, because the sandbox hides all names that begin with an underscore.
 """
 
 from __future__ import annotations

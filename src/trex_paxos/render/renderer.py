@@ -1,4 +1,4 @@
-"""Decides when the file is written, and tries again what has failed.
+"""Decides when to write a rendered file, and retries failed writes and commands.
 
 A rendered file that somebody deletes is recreated within 5 seconds.
 """

@@ -1,8 +1,10 @@
-"""Keeps the list of a ring whole while a total silence empties that ring.
+"""Keeps a ring's members in a rendered file when all of them lose their leases together.
 
-The leader removes silent members one by one, and an empty list replaces no file. So a file that
-followed each removal would send all requests to the last member, for as long as the fault lasts.
-The removed members are remembered only in memory, so a restart or a reload forgets them.
+A member is *silent* when its lease has expired. The leader removes silent members one by one, and a
+file is normally not replaced when its member list becomes empty. A file that followed each removal
+would therefore send all requests to the last member for as long as the outage lasted. To prevent
+that, removed members stay in the list while only silent members are serving. They are remembered
+only in memory, so a restart or a reload forgets them.
 """
 
 from __future__ import annotations

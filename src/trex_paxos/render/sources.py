@@ -1,7 +1,8 @@
-"""Where ``trex render`` gets the state: from a listener of its own, or from a listener's HTTP port.
+"""Supplies the cluster's state to ``trex render``, from either an embedded listener or another
+listener's HTTP port.
 
-Both begin only with a state that the voters have confirmed, and then only go forward. So a restart
-never replaces a file with an older one.
+Both sources wait for a state that the voters have confirmed, and after that only move forward. A
+restart therefore never replaces a file with an older version.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""The file that ``trex render`` writes, and the commands that run before and after a change.
+"""Replaces the rendered file, running its ``check`` command before and its ``then`` command after.
 
-Apache and Caddy read hidden files too when they include a folder. So each file that stays beside
-the rendered one holds only comments or empty lines. Only TRex's user and root can open them:
+Two hidden files stay beside the rendered one, and only TRex's user and root can open them. They
+contain only comments or empty lines, because Apache and Caddy also read hidden files when they
+include a directory:
 
 - ``.FILE.trex`` is the lock, and records whether ``then`` must still run after a crash.
-- ``.FILE.rings`` records the members that the file was rendered from. While an idle ring keeps the
-  old file in place, this shows whether the rest of the file is current.
+- ``.FILE.rings`` records the members that the file was rendered from. The old file is kept while
+  one of its rings is *idle*, meaning that no member is meant to be serving. This record then shows
+  whether the rest of the file is current.
 
 A new version keeps the old one's mode and owner, so only root can render another user's file.
 """

@@ -1,16 +1,18 @@
-"""Makes files take turns if their commands have the same text, as do the files of one proxy.
+"""Coordinates rendered files that share a command, such as the configuration files of one proxy.
 
 A rendered file may have two commands: ``check`` validates the new text before it replaces the file,
-and ``then`` runs afterwards, as to reload a proxy. A *run* is one execution of ``then``.
+and ``then`` runs afterwards, for example to reload a proxy. Files share a command if its text is
+identical. A *run* is one execution of ``then``, and is followed by the file's configured pause.
 
-A proxy reads all its files at each reload, and may ignore a reload that comes during another. So
-before each run of a ``then``, all its files write their changes. During the run and its pause, no
-file is replaced. A change so waits for one run and one pause, however many runs are owed.
-Every changed file still gets its own run, in its own directory and with its own ``$TREX_FILE``.
+A proxy reads all its files at each reload, and may ignore a reload that arrives during another. So
+before each run, all files that share the ``then`` write their changes, and none of them is replaced
+during the run or its pause. A change therefore waits for one run and one pause, however many runs
+are pending. Every changed file still gets its own run, in its own directory and with its own
+``$TREX_FILE``.
 
-Each file has two tasks in one event loop. One writes: ``writing``, inside it ``checking`` and
-``wait_to_replace``, and afterwards ``ask_to_run``. The other runs ``then``: ``running``, and inside
-it ``pause``.
+Each file has two tasks in the same event loop. The writing task enters ``writing``, uses
+``checking`` and ``wait_to_replace`` inside it, and finally calls ``ask_to_run``. The other task
+executes ``then`` inside ``running``, and calls ``pause`` before it leaves that block.
 
 Writes wait for runs, and runs for writes. They never deadlock, for these reasons:
 

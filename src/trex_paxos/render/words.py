@@ -1,4 +1,9 @@
-"""A member's text in a template: a plain word is a string, and other text can only be tested."""
+"""Restricts what a template can do with text that comes from a member.
+
+A *plain word* (``_WORD``) has only ASCII letters, digits and a few punctuation marks, and reaches
+the template as a string. Other text becomes :class:`UnsafeText`, which a template can compare,
+search and split, but cannot print.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Tools for the tests of programs that use TRex. docs/testing.md describes them.
+"""Helpers for testing programs that use TRex. See docs/testing.md.
 
-:func:`open_cluster` and :func:`open_cluster_blocking` run a cluster in the process of a test.
-``plugin`` offers such a cluster to pytest as a fixture. :func:`open_shards` runs the groups of a
+:func:`open_cluster` and :func:`open_cluster_blocking` run a cluster inside the test's process, and
+``plugin`` provides such a cluster as a pytest fixture. :func:`open_shards` runs the groups of a
 sharded service. :func:`set_current` is for unit tests of a service, and :func:`check_deterministic`
-checks that the service's replicas stay equal. :func:`check_storage` tries the storage of an engine,
-and :func:`check_machine` a state machine. Start reading with ``cluster.py``.
+checks that the service's replicas stay equal. :func:`check_storage` tests an engine's storage, and
+:func:`check_machine` tests a state machine. Start reading at ``cluster.py``.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,6 @@
-"""A voter's archive as a task of the voter's event loop.
+"""Runs a test voter's archive as a task in the voter's event loop.
 
-A real voter starts a process for the archive, which takes longer than a whole test may.
+A real voter starts its archive as a separate process, which is too slow for tests.
 """
 
 from __future__ import annotations

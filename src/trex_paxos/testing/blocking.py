@@ -1,5 +1,5 @@
-"""The cluster for tests without asyncio: the same methods, on an event loop in a separate
-thread."""
+"""A test cluster for synchronous tests. It has the same methods as the async cluster, and runs them
+on an event loop in a separate thread."""
 
 from __future__ import annotations
 

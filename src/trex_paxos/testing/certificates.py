@@ -1,4 +1,5 @@
-"""Certificates for tests that set the clock: Python then sees a different date from OpenSSL."""
+"""Certificates for tests that fake the clock, in which Python and OpenSSL disagree about the
+date."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Voters in one event loop, with real sockets and journals: starting, stopping and cutting off."""
+"""Runs a test's voters in one event loop, with real sockets and journals. A test can start, stop
+and disconnect each voter."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check of a state machine that a user has written."""
+"""``check_machine``, which tests that a user's state machine can be replicated safely."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check of a storage that a user has written for an engine."""
+"""``check_storage``, which tests that a user's storage behaves as the engine requires."""
 
 from __future__ import annotations
 

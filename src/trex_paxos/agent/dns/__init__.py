@@ -1,6 +1,7 @@
-"""DNS from the agent's memory. An agent without ``[dns]`` loads none of this.
+"""The agent's DNS server, which answers from the agent's in-memory copy of the state. This package
+is loaded only if the configuration has a ``[dns]`` table.
 
-Start reading at ``answers.py``, which turns the bytes of a query into those of its answer.
-``names.py`` finds the members of a name, ``records.py`` encodes them, and ``wire.py`` has the
-format of messages. These are pure: only ``sockets.py`` and ``port.py`` do I/O.
+Start reading at ``answers.py``, which turns a raw query into a raw response. ``names.py`` finds the
+members that a name refers to, ``records.py`` encodes them as DNS records, and ``wire.py``
+implements the message format. These modules are pure: only ``sockets.py`` and ``port.py`` do I/O.
 """

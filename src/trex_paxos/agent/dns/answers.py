@@ -1,7 +1,8 @@
-"""From the bytes of a query and a listener's view to the bytes of the answer.
+"""Builds the response to a raw DNS query from the listener's view of the cluster.
 
-The agent does not support DNSSEC, and serves no PTR, TXT or NS records. If it starts without
-voters, it returns SERVFAIL for any name that has no members in its copy on disk.
+The agent does not support DNSSEC, and serves no PTR, TXT or NS records. If it starts while the
+voters are unreachable, it returns SERVFAIL for any name that has no members in its on-disk copy of
+the state.
 """
 
 from __future__ import annotations

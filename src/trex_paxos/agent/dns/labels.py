@@ -1,7 +1,8 @@
-"""The labels of rings: the part of a DNS name that stands for a ring.
+"""Maps ring names to DNS labels, so that a DNS name can refer to a ring.
 
-A ring can be missing from DNS if its label exceeds 63 characters or matches another ring's. ``trex
-agent status`` warns about such rings.
+A ring's label is its name in lower case, with hyphens in place of dots. A ring can be missing from
+DNS if its label exceeds 63 characters or collides with another ring's. ``trex agent status`` warns
+about such rings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The names below one domain: which members each of them stands for.
+"""Resolves the DNS names in one domain to the members that they refer to.
 
 The key in ``KEY.RING.pick`` is converted to lower case before it is hashed, so programs that call
 ``pick`` must use lower case to reach the same member. glibc rejects a key with characters other

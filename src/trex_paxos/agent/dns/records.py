@@ -1,4 +1,4 @@
-"""The records of members, and which of them go into an answer of limited size.
+"""Encodes members as DNS records, and chooses which records fit into a response of limited size.
 
 An A or AAAA response contains a random sample that fits, which is about 29 IPv4 addresses in 512
 bytes. An SRV response over TCP holds about 1,300 members.

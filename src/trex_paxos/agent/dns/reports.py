@@ -1,4 +1,4 @@
-"""What ``trex agent status`` and ``/metrics`` show of DNS."""
+"""The DNS information that ``trex agent status`` and ``/metrics`` report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The listening sockets of DNS. They outlast a reload, so a query waits for the next program."""
+"""Opens the DNS server's listening sockets.
+
+They stay open while the agent reloads, so queries wait in the kernel until the reloaded agent reads
+them.
+"""
 
 from __future__ import annotations
 
