@@ -1,7 +1,7 @@
-"""Attributes that are added to a released class.
+"""Lets a released class gain a computed attribute without breaking users' subclasses.
 
-A user's subclass may set an attribute of the same name already. A new ``property`` would make that
-assignment fail.
+A subclass may already assign to an attribute of the same name, and a new ``property`` would make
+that assignment fail.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Judge a process's own certificate, and log warnings before it expires."""
+"""Checks when a process's own certificate expires, and logs warnings in advance."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""A fingerprint of a user's code, so that a replay can tell whether the code has been edited.
+"""Fingerprints a user's code, so that a replay of the log can tell whether the code has changed.
 
-The fingerprint covers the modules of the class and of the base classes, and the user's own modules
-that these import. Comments, docstrings, layout, and the order of functions, classes and imports do
-not count. Nor do installed libraries.
+The fingerprint covers the modules that define a class and its base classes, and those of the user's
+own modules that they import. It ignores comments, docstrings, layout, installed libraries, and the
+order of functions, classes and imports.
 
-A snapshot has a second form of the fingerprint, :func:`portable_code_of`. The first form must never
-change, because voters have stored fingerprints in that form.
+Snapshots use a second form of the fingerprint, :func:`portable_code_of`. The first form must never
+change, because voters have already stored fingerprints in that form.
 """
 
 from __future__ import annotations

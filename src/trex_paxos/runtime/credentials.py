@@ -1,8 +1,9 @@
-"""Credentials of a process: loading the folder, and building the TLS contexts.
+"""Loads a process's credentials from their directory, and builds its TLS contexts.
 
-``trex init`` or ``trex cert issue`` writes the folder; ``trex_core.credentials`` describes the
-files. A running process notices when the files change, and uses the renewed certificate and rotated
-keys. The certificate may also be of another authority, whose agent renews the files.
+``trex init`` or ``trex cert issue`` writes the directory, and ``trex_core.credentials`` describes
+the files. A running process notices when the files change, and switches to the renewed certificate
+and rotated keys. The certificate may also come from an external CA, in which case that CA's own
+tooling renews the files.
 """
 
 from __future__ import annotations

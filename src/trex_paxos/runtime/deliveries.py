@@ -1,4 +1,4 @@
-"""Deliveries: what a listener's subscription and a client's watch yield."""
+"""The events (*deliveries*) that a listener's subscription or a client's watch yields."""
 
 from __future__ import annotations
 

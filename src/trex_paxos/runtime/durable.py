@@ -1,9 +1,9 @@
-"""Replacing a file so that a crash or a power cut leaves either the old file or all of the new
-file.
+"""Replaces a file atomically, so that a crash or power failure leaves either the old file or the
+complete new one.
 
-The new content goes into a draft beside the file. The draft is synced and renamed, and then the
-folder is synced: without that, a power cut can bring the old file back. Everything here blocks on
-the disk, and raises ``OSError``.
+The new content is written to a temporary file (the *draft*) in the same directory. The draft is
+synced and renamed, and then the directory is synced, because otherwise a power failure could bring
+the old file back. All functions here block on the disk, and raise ``OSError``.
 """
 
 from __future__ import annotations

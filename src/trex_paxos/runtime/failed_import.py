@@ -1,7 +1,8 @@
-"""Telling a failed import from other errors.
+"""Detects whether an exception was raised while a module was being imported.
 
-A library may be away for a moment, or half written, as while pip replaces it. An import then raises
-any kind of error. A restart can help, so the exit code must be one after which systemd restarts.
+A library can be briefly missing or half written, for example while pip is replacing it, and an
+import can then raise any kind of error. A restart may fix that, so the process must exit with a
+code after which systemd restarts it.
 """
 
 from __future__ import annotations

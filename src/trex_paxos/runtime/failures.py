@@ -1,4 +1,5 @@
-"""Raising one stored exception to many callers."""
+"""Lets one stored exception be raised to many callers without its traceback growing
+indefinitely."""
 
 from __future__ import annotations
 

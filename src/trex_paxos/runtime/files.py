@@ -1,9 +1,9 @@
-"""Files that a user names: reading them within limits, writing to pipes and devices, and advice
-where a permission is missing.
+"""Reads and writes the files that a user specifies, with size limits and advice on permission
+errors.
 
-``-`` is standard input or standard output. A pipe or a device is read or written in place, once. A
-file that breaks a rule of this module raises ``OSError`` like one that cannot be opened, with the
-reason in ``strerror``.
+``-`` means standard input or standard output. A pipe or a device is read or written directly, and
+only once. If a file breaks one of this module's rules, such as a size limit, the result is an
+``OSError`` with the reason in ``strerror``, just as for a file that cannot be opened.
 """
 
 from __future__ import annotations

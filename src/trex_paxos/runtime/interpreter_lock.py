@@ -1,7 +1,7 @@
-"""Getting the interpreter's lock (the GIL) sooner, in a program with many threads.
+"""Helps an event loop get the global interpreter lock (GIL) sooner in a program with many threads.
 
-An event loop gives up the lock at each system call. To get the lock back, the loop waits while each
-computing thread has a turn of 5 ms. With 100 such threads, one request takes several seconds.
+An event loop releases the GIL at each system call. To get it back, the loop waits while each
+CPU-bound thread runs for 5 ms. With 100 such threads, one request takes several seconds.
 """
 
 from __future__ import annotations

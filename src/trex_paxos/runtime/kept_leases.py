@@ -1,7 +1,7 @@
-"""The leases that this process keeps alive.
+"""A process-wide registry of the leases that this process is renewing.
 
-Clients record their leases here. A listener looks here to learn whether this process holds the
-lease of the listener's member. Any thread may call these functions.
+Clients record their leases here, so that a listener can tell whether its member's lease is held by
+the same process. Any thread may call these functions.
 """
 
 from __future__ import annotations

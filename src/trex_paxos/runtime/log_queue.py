@@ -1,8 +1,8 @@
-"""Queues before standard output and standard error, so that a process never waits for a reader.
+"""Buffers standard output and standard error, so that a slow reader never blocks the process.
 
-The streams of :mod:`sys` are replaced. So log lines, a service's ``print`` and a last error message
-all keep their order. A thread does the writes that may block. The descriptors stay blocking,
-because other processes share that setting.
+``sys.stdout`` and ``sys.stderr`` themselves are replaced, so log lines, a service's ``print`` calls
+and a final error message all stay in order. A background thread does the writes that may block. The
+file descriptors stay in blocking mode, because other processes share that setting.
 """
 
 from __future__ import annotations

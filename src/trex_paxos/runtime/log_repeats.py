@@ -1,9 +1,9 @@
-"""Counting the log lines that repeat, so that a lasting fault does not fill the log.
+"""Suppresses repeated log lines, so that a persistent fault does not fill the log.
 
-A line is written BURST times. After that it is counted, and written every AGAIN_S seconds with the
-field ``repeated``: the number of lines that it stands for. The counts are written before any other
-line, so the log keeps its order. After a new line, each repeated line is written once more without
-delay, because a fault that returns after a recovery is news.
+The first BURST occurrences of a line are written. Later ones are counted, and the line is written
+every AGAIN_S seconds with the count in the field ``repeated``. Pending counts are written before
+any other line, so the log stays in order. After a new line, the next occurrence of each repeated
+line is written immediately, because it matters if a fault returns after a recovery.
 """
 
 from __future__ import annotations

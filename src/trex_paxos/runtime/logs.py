@@ -1,7 +1,8 @@
-"""Log lines of voters and listeners.
+"""Structured logging for voters and listeners.
 
-An event has a name, ``part.noun.verb``, and fields. Standard error gets JSON lines, or text for
-people on a terminal. The handlers of another program get the events as such text.
+Each event has a name of the form ``part.noun.verb``, and a set of fields. Events go to standard
+error as JSON lines, or as readable text if it is a terminal. When TRex is embedded in another
+program, that program's log handlers receive the text form.
 """
 
 from __future__ import annotations

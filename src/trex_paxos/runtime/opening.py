@@ -1,6 +1,7 @@
-"""Finding a program's cluster and credentials without blocking its event loop.
+"""Finds a program's cluster file and credentials without blocking its event loop.
 
-The loop may renew other clients' leases while one more client or listener is opened.
+This matters because the loop may be renewing the leases of other clients while a new client or
+listener is being opened.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Optional parts of a process, such as a port for metrics. The failure of such a part is logged,
-and the part is started again, while the process goes on with its vital work."""
+"""Runs an optional component of a process, such as a metrics port. If the component fails, the
+failure is logged and the component is restarted, while the process continues its essential work."""
 
 from __future__ import annotations
 

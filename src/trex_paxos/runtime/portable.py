@@ -1,8 +1,8 @@
-"""Linux's own system calls, and what replaces them on another POSIX system, such as macOS.
+"""Wraps Linux-specific system calls, with fallbacks for other POSIX systems such as macOS.
 
-A replacement never promises less about data on the disk, and never lets in another user: it raises
-instead. Code that merely does without a feature checks :data:`IS_LINUX`. docs/laptops.md lists what
-differs.
+A fallback never weakens durability and never gives another user access. If it cannot guarantee
+that, it raises an exception. Code that can simply do without a feature checks :data:`IS_LINUX`.
+docs/laptops.md lists the differences.
 """
 
 from __future__ import annotations

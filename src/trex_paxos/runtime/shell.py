@@ -1,4 +1,4 @@
-"""Starting and killing the shell commands that TRex runs beside its own work, such as checks."""
+"""Starts and kills the shell commands that TRex runs for users, such as health checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The chains of certificates that TLS has verified for a port's clients."""
+"""Retrieves the certificate chain that TLS verified for a client, and remembers it for resumed
+sessions."""
 
 from __future__ import annotations
 

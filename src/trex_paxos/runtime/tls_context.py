@@ -1,8 +1,8 @@
-"""TLS contexts that trust only the authorities that TRex loads into them.
+"""TLS contexts that trust only the certificate authorities (CAs) that TRex loads into them.
 
 ``truststore.inject_into_ssl()``, which ``pip-system-certs`` calls, replaces ``ssl.SSLContext`` with
-a subclass. That one loads all authorities of the system again for each connection, which blocks the
-event loop for far longer than the handshake does.
+a subclass. That subclass reloads all the system's CAs for each connection, which blocks the event
+loop for far longer than the handshake does.
 """
 
 from __future__ import annotations

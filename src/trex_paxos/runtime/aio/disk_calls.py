@@ -1,11 +1,12 @@
-"""Short calls to a disk that may hang, for code that runs in an event loop and cannot await.
+"""Lets event-loop code that cannot await make short disk calls, even though the disk may hang.
 
-A thread makes the call. The loop blocks for up to 50 ms or 1 s. On a healthy disk, this is a plain
-synchronous call.
+The call runs in a thread, and the loop blocks on it for at most BRIEF_S (50 ms) or PATIENT_S (1 s),
+as the caller chooses. On a healthy disk, this behaves like a plain synchronous call.
 
-A call that hangs in the kernel cannot be cancelled. So once a wait has run out, no further call for
-that path begins until the first one has returned. However often the loop asks, a hung path blocks
-it for at most PATIENT_S in all, and costs one thread. The call may still have its effect later.
+A call that hangs in the kernel cannot be cancelled. So once a wait has timed out, no further call
+for that path starts until the first one has returned. However often the loop tries, a hung path
+blocks it for at most PATIENT_S in total, and ties up one thread. A call that has timed out may
+still take effect later.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Timers for periodic chores, which run when the event loop is awake anyway.
+"""Timers for periodic housekeeping, which fire when the event loop is already awake.
 
-Waking a sleeping process costs more than most chores do. A listener at rest is woken about once a
-second by the leader's heartbeat (tip), and calls :func:`run_due_timers`. So the listener's chores
-share that one wake-up.
+Waking a sleeping process costs more than most of this work does. An idle listener is woken about
+once a second by the leader's heartbeat (tip), and then calls :func:`run_due_timers`, so that all
+its periodic work shares that one wake-up.
 """
 
 from __future__ import annotations

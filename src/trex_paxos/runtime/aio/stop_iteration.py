@@ -1,9 +1,9 @@
-"""Calls whose exception goes into an asyncio future, which cannot carry a ``StopIteration``.
+"""Converts ``StopIteration`` to ``RuntimeError`` in calls whose result goes into an asyncio future.
 
-``next`` raises ``StopIteration`` by accident, for an empty iterator. In Python 3.11 a future
-refuses that exception, so the task that waits never wakes. A future accepts a subclass, but
-``await`` then mistakes the exception for a result. ``anyio.to_thread`` and ``Workers.run`` are safe
-without this module.
+A function can raise ``StopIteration`` by accident, by calling ``next`` on an empty iterator. In
+Python 3.11 a future rejects that exception, so the waiting task never wakes. A future does accept a
+subclass of it, but ``await`` then mistakes the exception for a result. ``anyio.to_thread`` and
+``Workers.run`` are safe without this module.
 """
 
 from __future__ import annotations

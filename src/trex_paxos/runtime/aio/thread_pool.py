@@ -1,8 +1,8 @@
-"""A thread pool that starts all threads in advance.
+"""A thread pool that starts all its threads in advance, so that starting one cannot hang the loop.
 
-A listener starts all worker threads while being opened. A thread started later would be started by
-the event loop. If memory is short, for example because of a query, a new thread can die before
-signalling that it has started. ``threading.Thread.start`` would then block the loop forever.
+A listener starts all its worker threads when it is opened. Any later thread would be started by the
+event loop. If memory is short, for example because of a query, a new thread can die before it
+signals that it has started, and ``threading.Thread.start`` would then block the loop forever.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The guard in front of an ASGI application, and limits on requests.
+"""ASGI middleware that authenticates requests with a ``Guard``, and limits concurrent requests.
 
-OPEN_PATHS reveal no keys or values, so they need no credentials and are exempt from the limits.
+The paths in OPEN_PATHS reveal no keys or values, so they need no credentials and are exempt from
+the limits.
 """
 
 from __future__ import annotations

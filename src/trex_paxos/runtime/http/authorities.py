@@ -1,7 +1,8 @@
-"""The authorities of ``--client-ca``, and whether they still vouch for a connection.
+"""Loads the certificate authorities (CAs) in ``--client-ca``, and checks that they still trust a
+connection's client.
 
-TLS checks a client's certificates once, in a full handshake. A connection that stays open, or that
-resumes a session, is checked here for each request.
+TLS checks a client's certificates only once, during a full handshake. This module checks again for
+each request, which covers connections that stay open and sessions that are resumed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""What a port reads in certificates, beside the grant of a caller of the cluster."""
+"""Reads two kinds of certificate that an HTTP or etcd port needs in order to decide on access.
+
+A :class:`Foreigner` is a caller whose certificate comes from an external CA. The :class:`Ceiling`
+is the set of permissions in the listener's own write credentials. The permissions of callers with
+one of the cluster's certificates are read elsewhere (``core.access``).
+"""
 
 from __future__ import annotations
 

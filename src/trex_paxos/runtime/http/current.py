@@ -1,4 +1,4 @@
-"""Files that a running port reads again when they change: users, tokens and certificates."""
+"""Detects changes in the files that a running server reloads: users, tokens and certificates."""
 
 from __future__ import annotations
 

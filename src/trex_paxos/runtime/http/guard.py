@@ -1,4 +1,4 @@
-"""Who may call: the one rule of the HTTP services and the etcd endpoint.
+"""Decides who may call the HTTP services and the etcd endpoint. They all share these rules.
 
 =================  ============================================================================
 listening on       allowed callers
@@ -10,14 +10,15 @@ TLS                holders of a token, of a cluster certificate that is valid an
                    of a certificate that a rule of the cluster admits (``core.access.outside``)
 =================  ============================================================================
 
-If there is a file of tokens or users, every caller needs a token, a password or a certificate. A
-certificate of ``--client-ca`` stands for the user named by the common name. With
-``--client-cert-auth``, nothing counts without a certificate, and a user that has a password must
-send the password too.
+If a token file or a users file is configured, every caller needs a token, a password or a
+certificate. A certificate from a CA in ``--client-ca`` identifies the user in its common name. With
+``--client-cert-auth``, every caller must present a certificate, and a user who has a password must
+send that too.
 
-The operator can allow further values of ``Host`` and ``Origin``, such as those of a proxy. No web
-page of any site may write. A port checks again while a request is open, so a stream ends when the
-caller's access does. What a grant allows is for the application to decide.
+The operator can allow further values of ``Host`` and ``Origin``, such as those of a proxy. Web
+pages may never write, whatever their site. Access is checked repeatedly while a request is open, so
+a stream is closed when its caller loses access. The application decides what an admitted caller's
+permissions (its *grant*) allow.
 """
 
 from __future__ import annotations

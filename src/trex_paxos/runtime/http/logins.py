@@ -1,4 +1,4 @@
-"""The users of a running port: who has a name, a token or a password."""
+"""Authenticates the users in a ``--users`` file by name, login token or password."""
 
 from __future__ import annotations
 

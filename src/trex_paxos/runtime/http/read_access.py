@@ -1,8 +1,8 @@
-"""Limits on reading over HTTP: what the caller's certificate lets a request see.
+"""Restricts what an HTTP request can read to the prefixes that its caller is allowed to see.
 
-Anything that a request names must be readable, existing or not. Lists and changes are filtered. A
-lease has no name, so a caller with a limit sees a lease only in the rows that are attached to that
-lease.
+A request for a name outside those prefixes is rejected, whether or not the name exists. Lists and
+changes are filtered. A lease has no name, so a restricted caller sees a lease only through the rows
+that are attached to it.
 """
 
 from __future__ import annotations

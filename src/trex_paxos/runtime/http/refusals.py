@@ -1,5 +1,5 @@
-"""The log of callers that a port has refused. Anybody can cause a refusal, so the rate of log lines
-is bounded."""
+"""Logs the callers that a port has rejected. The log is rate-limited, because anybody can cause a
+rejection."""
 
 from __future__ import annotations
 

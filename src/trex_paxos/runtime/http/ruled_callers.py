@@ -1,7 +1,9 @@
-"""The callers of a listener's port whom the cluster's rules for other authorities admit.
+"""Applies the cluster's trust rules to callers that present a certificate from an external CA at a
+listener's port.
 
-These rules and ``--client-ca`` stay apart: a rule's authority never counts as one of
-``--client-ca``, whose certificates may have all rights of the write credentials.
+Trust rules are kept separate from ``--client-ca``. A rule's CA is never treated as if it were in
+``--client-ca``, because certificates from those CAs may get all the permissions of the listener's
+write credentials.
 """
 
 from __future__ import annotations

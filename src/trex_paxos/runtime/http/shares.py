@@ -1,4 +1,5 @@
-"""A limit that callers share, of which no caller can take everything."""
+"""A shared limit, for example on concurrent requests, with a reserve so that one caller cannot lock
+out the others."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""The file of ``--users``: names with their rights, and perhaps the hash of a password.
+"""The format of the ``--users`` file, which lists each user's name, permissions and optional
+password hash.
 
-A token is derived from that hash. So a token is valid at every port that has the same file, until
-the password changes, and the file is as secret as the passwords.
+A user's login token is derived from that hash. The token is therefore valid at every port that uses
+the same file, until the password changes, and the file must be kept as secret as the passwords
+themselves.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""The dates of the certificate that a port presents, and the warnings in the log."""
+"""Checks the validity period of a port's TLS certificate, and logs if it is invalid or expires
+soon."""
 
 from __future__ import annotations
 

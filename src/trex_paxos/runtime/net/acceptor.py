@@ -1,7 +1,7 @@
-"""Accepting connections, such that none stays open when the server stops.
+"""Accepts connections in a way that leaves none of them open when the server stops.
 
-``asyncio.Server.close()`` leaks a connection that was accepted but has no protocol yet. So does
-cancelling the task that creates the connection's transport, if that task has not started.
+``asyncio.Server.close()`` leaks a connection that was accepted but has no protocol yet. A
+connection also leaks if the task that creates its transport is cancelled before it has started.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The client side of a catch-up port, for voters and listeners.
+"""The client side of catch-up, by which voters and listeners download the slots that they missed.
 
-This module connects, shows the server's certificate to the caller's check, and exchanges frames.
-The caller decides what to trust: a voter trusts the certificate, a listener only signatures.
+This module connects, passes the server's certificate to a check that the caller supplies, and
+exchanges frames. The caller decides what to trust: a voter trusts the certificate, whereas a
+listener trusts only signatures.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The TLS of the ports and connections at which rules admit other authorities.
+"""TLS for the connections on which trust rules may accept certificates from external CAs.
 
-These are a voter's client port, an archive, a relay, and a listener's connections to relays. All
-other connections use the contexts of ``Credentials``, which trust only the cluster's authority. So
-nothing that must come from a voter can come from another authority.
+These are the connections to a voter's client port, an archive or a relay, and a listener's outgoing
+connections to relays. All other connections use the contexts of ``Credentials``, which trust only
+the cluster's own CA. A certificate from an external CA can therefore never be used to act as a
+voter.
 """
 
 from __future__ import annotations

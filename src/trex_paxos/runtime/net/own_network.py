@@ -1,4 +1,5 @@
-"""This machine's place in the cluster's network: its address, its interface, and their changes."""
+"""Finds the address and network interface through which this machine reaches the cluster, and
+notices when they change."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""The progress of a transfer over TCP, which tells a slow link from a silent peer.
+"""Timeouts for TCP transfers that distinguish a slow link from an unresponsive peer.
 
-A deadline for a whole message fails on every link that is too slow for it, and the message is then
-sent again, for ever. So the deadline of a transfer starts again with each PROGRESS_BYTES. Messages
-have a maximum size, so every transfer still ends.
+A fixed timeout for a whole message would always expire on a link that is too slow for that message,
+which would then be resent indefinitely. Instead, the timeout restarts whenever another
+PROGRESS_BYTES have been transferred. Messages have a maximum size, so every transfer still finishes
+or times out.
 """
 
 from __future__ import annotations

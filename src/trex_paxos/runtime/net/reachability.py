@@ -1,7 +1,8 @@
-"""Whether a port can be reached at all, which tells a cut from a busy server.
+"""Probes a TCP port, to distinguish an unreachable server from one that is merely busy.
 
-The server's kernel completes a TCP connection, however busy the server is. But so does a proxy that
-cannot reach the server, and then hangs up.
+The server's kernel completes a TCP handshake however busy the server is. But a proxy that cannot
+reach the server completes the handshake too, and closes the connection afterwards.
+:func:`has_hung_up` recognizes that case.
 """
 
 from __future__ import annotations

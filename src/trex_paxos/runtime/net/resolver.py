@@ -1,11 +1,12 @@
-"""The resolver of this process, which turns host names into addresses for any thread and loop.
+"""Resolves host names for all threads and event loops of this process, and caches the results.
 
-Each use of a name starts a lookup in a thread, unless one is running. If the answer comes quickly,
-the caller gets that answer. Otherwise the caller gets the last good addresses, and the lookup goes
-on. So a moved host is found at once, a dead name server hides no known host, and nothing runs at
-rest.
+Each use of a name starts a lookup in a thread, unless one is already running. If the result arrives
+quickly, the caller gets it. Otherwise the caller gets the last good addresses while the lookup
+continues. This way a host that has moved is found immediately, known hosts stay reachable when the
+name server is down, and an idle process does no lookups.
 
-A name with both kinds of address means its IPv4 addresses, if this machine has a route to one.
+If a name has both IPv4 and IPv6 addresses, the IPv4 addresses are used, provided that this machine
+has a route to one of them.
 """
 
 from __future__ import annotations

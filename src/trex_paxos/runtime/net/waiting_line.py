@@ -1,4 +1,4 @@
-"""Accepted connections that wait for their TLS handshake."""
+"""A queue of accepted connections that are waiting for their TLS handshake."""
 
 from __future__ import annotations
 
