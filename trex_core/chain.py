@@ -1,6 +1,5 @@
-"""Runs (consecutive slots) of the committed log, and the hash chain over them that every replica
-computes.
-"""
+"""The hash chain that every replica computes over the committed log, and *runs*, which are
+sequences of consecutive slots."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The base class of TRex's errors, and shell quoting for the commands that error messages advise.
+"""The base class of TRex's errors, and shell quoting for the commands that error messages suggest.
 
-An error class that also derives from a built-in exception lists the base class last, as in
-``(ValueError, BaseTrexError)``. So the error is still created and printed like the built-in
+An error class that also derives from a built-in exception lists TRex's base class last, as in
+``(ValueError, BaseTrexError)``, so that it is still constructed and printed like the built-in
 exception.
 """
 

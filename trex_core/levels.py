@@ -1,15 +1,17 @@
-"""The feature levels of a cluster, and the features that begin at each level.
+"""Feature levels, which keep voters and listeners of different versions from applying the log
+differently.
 
-Voters of different versions apply the same log, and must get the same results. So each change that
-an older version would misread, or would apply differently, began at a new level. A cluster rises
-to that level only when all nodes know the level. A released level never changes.
+All replicas apply the same log, and must get the same results. Each change that an older version
+would misread or apply differently was therefore introduced at a new level. A cluster moves up to a
+level only when all nodes support it. A released level never changes.
 
-Level 9 is the last, so that a listener of 0.5.0 follows every later cluster. New behaviour is a
-controller, which writes commands that exist.
+Level 9 is the last, so that a 0.5.0 listener can follow every later cluster. New behaviour is
+implemented as a *controller*, which achieves its effect by writing existing commands.
+CONTRIBUTING.md explains how to add one.
 
-Level 1 has keys, members, the ring and leases. Each later feature has a name here, and code
-compares with that name. CONTRIBUTING.md has the steps for a controller. The level of a user's
-service (``@command(level=2)``) is another number.
+Level 1 has keys, members, the ring and leases. Each later feature has a constant here, and code
+compares the cluster's level with that constant. The level of a user's service
+(``@command(level=2)``) is a separate number.
 """
 
 from typing import Final

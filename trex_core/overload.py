@@ -1,8 +1,9 @@
-"""Which commands a client or an engine does not send during an overload.
+"""Load shedding: decides which commands a client or an engine should not send during an overload.
 
-A queue that always sends its oldest command sends the one that is about to expire. So in a lasting
-overload the link is full, and yet no answer comes in time. These rules give the link to the
-commands that can still be answered:
+A queue that always sends its oldest command sends the one that is about to time out. In a sustained
+overload the link is then full, and yet no response arrives in time. The rules below save the link
+for the commands that can still be answered in time, and *leave out* the others, which are never
+sent:
 
 - OL1. An overload begins only when a command has missed its deadline in a queue that moved all the
   while. Until then, every command is sent. It ends when, for as long as that command took, no

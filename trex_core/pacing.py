@@ -1,10 +1,10 @@
-"""When to send again, and how much to send at once. Voters and engines share both rules.
+"""Retransmission timeouts and send windows, shared by voters and engines.
 
-A fixed timer sends copies into a link that is still busy with the original. The copies delay the
-answer further, so the jam feeds itself. Both rules here follow the measured answers instead. Times
-are in ticks.
+A fixed timer would retransmit into a link that is still busy with the original message. The copies
+would delay the response further, and so make the congestion worse. Instead, both the timeout and
+the window adapt to the measured responses. Times are in ticks.
 
-Sources: RFC 6298 (TCP's retransmission timer), RFC 8985 (loss is inferred from later answers).
+Sources: RFC 6298 (TCP's retransmission timer), RFC 8985 (inferring loss from later responses).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The errors that a request to the cluster can end with.
+"""The exceptions that a request to the cluster can raise.
 
 Programs import them from :mod:`trex_paxos.voters` or :mod:`trex_paxos.engine`.
 """

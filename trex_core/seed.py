@@ -1,7 +1,8 @@
-"""Seeds: the initial data of a restored cluster, and how several seeds are merged.
+"""Seeds, which hold the initial data of a restored cluster, and how several seeds are merged.
 
-A seed is a snapshot, followed by the values that the source voter had above the snapshot's slot. A
-snapshot alone is also a seed. ``seed_format`` defines the file format around these two parts.
+A seed is a snapshot followed by a *tail*: the log values that the source voter had after the
+snapshot's slot. A snapshot alone is also a valid seed. ``seed_format`` defines the file format that
+wraps these two parts.
 """
 
 from __future__ import annotations

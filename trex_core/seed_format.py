@@ -1,14 +1,16 @@
-"""The file format of a seed, which frames a snapshot and a tail. Big endian::
+"""The file format of a seed, from which a cluster is restored. It holds a snapshot and the log
+values after it (the *tail*). Sizes are in bytes, and numbers are big endian::
 
     snapshot   see :mod:`trex_core.snapshot`
     tail       MessagePack of ``seed.SeedTail``
     end        8 length of the tail, 6 magic "TxSeed", 2 format version,
                32 BLAKE2b-256 of all bytes before these 32
 
-The version is 2 if the tail has committed values, which older programs would ignore, and otherwise
-1.
+The format version is 2 if the tail has committed values, which older programs would ignore.
+Otherwise it is 1.
 
-A seed for ``etcdctl snapshot save`` goes on as etcd's clients demand::
+A seed that is produced for ``etcdctl snapshot save`` has two more parts, which etcd's clients
+require::
 
     padding    the byte 1, then zeros up to a multiple of 512 bytes
     checksum   32 SHA-256 of all bytes before these 32

@@ -1,9 +1,10 @@
-"""A fast path for sessions that avoids building a new immutable value for each slot.
+"""A fast path for client sessions, which avoids building a new immutable value for each slot.
 
 :func:`sessions.deliver` defines the behaviour. A replica rarely reads the sessions, and nearly
-every slot holds the next command of an open session, far from any limit. Such a command updates a
-mutable copy of the session. All other values go to :func:`sessions.deliver`, as does the result of
-a command near a limit. tests/core/test_sessions_fastpath.py compares the two paths.
+every slot holds the next command of an open session that is far from any limit. Such a command just
+updates a mutable copy of the session. All other values go through :func:`sessions.deliver`, and so
+does the result of a command that is near a limit. tests/core/test_sessions_fastpath.py compares the
+two paths.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Chains of certificates that TLS has verified, and which authorities vouch for them.
+"""Decides whether a certificate chain leads to a particular trusted certificate authority (CA).
 
-TLS checks a chain once, against all authorities that a port knows at that moment. This module says
-which of them the chain leads to, and whether that still holds after the authorities have changed.
+TLS verifies a chain only once, against all the CAs that the port knows at that moment. This module
+works out which of those CAs the chain leads to, and whether that is still true after the set of CAs
+has changed. The code says that such a CA *vouches* for the chain.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Grants: what a certificate allows, the URI that encodes this, and the revocation list."""
+"""Defines a *grant*: the identity and permissions that a certificate gives to its holder.
+
+This module also encodes a grant as the URI in a certificate, and parses the list of revoked
+certificates.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Which authority of one rule may lock out the holders of another rule.
+"""Detects when the certificate authority (CA) of one trust rule could lock out the clients of
+another rule.
 
-All rules share one TLS store, and TLS stops at the first authority that it finds there. Suppose
-that one rule has a root, and another rule an intermediate two levels below. TLS then stops at the
-intermediate, and nothing shows that the chain leads to the root.
+All rules share one TLS trust store, and TLS stops verifying a chain at the first CA that it finds
+there. Suppose that one rule trusts a root, and another rule trusts an intermediate two levels below
+that root. TLS then stops at the intermediate, and nothing shows that the chain also leads to the
+root. The code says that the second rule *hides* the first.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""The authorities above a certificate, and their dates. All certificates are DER."""
+"""Finds the certificate authorities that issued a certificate, directly or indirectly, and reads
+their validity periods. All certificates here are DER-encoded."""
 
 from __future__ import annotations
 

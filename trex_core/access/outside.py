@@ -1,17 +1,18 @@
-"""Rules that give rights to certificates of another authority.
+"""Trust rules, which give permissions to certificates from an external certificate authority (CA).
 
-An admin writes each rule into a key below RULE_PREFIX, and each name that is shut out into a key
-below SHUT_OUT_PREFIX. So the log brings both to every voter and listener.
+An admin stores each rule in a key under RULE_PREFIX, and each blocked (*shut out*) name in a key
+under SHUT_OUT_PREFIX. The log therefore replicates both to every voter and listener.
 
-:meth:`OutsideRules.holder_for` is the one decision for all ports:
+Every port decides with :meth:`OutsideRules.holder_for`, which accepts a certificate as follows:
 
-1. The certificate is valid now, is no authority, and claims no role of a cluster.
-2. None of its names is shut out.
-3. One rule decides: the first whose authority vouches for the certificate, and whose pattern fits a
-   name. Rules without ``*`` come first, and then the rules' names give the order.
-4. That rule was made for this cluster, and exactly one name fits.
+1. The certificate must be valid now, must not be a CA, and must not claim a role in any cluster.
+2. None of its names may be shut out.
+3. The first rule whose CA the certificate leads to, and whose pattern matches one of its names,
+   decides. Rules without ``*`` are tried first, and otherwise rules are ordered by name.
+4. That rule must have been made for this cluster, and must match exactly one of the names.
 
-The holder is then called ``RULE/NAME``. No certificate of the cluster has a slash in its name.
+The certificate's holder is then called ``RULE/NAME``. This cannot collide with the cluster's own
+certificates, whose names never contain a slash.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""What TRex reads in a certificate of another authority, and in a bundle of such authorities."""
+"""Parses the fields that trust rules need from an external CA's certificates, and from CA
+bundles."""
 
 from __future__ import annotations
 

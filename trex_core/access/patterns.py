@@ -1,4 +1,4 @@
-"""Patterns for the names in certificates of another authority.
+"""The patterns with which trust rules match the names in certificates from an external CA.
 
 A pattern is a host name or a SPIFFE URI, in which one whole label or segment may be ``*``::
 

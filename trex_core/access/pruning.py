@@ -1,7 +1,8 @@
-"""When a serial may leave the list of revoked certificates, and how many serials the list holds.
+"""Decides when a serial number may be removed from the revocation list, and limits the list's size.
 
-The list has only serials, so the dates come from the authority's folder. A serial that the folder
-does not know stays on the list. Pure: callers pass the clocks.
+The list holds only serials, so their dates come from the certificate authority's directory. A
+serial that is unknown there stays on the list. This module is pure: callers pass in the clocks'
+times.
 """
 
 from __future__ import annotations

@@ -1,13 +1,14 @@
-"""Limits on reading, at a voter: the requests and replies allowed to a grant with read prefixes.
+"""Enforces read restrictions at a voter, for clients whose certificate allows them to read only
+certain prefixes.
 
-A request for a name outside the limit is refused, in the same way whether the name exists or not. A
-list or a range is cut to the limit. A claim is requested by number, so a claim outside the limit
-appears to be absent. A lease is only a number and a time to live, and does not reveal what is
-attached. A list of leases has only the leases that hold something readable; otherwise the list
-would reveal how many members and locks others have.
+A request for a name outside those prefixes is rejected in the same way whether or not the name
+exists. Lists and ranges are trimmed to the prefixes. A claim on a lock or election is requested by
+number, so an unreadable claim appears not to exist. A lease is only a number and a time to live,
+and does not reveal what is attached to it. Even so, a list of leases includes only those that hold
+something readable, because it would otherwise reveal how many members and locks other clients have.
 
-:func:`limited` judges a request on arrival, as does ``why_denied``. The other functions answer the
-request from the state.
+:func:`limited` checks a request when it arrives, as ``why_denied`` does. The other functions answer
+the request from the state.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Vouching: how a listener's port names the caller of a write, and why a voter believes the port.
+"""Lets a listener prove to a voter on whose behalf it is forwarding a write. The code calls this
+*vouching* for the caller.
 
-A port writes with the certificate of an ordinary writer. To prove that the write comes from a
-listener, the port adds a hash keyed with the stream key, which an ordinary writer lacks. The hash
-covers the names of writer and caller, and so is useless for another caller, or with another
-certificate. The hash travels only to voters, and is not in the log.
+A listener's port forwards writes with an ordinary writer's certificate. To prove that a write
+really comes from a listener, the port adds a hash that is keyed with the stream key, which an
+ordinary writer does not have. The hash covers the names of both the writer and the caller, so it
+cannot be reused for another caller or with another certificate. It is sent only to voters, and is
+not stored in the log.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Writes that would damage a key on which rights depend.
+"""Rejects writes that would corrupt the keys that access control depends on: the revocation list
+and the trust rules.
 
-A damaged list of revocations lets revoked certificates in again after a restart. The holders of a
-damaged rule get the rights of the next rule that fits, which may be wider. The leader refuses such
-a write before it is proposed, because a logged command keeps its result.
+With a corrupt revocation list, revoked certificates would be accepted again after a restart. With a
+corrupt rule, its clients would get the permissions of the next matching rule, which may be wider.
+The leader rejects such a write before proposing it, because the result of applying a logged command
+must never change between versions.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""The engine: one voter whose storage, network and clock are the caller's.
+"""The engine: a complete voter whose storage, network and clock are supplied by the caller.
 
-``engine`` has the public class, and ``node`` connects the parts to the algorithm. An *instance* is
-one run of an engine, from a start until it stops. A *founder* is one of a cluster's first voters.
+``engine`` has the public class, and ``node`` connects the other modules to the Paxos algorithm. An
+*instance* is one run of an engine, from when it starts until it stops. A *founder* is one of a
+cluster's initial voters.
 
-The code cites the engine's promises where it keeps them:
+The engine makes the following guarantees. The code cites each by its tag where it is enforced:
 
 P1  The caller may do all the work that it has taken at once, in any order. After a start, no
     message leaves before the first write is stored. That write replaces all records, because

@@ -1,8 +1,9 @@
-"""Changes of the voters, and hand-overs, that this engine's caller has requested (P6).
+"""Carries out the caller's requests to change the set of voters or to hand over leadership.
 
-The caller names voters by id. The engine probes them, and so learns which storage runs under each
-id now, and whether the new voters could serve. Only then does it ask the leader. A repeated or late
-request does no harm, because each change names its predecessor (E2).
+The caller identifies voters only by id. Before it asks the leader for a change of voters, the
+engine probes them, to learn which storage is currently running under each id and whether the new
+voters would be able to work (guarantee P6 in ``__init__``). A repeated or late request is harmless,
+because each change identifies the change before it (rule E2 in ``eras``).
 """
 
 from __future__ import annotations

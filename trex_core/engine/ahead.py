@@ -1,7 +1,9 @@
-"""The bound on the values that an engine accepts while it is behind.
+"""Limits the memory that a lagging engine uses for values that it has accepted but cannot apply
+yet.
 
-Such an engine votes, since a majority may need it. But it cannot apply what it accepts until it has
-caught up, so the values collect in its memory. To drop an Accept is always safe (P4).
+A lagging engine still votes, because a majority may need it. But it cannot apply what it accepts
+until it has caught up, so the values pile up in memory. Beyond the limit it drops Accept messages,
+which is always safe, because the network may lose messages anyway (guarantee P4 in ``__init__``).
 """
 
 from __future__ import annotations

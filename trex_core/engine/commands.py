@@ -1,14 +1,17 @@
-"""The commands that were submitted at this engine (P5).
+"""Tracks the commands submitted at this engine, so that each is applied at most once (guarantee P5
+in ``__init__``).
 
-Each instance has one session (``core.sessions``). The engine forwards its commands to the
-leader until it sees them in the log. No reply carries a result: the local machine computes it.
+Each run of the engine has one client session (``core.sessions``). The engine keeps forwarding a
+command to the leader until it sees the command in the log. The leader does not send the result,
+because the local state machine computes it.
 
-A command gets its sequence number when it is first sent. Until then it cannot have run, and
-an overload may leave it out (``core.overload``).
+A command gets its sequence number when it is first sent. Until then it cannot have been applied,
+and it may be dropped during an overload (``core.overload``).
 
-A storage that has gone back in time repeats a boot number, and so finds the session of an earlier
-instance. So the first command waits until all slots from before the start are applied. If the
-session then has a command that this instance has not sent, the voter halts (P9).
+A storage that was rolled back, for example to a backup, reuses a boot number, and so would find the
+session of an earlier run. To detect that, the first command waits until all slots from before this
+start are applied. If the session then contains a command that this run did not send, the voter
+halts (P9).
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Divergence detection: whether all machines give the same results (``monitoring.comparison``).
+"""Detects divergence by checking that all voters' state machines give the same results. The
+comparison itself is in ``monitoring.comparison``.
 
-Only equal states prove that a divergence has ended, so states are hashed while it lasts. Unequal
-hashes of states prove nothing, since the snapshots of equal machines may differ.
+Only equal states prove that a divergence is over, so the engine hashes its state for as long as one
+lasts. Unequal state hashes prove nothing, because machines with equal states may write different
+snapshots.
 
-The comparison lives in memory. What it finds is kept in ``marks``.
+The comparison is kept only in memory. Its findings are made durable by ``marks``.
 """
 
 from __future__ import annotations

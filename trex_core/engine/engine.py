@@ -1,4 +1,5 @@
-"""The public class of the engine. It checks the arguments, and makes errors permanent (P7)."""
+"""The public :class:`Engine` class. It validates arguments, and ensures that after a fatal error
+every later call raises that error (guarantee P7 in ``__init__``)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Flow control and retries for the commands that an engine forwards to the leader.
 
-The engine's votes and its answers to heartbeats wait behind its commands. So commands have a window
-(S1), and large ones are repeated only if the replies to probes suggest a loss (S2).
+The engine's votes and heartbeat replies queue behind its commands on the same link. So the bytes of
+commands in flight are limited by a window, and large commands are resent only if the replies to
+small *probe* messages suggest that they were lost. These are rules S1 and S2 in ``paxos.sending``.
 """
 
 from __future__ import annotations

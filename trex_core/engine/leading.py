@@ -1,6 +1,8 @@
-"""The leader's part: it serves the requests of all engines, its own included, under one ballot.
+"""What an engine does while it is the leader: it serves the requests of all engines, including its
+own.
 
-All of this is dropped with the leadership: the engines repeat their requests to the next leader.
+This state belongs to one ballot, and is discarded when the engine stops leading. The engines then
+resend their requests to the next leader.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""Marks: the findings of the comparison, which stay with the state that they are about (P12).
+"""Records that voters' states have diverged, in a form that survives restarts and follows a state
+when it is copied (guarantee P12 in ``__init__``).
 
-A mark records one finding about two states, and each of the two gets its own *side* of it. A voter
-stores its marks, sends them with its hashes, and passes them on with its snapshot. Two voters
-differ if the newest mark of which they hold opposite sides says so.
+A *mark* records the outcome of one comparison between two states, and each of the two states keeps
+its own *side* of the mark. A voter stores its marks, sends them with its hashes, and passes them on
+with its snapshot. To tell whether two voters differ, look at the newest mark of which they hold
+opposite sides.
 
-For example, voters 1 and 2 both find that they differ from voter 3. A new storage that copies
-voter 3 gets its sides, and so differs from 1 and 2 as well. One that copies voter 1 differs only
-from 3. Voters 1 and 2 hold no opposite sides, so their marks cannot make them differ.
+For example, voters 1 and 2 both find that they differ from voter 3. A new storage that copies voter
+3 inherits voter 3's sides, and so also differs from 1 and 2. A storage that copies voter 1 differs
+only from 3. Voters 1 and 2 hold no opposite sides, so their marks cannot make them differ from each
+other.
 """
 
 from __future__ import annotations

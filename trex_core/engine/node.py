@@ -1,9 +1,10 @@
-"""The shell of the algorithm inside an engine. It passes each input to its part, and carries out
-the effects. It makes no protocol decisions.
+"""Connects the Paxos algorithm to the rest of the engine. It passes each input to the right
+component and carries out the algorithm's effects, but makes no protocol decisions.
 
 A cluster is *founded* once its first slot is committed. ``state.genesis`` and ``state.eras`` are
-None until this voter has that slot. The *first state* is the machine's state before it. No slot
-holds that state, so a voter that was no founder must copy it as a snapshot (P8).
+None until this voter has that slot. The *first state* is the state machine's state before that
+slot. It is not in the log, so a voter that is not one of the initial voters must copy it as a
+snapshot (guarantee P8 in ``__init__``).
 """
 
 from __future__ import annotations

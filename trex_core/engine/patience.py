@@ -1,7 +1,8 @@
-"""An engine's election timeout, which backs off while large values wait for their commit.
+"""Lengthens an engine's election timeout while large values are waiting to be committed.
 
-A new leader must send the accepted values again (R3). On a network that keeps the order, its
-heartbeats wait behind them. With a fixed timeout, each leader would be given up before they arrive.
+A new leader must resend the values that were already accepted (rule R3 in ``paxos.algorithm``). On
+a network that delivers in order, its heartbeats queue behind those values. With a fixed timeout,
+the followers would give up on each new leader before its heartbeats arrived.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The queries that were made at this engine (P5, P11).
+"""Answers the queries made at this engine, both linearizable and local (guarantees P5 and P11 in
+``__init__``).
 
-The leader names a slot that the queries must see (``paxos.reads``). They run on the local machine
-once that slot is applied. Requests are numbered in order, so a reply covers all earlier queries.
-A local query skips the leader.
+For a linearizable query, the engine asks the leader which slot the query must see
+(``paxos.reads``), and runs it on the local state machine once that slot is applied. Requests are
+numbered in order, so one reply also covers all earlier queries. A local query does not involve the
+leader.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The format of an engine's records, and the checks at a start (P2).
+"""The format of the records in an engine's storage, and their validation at startup (guarantee P2
+in ``__init__``).
 
-A record is a frame (``wire.frames``) of the channel ENGINE_STORAGE. The frame names the cluster,
-the voter, the incarnation and the boot. Its ``salt`` numbers the replacements of that boot, and its
-``counter`` is the record's position in the list. The bodies are, in this order:
+A record is a frame (``wire.frames``) on the channel ENGINE_STORAGE. Its header identifies the
+cluster, the voter, the incarnation and the boot. The ``salt`` field counts how often all records
+have been replaced during that boot, and ``counter`` is the record's position in the list. The
+bodies are, in this order:
 
 1. one :class:`Head`;
 2. the parts of a snapshot (``core.snapshot``), unless the storage has never started and was given

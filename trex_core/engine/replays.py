@@ -1,7 +1,8 @@
-"""Replay protection: a leader's old messages do not show that it is alive (P4).
+"""Keeps replayed messages from making a dead leader look alive.
 
-A network may repeat a message for ever, and so may an attacker who has recorded one. If each copy
-counted, followers would follow a dead leader.
+A network may repeat a message indefinitely (guarantee P4 in ``__init__``), and so may an attacker
+who has recorded one. If each copy counted as a sign of life, followers would keep following a dead
+leader.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""The requests of an engine's caller: their numbers, their limits, and one answer for each (P5)."""
+"""Numbers the requests of an engine's caller, limits their size and number, and ensures that each
+gets only one answer (guarantee P5 in ``__init__``)."""
 
 from __future__ import annotations
 

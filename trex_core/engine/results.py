@@ -1,8 +1,10 @@
-"""Checksums of results, by which a replay notices that ``apply`` has changed (P10).
+"""Stores checksums of command results, so that replaying the log can detect that the state
+machine's ``apply`` has changed (guarantee P10 in ``__init__``).
 
-A slot's checksum is the one that voters compare (``OwnHashes``). It is stored with the record that
-commits the slot, so it needs no write of its own. It is a trailing field, which 0.9.0 and older
-ignore. The records here are subclasses, so that the journals of voters keep their bytes.
+A slot's checksum is the same one that voters compare with each other (``OwnHashes``). It is stored
+in the record that commits the slot, so it needs no extra write. It is a trailing field, which 0.9.0
+and older ignore. The field is added in subclasses, so that the journal format of ``trex-voter``
+does not change.
 """
 
 import struct

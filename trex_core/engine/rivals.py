@@ -1,7 +1,8 @@
-"""Two machines under one voter's id (P6).
+"""Handles two machines that are running with the same voter id (guarantee P6 in ``__init__``).
 
-A *rival* is a storage that sends under the id of a voter, and has no vote: a replaced machine that
-still runs, or a successor that is not added yet. Messages for that id may reach both machines.
+A *rival* is a storage that sends messages with a voter's id but has no vote. It is either a
+replaced machine that is still running, or a replacement that has not been added yet. Messages for
+that id may reach both machines.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Saved states: a machine's snapshot with its last slot, from which a new cluster is founded.
+"""Saved states: backups of a state machine, from which a new cluster can be started.
 
-A saved state is a snapshot (``core.snapshot``) without voters and sessions. Its chain names the
-cluster. It is one string of bytes with a checksum, so the slot cannot be separated from the data.
+A saved state is a snapshot (``core.snapshot``) without the voters and sessions, whose chain field
+identifies the original cluster. The data and its last slot form a single checksummed byte string,
+so they cannot be separated.
 """
 
 from __future__ import annotations

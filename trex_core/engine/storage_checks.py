@@ -1,9 +1,11 @@
-"""Checks of the engines' storages against each other, to detect a user's mistakes (P8, P9).
+"""Detects operators' mistakes, such as restoring one voter's storage from a backup, by having the
+engines check each other's storages (guarantees P8 and P9 in ``__init__``).
 
-An engine announces the position of its last stored write, and the others remember the highest.
-After a start, it asks each of them for that position. One beyond the loaded records proves that the
-storage has gone back in time. Only the voter with that storage halts. Engines of 0.7.0 announce and
-remember nothing, so a missing position proves nothing.
+Each engine announces the position of its last stored write, and the others remember the highest
+position that they have seen. After it starts, an engine asks each of them for that position. If one
+is beyond the records that it loaded, its storage has been rolled back, and only this voter halts.
+Engines of version 0.7.0 neither announce nor remember positions, so a missing position proves
+nothing.
 """
 
 from __future__ import annotations

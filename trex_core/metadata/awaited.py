@@ -1,5 +1,5 @@
-"""Which members must have applied a slot before a wait for that slot ends, and whose reports count
-for each member."""
+"""Supports waiting until members have applied a slot: selects the members to wait for, and the
+lease that identifies whose reports count for each of them."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Claims: the queues of holders and waiters for locks and elections.
+"""Implements locks and elections. A *claim* is one client's place in the queue for a lock or an
+election, as either a holder or a waiter.
 
-The claims of one name are granted in id order. So the holders are always at the front of the queue,
-and the waiters follow the newest granted claim. An operation therefore visits only the claims that
-end or are granted, however many are waiting.
+The claims on one name are granted in order of their ids, so the holders are always at the front of
+the queue, and the waiters come after the newest granted claim. An operation therefore visits only
+the claims that it removes or grants, however many are waiting.
 """
 
 from __future__ import annotations

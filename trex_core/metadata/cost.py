@@ -1,4 +1,4 @@
-"""An estimate of which commands may take long to apply. The estimate never changes what a command
+"""Estimates whether a command may be slow to apply. The estimate never changes what the command
 does."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The owners of a key, as a program that routes requests needs them."""
+"""Describes the members that own a key, in the form that a request router needs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Adding and removing rows, with their indexes and quotas. The commands of all levels use these.
+"""Adds and removes the state's rows (keys, members, leases and claims), while maintaining their
+indexes and quotas. Commands of all feature levels share these functions.
 
-Each function takes the state in the command's slot, and may raise ``Rejection`` for a quota.
+Each function takes the state as of the command's slot, and may raise ``Rejection`` if a quota is
+exceeded.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The texts of the alarms about a replica's state, shared by logs, readiness checks and tools.
+"""The wording of alerts about a replica's state, shared by logs, readiness checks and tools.
 
 Each ``*_words`` text continues a sentence that begins with "voter 3 …" or "listener web …".
 """

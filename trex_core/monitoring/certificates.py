@@ -1,12 +1,13 @@
-"""Which certificates are in use and expire soon. Pure: callers pass the wall clock.
+"""Tracks which certificates are in use and will expire soon. This module is pure: callers pass in
+the wall-clock time.
 
-A certificate is *due* for renewal by :func:`is_due`. Each process judges its own certificates, and
-reports the result. So neither the age of a report nor the reader's clock causes a warning.
+:func:`is_due` decides whether a certificate is *due* for renewal. Each process checks its own
+certificates and reports the result, so neither an old report nor the reader's clock can cause a
+warning.
 
-Only certificates that are due are recorded, so on a healthy cluster the record is empty.
-Several programs may share a name, and be renewed at different times. So a
-renewal only cancels the *earlier* uses of the old certificate: one further use brings the warning
-back.
+Only certificates that are due are recorded, so the record is empty on a healthy cluster. Several
+programs may share a certificate name and be renewed at different times. A renewal therefore clears
+only the *earlier* uses of the old certificate, and the warning returns if it is used again.
 """
 
 from __future__ import annotations

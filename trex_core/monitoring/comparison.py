@@ -1,13 +1,14 @@
-"""Comparing the hashes of replicas (``fingerprints``) at equal slots.
+"""Detects replicas that have diverged, by comparing their hashes (``fingerprints``) at the same
+slots.
 
-A difference counts until equal states at that slot or a later slot prove that the difference is
-gone. If results differed, the newest results must be equal too, unless one of the two replicas has
-restarted since. Voters repeat their findings to each other, so a voter that restarts learns again
-that it differs.
+Once found, a difference is reported until the two states are equal at that slot or a later one. If
+command results differed, the newest results must be equal too, unless one of the two replicas has
+restarted since. Voters keep sending their findings to each other, so a voter that restarts learns
+again that it differs.
 
-A restore can lose the same data at every voter, so a majority that agrees may be wrong. A majority
-outvotes a voter only if the majority includes a *witness*: a voter whose own restore is known not
-to be the cause.
+Restoring from a snapshot can lose the same data at every voter, so even a majority that agrees may
+be wrong. A majority therefore overrules a voter only if it includes a *witness*: a voter whose own
+restore is known not to have caused the difference.
 
 :class:`VoterComparison` does the comparing for a voter, and :class:`ListenerComparison` for a
 listener.

@@ -1,11 +1,12 @@
-"""Hashes of a replica's results and state, by which replicas notice that they differ.
+"""Hashes of a replica's command results and state, which reveal when replicas have diverged.
 
-The hash chain proves that replicas have the same log. These hashes show whether applying the log
-had the same effect everywhere. They leave out all that may differ between correct replicas.
-``comparison`` compares them.
+The log's hash chain proves that replicas have the same log. These hashes show whether applying that
+log had the same effect everywhere. They exclude everything that may legitimately differ between
+correct replicas. ``comparison`` compares them.
 
-Equal states need not have equal bytes. A machine declares that with a :class:`BasisChunk` among the
-chunks of the snapshot, because the machine may only find out while writing the chunks.
+Equal states do not always serialize to equal bytes. A state machine declares this by yielding a
+:class:`BasisChunk` among its snapshot's chunks, because it may find out only while it is writing
+them.
 """
 
 from __future__ import annotations

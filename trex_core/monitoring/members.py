@@ -1,4 +1,5 @@
-"""The troubles of rings of ordinary members, which all tools and the alerts report.
+"""Detects problems (*troubles*) in rings of members, such as a ring in which no member is serving.
+All tools and alerts report these troubles.
 
 - T1. No member of a ring serves, although one should. A ring whose members were all stopped or
   drained is only *idle*.

@@ -1,4 +1,6 @@
-"""When the problems of an agent, or of ``trex render``, count. The listener's report carries them.
+"""Decides when unfinished work in an agent or in ``trex render``, such as a file that is not up to
+date, has lasted long enough to be reported as a problem. The process's listener includes these
+problems in its reports.
 
 - AP1. A problem counts once it has lasted for COUNTS_MS.
 - AP2. Only time that the voters have confirmed counts. Without them, nothing can be up to date.

@@ -1,6 +1,5 @@
-"""The state of each bucket of a sharded service at one group of voters, packed into two bits per
-bucket.
-"""
+"""Packs the state of a sharded service's buckets, as one group of voters sees them, into two bits
+per bucket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Why a leader commits nothing, in words for the error of a request that has waited for it."""
+"""Explains why a leader is not committing, for the error message of a request that waited for
+it."""
 
 from __future__ import annotations
 

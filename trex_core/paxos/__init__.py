@@ -1,6 +1,7 @@
 """Multi-Paxos as a pure function.
 
-Start with ``algorithm``, which lists the rules. ``state`` has the types that the algorithm takes
-and returns, and ``invariants`` checks every step. ``vote_gate``, ``sending`` and ``reads`` have the
-rules that every shell of the algorithm keeps. ``resigning`` says when a sick leader hands over.
+Start reading at ``algorithm``, which lists the rules. ``state`` defines the types that the
+algorithm takes and returns, and ``invariants`` checks every step. The code that does I/O around the
+algorithm is called a *shell*, and ``vote_gate``, ``sending`` and ``reads`` implement the rules that
+every shell must follow. ``resigning`` decides when an unhealthy leader hands over leadership.
 """

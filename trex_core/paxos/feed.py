@@ -1,7 +1,9 @@
-"""A leader's Accepts on their way to one follower. ``sending`` lists the rules.
+"""Flow control and retransmission of a leader's Accept messages to one follower. ``sending`` lists
+the rules.
 
-A *tip* announces the leader's last committed slot. A follower that gets a tip before the values
-would fetch them by catch-up, so they would cross a slow link twice (S3).
+This module also holds back *tips*, which announce the leader's last committed slot. A follower that
+received a tip before the values would fetch them by catch-up, so they would cross a slow link twice
+(rule S3).
 """
 
 from __future__ import annotations

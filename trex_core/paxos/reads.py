@@ -1,4 +1,4 @@
-"""The conditions of a linearizable read, for every shell of the algorithm.
+"""Decides when a leader may serve a linearizable read. The voter and the engine share these rules.
 
 A leader may serve a read when three conditions hold:
 

@@ -1,4 +1,5 @@
-"""When a leader that answers heartbeats, but cannot work, hands over.
+"""Decides when a leader hands over leadership because it cannot do its work, although it still
+exchanges heartbeats.
 
 - RS1. A leader resigns only while the others are a working majority without it: they answer, have
   disk space, and report no stalled sync. Otherwise the election would fail, or bring a leader that

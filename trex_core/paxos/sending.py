@@ -1,8 +1,10 @@
-"""When the algorithm's messages are sent, and sent again.
+"""Paces and retransmits the messages of the Paxos algorithm, so that a slow link does not become
+congested.
 
-The algorithm gives out each Accept once. This module only delays, repeats, drops and splits its
-messages, or gives them an older tip, which is still true. None of that says anything new, so it
-cannot affect safety. The rules keep a slow link from jamming:
+The algorithm emits each Accept only once. This module only delays, repeats, drops and splits
+messages, or replaces their *tip* (the announcement of the last committed slot) with an older one,
+which is still true. None of that tells the receiver anything new, so it cannot affect safety. The
+rules are:
 
 S1  Each follower has a window (``pacing``). Accepts beyond it wait at the leader, and a leader
     proposes only what the followers of a quorum can take now.

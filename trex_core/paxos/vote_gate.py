@@ -1,11 +1,13 @@
-"""The rule "step, check, store, and only then vote" (R5), for every shell of the algorithm.
+"""Holds back a voter's votes until the records behind them are on disk (rule R5 in ``algorithm``).
 
-A vote promises that the voter will remember the vote. If the vote left first and the voter then
-crashed, the voter could contradict the vote after the restart, and two values could be committed
-for one slot. The voter, the engine and the simulator all run the algorithm through this class.
+A voter must remember every vote that it has sent. If it sent a vote before storing it and then
+crashed, it could contradict that vote after the restart, and two values could be committed in one
+slot. The voter, the engine and the simulator therefore all run the algorithm through
+:class:`VoteGate`, which steps it, checks the invariants, and releases votes once they are stored.
 
-What waits for the disk is bounded. Above the bound, the voter has a *backlog*, and takes no new
-values until the disk has caught up. It drops no record, and still answers heartbeats:
+The amount of data that is waiting for the disk is bounded. Above the bound, the voter has a
+*backlog*, and takes no new values until the disk has caught up. It drops no record, and still
+answers heartbeats:
 
 - BL1. An Accept is dropped before the step. This is safe: any network may lose a message.
 - BL2. A catch-up begins only when the backlog has ended.

@@ -1,6 +1,7 @@
-"""Whether all listeners have a slot, judged from the rosters of several voters.
+"""Decides whether all listeners have reached a slot, by combining the rosters of listeners that
+several voters keep.
 
-No list says which listeners should exist, so "all" needs care:
+There is no list of the listeners that should exist, so "all" needs a careful definition:
 
 - N1. Every process counts that any voter knows, even if another process has the same name.
 - N2. A listener that was seen once counts until it says that it leaves, even if voters forget it.

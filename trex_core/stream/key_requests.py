@@ -1,11 +1,14 @@
-"""When a listener asks the voters for the stream key, and which of its keys it uses.
+"""Decides when a listener requests the stream's encryption key from the voters, and which of its
+keys it uses.
 
-The leader's signed heartbeat lists the epochs of the voters' stream keys. A rotation first adds the
-new key to that list, so a listener fetches the key before any datagram needs it. A listener that
-has missed this step sees datagrams that it cannot decrypt. Anybody can forge those, so they count
-only while the leader is not heard, and the pause between two requests grows.
+The leader's signed heartbeat lists the epochs (version numbers) of the voters' stream keys. A
+rotation first adds the new key to that list, so a listener fetches the key before any datagram
+needs it. A listener that missed this step sees datagrams that it cannot decrypt. Anybody can forge
+those, so they trigger a request only while the listener is not hearing from the leader, and the
+pause between requests grows.
 
-Pure: the caller passes the time, in seconds of a monotonic clock, and the random numbers.
+This module is pure: the caller passes in random numbers and the time, in seconds on a monotonic
+clock.
 """
 
 from __future__ import annotations

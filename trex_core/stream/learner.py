@@ -1,26 +1,27 @@
-"""The learner, which orders a lossy stream of committed slots and requests missing slots.
+"""The learner, which puts a lossy stream of committed slots in order, and requests missing slots.
 
-The learner is pure: time is ``now_ms`` in events, and randomness is a hash of (seed, name, ...).
-Delivery is Ordered, Unique and Reliable (no gap), and each run continues the hash chain of the
-previous run.
+The learner is pure: events carry the time as ``now_ms``, and randomness comes from a hash of (seed,
+name, ...). It delivers slots in order, exactly once and without gaps, and each run of slots
+continues the hash chain of the previous run.
 
-Repair follows RFC 5401. After a gap, the learner waits for a truncated exponential back-off sized
-for a large group. The learner suppresses its request if another listener sends the same request. A
-request names one *helper*: first a voter (the leader only if there is no other), then an up-to-date
-listener.
+Repair follows RFC 5401. When it sees a gap, the learner waits for a truncated exponential back-off
+that is sized for a large group, and suppresses its request if another listener sends the same one.
+Each request names one *helper* that should answer it: first a voter (the leader only if there is no
+other), then an up-to-date listener.
 
-After REPAIR_ROUNDS_MAX unanswered rounds, when far behind, when the stream is silent, or when a
-voter reports having left a missing slot out of the stream, the learner catches up over TCP. The
-learner tries one voter after the other until one succeeds. Once all voters have failed, listeners
-are asked in between, for one answer each. A listener cannot lie, because voters sign the data, but
-only a voter is trusted to be fast.
+The learner switches to catching up over TCP after REPAIR_ROUNDS_MAX unanswered rounds, when it is
+far behind, when the stream is silent, or when a voter reports that it left a missing slot out of
+the stream. It tries one voter after another until one succeeds. Once all voters have failed, it
+also asks listeners between those attempts, for one response each. A listener cannot forge data,
+because voters sign it, but only a voter is trusted to be fast.
 
-A *stale* source counts as silent (``freshness``, A4). So the learner polls while the stream comes
-only from voters without a majority, and a stale answer sends the learner on to the next voter.
+A *stale* source counts as silent (rule A4 in ``freshness``). The learner therefore polls while the
+stream comes only from voters without a majority, and moves on to the next voter after a stale
+response.
 
-When listeners are too many to connect at once (a *crowd*, see ``turns``), a learner that has been
-up to date waits for its turn before asking a voter. Until then the learner goes on requesting
-repairs, and asks the listener that it follows by unicast.
+If there are too many listeners to connect at the same time (a *crowd*, see ``turns``), a learner
+that has been up to date waits for its turn before it asks a voter. Meanwhile it continues to
+request repairs, and asks the listener that it follows by unicast.
 """
 
 from __future__ import annotations

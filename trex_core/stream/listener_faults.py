@@ -1,4 +1,5 @@
-"""The faults that a listener's report shows. Voters and all tools judge by these rules."""
+"""Diagnoses a listener's faults from the report that it sends. Voters and all tools share these
+rules."""
 
 from __future__ import annotations
 

@@ -1,13 +1,15 @@
-"""Values that are too large for one datagram: splitting them into parts, and joining the parts.
+"""Splits a value that is too large for one datagram into parts, and reassembles the parts.
 
-A joined value is an ordinary run of one slot, and needs the proof of a signed tip like any other
-run (``proof``). But the chain covers only the whole value, and so cannot show which part is forged.
-Therefore the parts are the leaves of a hash tree, and each carries its path to the root. Only parts
-with the same root are joined. A forged part leads to another root, and so never mixes with the
-genuine parts. Every node splits a value in the same way, so any node can repair any part. Only
-version 0.2.0 makes larger parts: a listener that gets both kinds requests the whole value again.
+A reassembled value is treated like any other slot, and must be proven by a voter's signature on the
+hash chain (see ``proof``). But the chain covers only the whole value, so it cannot show which part
+was forged. The parts are therefore the leaves of a Merkle tree, and each carries its path to the
+root. Only parts with the same root are joined. A forged part leads to a different root, so it never
+mixes with the genuine parts.
 
-No I/O and no clock.
+Every node splits a value in the same way, so any node can repair any part. The exception is version
+0.2.0, which makes larger parts. A listener that receives both kinds requests the whole value again.
+
+This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations

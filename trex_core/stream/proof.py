@@ -1,13 +1,14 @@
-"""Proof of stream slots: a slot is accepted only if proven by a signed tip.
+"""Authenticates the slots on the stream: a slot is accepted only if a voter's signature proves it.
 
-Any holder of the stream key can multicast anything, but cannot sign as a voter. A tip is a signed
-pair of a slot and the chain there. Each run of slots carries the chain before its first slot. So a
-verified tip proves the run that ends there, that run proves the previous run, and so on backwards,
-regardless of arrival order and of how slots were split into datagrams. A forgery proves
-nothing and harms nothing else. Unproven runs wait in a bounded buffer, and their slots are
-requested again like lost slots.
+Anyone who has the stream key can multicast anything, but cannot sign as a voter. Voters sign
+*tips*, each of which is a slot number and the hash chain at that slot. Slots arrive in *runs* of
+consecutive slots, and each run carries the chain before its first slot. A verified tip therefore
+proves the run that ends at its slot, that run proves the previous run, and so on backwards,
+regardless of arrival order and of how the slots were split into datagrams. A forged run proves
+nothing and does not affect other runs. Unproven runs wait in a bounded buffer, and their slots are
+requested again as if they had been lost.
 
-No I/O and no clock. ``wire.crypto`` verifies the signatures.
+This module does no I/O and reads no clock. ``wire.crypto`` verifies the signatures.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Read batching: how many datagrams to read from a socket that has become readable.
+"""Decides how many datagrams to read from a socket that has become readable.
 
-After a silence there is usually only one datagram. On a core that has slept, a failed second read
-costs half as much as decrypting the first datagram. A level-triggered poll reports any further
-datagram at once. But a long time between two reads does not prove a silence: a busy loop reads just
-as rarely, and would fall behind if it read only one datagram each time.
+After a quiet period there is usually only one datagram, and trying to read a second is wasteful: on
+a CPU core that has just woken up, the failed read costs half as much as decrypting the first
+datagram. Stopping after one is safe, because a level-triggered poll reports any further datagram
+immediately. However, a long time between two reads does not prove that the socket was quiet. A busy
+event loop reads just as rarely, and would fall behind if it read only one datagram each time.
 
-No I/O and no clock: the caller reads the socket and passes the time.
+This module does no I/O and reads no clock: the caller reads the socket and passes in the time.
 """
 
 from __future__ import annotations

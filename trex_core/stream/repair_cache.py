@@ -1,13 +1,13 @@
-"""The repair cache: the newest committed slots, kept in memory to answer repair requests at a
-limited rate.
+"""Keeps the newest committed slots in memory, and resends them at a limited rate to listeners that
+missed them.
 
-Voters and relaying listeners each have a cache, which holds consecutive slots. Bytes and slots are
-limited, and the oldest are dropped first. A repair request only queues the requested range; at most
-REPAIR_RANGES_MAX ranges are queued. A token bucket limits the bytes per second of repairs. All
-listeners receive a repair, so a slot is not resent within REPAIR_LINGER_S. Of a value in parts
-(``parts``), only the parts that the listener lacks are resent.
+Each voter and each relaying listener has such a cache of consecutive slots. It is limited in bytes
+and in slots, and drops the oldest first. A repair request only queues the requested range, up to
+REPAIR_RANGES_MAX ranges, and a token bucket limits the bytes per second that are resent. All
+listeners receive each repair, so a slot is not resent again within REPAIR_LINGER_S. If a value was
+split (see ``parts``), only the parts that the listener is missing are resent.
 
-No sockets and no clock: callers pass the time.
+This module uses no sockets and no clock: callers pass in the time.
 """
 
 from __future__ import annotations

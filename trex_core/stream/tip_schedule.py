@@ -1,14 +1,14 @@
-"""When a voter sends a tip, the heartbeat of the stream, and who receives that tip.
+"""Decides when a voter sends a *tip* (the heartbeat of the stream), and who receives it.
 
-Each voter sends tips at a constant rate, by which a dashboard sees an election or a dead voter.
-Other listeners need a tip only to notice a lost datagram, or that the stream has ended. So from
-QUIET_LEVEL on, most tips of a cluster at rest are *details*, which only *monitors*, such as a
-dashboard, receive.
+Each voter sends tips at a constant rate, so that a dashboard can see an election or a dead voter.
+Other listeners need tips only to notice a lost datagram, or that the stream has stopped. So from
+feature level QUIET_LEVEL on, an idle cluster marks most tips as *details*, which are delivered only
+to *monitors* such as a dashboard.
 
-The tips for all listeners follow the variable heartbeat of PGM (RFC 3208). After a change they come
-at the constant rate. Then the pause between them doubles, up to a limit.
+The tips that all listeners receive follow the variable heartbeat of PGM (RFC 3208). After a change
+they are sent at the constant rate, and then the pause between them doubles, up to a limit.
 
-Pure: the caller passes the time, in milliseconds of any monotonic clock.
+This module is pure: the caller passes in the time, in milliseconds on any monotonic clock.
 """
 
 from __future__ import annotations

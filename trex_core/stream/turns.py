@@ -1,8 +1,9 @@
-"""Taking turns at the voters' archives, when listeners are too many to connect at once.
+"""Spreads out listeners' connections to the voters' archives, so that they do not all arrive
+together.
 
-What makes one listener connect often makes all of them connect: a lost datagram, a switch that
-fails, a relay that dies. So each listener of a *crowd* first waits for a random *turn*. The
-leader's heartbeats say how many listeners there are.
+Whatever makes one listener connect often affects all of them, such as a lost datagram, a failed
+switch or a dead relay. So if there are many listeners (a *crowd*), each first waits for a random
+time (its *turn*). The leader's heartbeats say how many listeners there are.
 """
 
 from __future__ import annotations

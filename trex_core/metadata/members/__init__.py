@@ -1,5 +1,7 @@
-"""Members that are ordinary servers: their health, their grace time, and which of them serve.
+"""Health, grace periods and routing for members that are ordinary servers, as opposed to the nodes
+of a store.
 
-The state machine knows none of this. Holders, operators and the leader write plain attributes of
-the member (``marks``), so listeners of 0.5.0 follow unchanged.
+The state machine knows nothing about these features. Lease holders, operators and the leader record
+them in ordinary member attributes, called *marks* (see ``marks``), so that 0.5.0 listeners can
+follow the log unchanged.
 """

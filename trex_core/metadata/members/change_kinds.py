@@ -1,4 +1,5 @@
-"""The name of a member's change, for programs that follow a ring.
+"""Classifies a change to a member as "joined", "left", "down", "up" or "changed", for programs that
+watch a ring.
 
 - CK1. A leave and a return never cancel out, also within one slot.
 - CK2. A member is "down" when it stops being up, for any reason, and "up" when it is up again.

@@ -1,4 +1,4 @@
-"""What operators are shown of a member that does not serve: why, and since when."""
+"""Tells operators why a member is not up, and since when."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""What the leader writes about one marked member: the difference between what is and should be.
+"""Decides which command the leader proposes to bring one member into the state that it should have.
+
+This applies to members with a health check or a grace period, which have ``trex.*`` attributes
+(*marks*). A *kept* member has a grace period, so it outlives its *holder*, the process that renews
+its lease. A *step* is one proposed command.
 
 - K1. A kept member whose holder's lease has ended is silent. A stopped member stays stopped.
 - K2. A kept member that has had no holder for its grace time is removed, unless an operator has

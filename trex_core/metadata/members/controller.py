@@ -1,7 +1,9 @@
-"""When a leader looks at which marked member. ``control`` decides what it then writes.
+"""Schedules when the leader examines each member that has a health check or a grace period.
+``control`` decides what the leader then writes.
 
-A member is looked at once by each new leader, after a change of its row, its lease or its ring's
-silence, and when its grace time is over. So members at rest cost nothing. The caller passes in the
+Each new leader examines every such member once. After that, it examines a member only when its row
+or lease changes, when its ring enters or leaves a total silence (see ``silence``), or when its
+grace period runs out. Members that do not change therefore cost nothing. The caller passes in the
 time.
 """
 

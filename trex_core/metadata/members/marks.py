@@ -1,7 +1,8 @@
-"""The marks that TRex keeps in the attributes of a member with a check or a grace time.
+"""*Marks*: the ``trex.*`` attributes in which TRex records the status of a member that has a health
+check or a grace period.
 
-The member's ``state`` follows from its marks, and is written with them. So programs that know
-nothing of marks still see whether the member is up.
+The member's ``state`` is derived from its marks and written together with them, so programs that
+know nothing about marks can still see whether the member is up.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""The marks that every voter remembers as it applies the log.
+"""Remembers each member's last valid *marks* (its ``trex.*`` attributes), so that they can be
+restored.
 
-Any writer of a member can erase or damage its marks, and the state then no longer says who holds
-the member. The memory is not part of the state: after a snapshot, it begins with what that has.
+Any client that may write a member can erase or corrupt its marks, and the state then no longer says
+which process holds the member. Every voter therefore remembers the marks as it applies the log.
+This memory is not part of the replicated state: after a snapshot is loaded, it starts from the
+marks in that snapshot.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The owners of a key, found in the index that routing keeps, so that no ``Ring`` must be built.
+"""Finds the owners of a key in the routing table's token index, which avoids building a full
+``Ring``.
 
-``rings.ring`` defines the placement rule. This module repeats its walk for the spreads "zone" and
-"none", because a loop that served both layouts of tokens would slow every lookup. A property-based
-test compares the two.
+``rings.ring`` defines the placement rule. This module duplicates its clockwise walk for the
+``spread`` settings "zone" and "none", because one loop that handled both token layouts would slow
+down every lookup. A property-based test compares the two implementations.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What becomes of marked members when their cluster is restored from a backup.
+"""Stops the members that have a health check or a grace period when their cluster is restored from
+a backup, and tracks which of them have not come back.
+
+These are the *marked* members, whose status is recorded in ``trex.*`` attributes (see ``marks``). A
+member's *holder* is the process that renews its lease.
 
 - RB1. All marked members are stopped, because a restored copy must not route to the servers of
   another site. No mark names a lease of the old cluster.

@@ -1,4 +1,5 @@
-"""Which member gets the request for a key. ``serving`` says which members serve.
+"""Picks the member that receives the requests for a key. ``serving`` decides which members are
+eligible, or *serve*.
 
 - PK1. The *pick* is the first member clockwise from the key that serves. Zones and the number of
   copies play no part. So the keys of a member that is down go where they would go after its

@@ -1,4 +1,4 @@
-"""Which members of a ring get requests.
+"""Decides which members of a ring *serve*, which means that requests may be routed to them.
 
 - SV1. A member that is up serves.
 - SV2. If two thirds of a ring or more are *suspect* (silent or failing), those members serve too.

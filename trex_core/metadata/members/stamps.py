@@ -1,8 +1,9 @@
-"""Cache stamps: whether a member has served a key without a break.
+"""Cache stamps, which tell a member whether it has been responsible for a key without interruption.
 
-A *stamp* is a slot since which the member has been the key's pick. So two equal stamps prove that
-no other member was picked between them, also if they are from different listeners. The state alone
-cannot prove that: a member that came, took the key and left is no longer in it.
+A *stamp* is a slot since which the key has always been routed to that member (its *pick*). Two
+equal stamps therefore prove that no other member was picked in between, even if they come from
+different listeners. The current state alone cannot prove that, because it has no trace of a member
+that joined, took over the key and left again.
 
 - CS1. A stamp is not before the oldest slot that is remembered. A snapshot, a new number of tokens
   and too many former members each end the memory.

@@ -1,4 +1,5 @@
-"""All that routing needs to know of one ring. An update costs as much as the change is large."""
+"""The routing table of one ring: its members, their tokens and their health. The cost of an update
+is proportional to the size of the change."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The tokens of a ring's members, in a form that is small and fast to search.
+"""A compact index of the tokens of a ring's members, for fast lookups.
 
 A ``Ring`` keeps several objects for each token. A lookup needs only the token and its member, which
-take 16 bytes here. The first bits of a token name its *bucket*.
+take 16 bytes here. Tokens are grouped into *buckets* by their leading bits.
 """
 
 from __future__ import annotations

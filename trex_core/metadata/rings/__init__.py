@@ -1,11 +1,12 @@
-"""Rings: which members hold which keys. Start with ``ring``, the consistent hashing of one ring.
+"""Rings, which decide which members hold which keys. Start reading at ``ring``, which implements
+consistent hashing for one ring.
 
-``balanced`` is the ring's walk for the spread "balanced". ``places`` lets a transaction check that
-no member's place has changed.
+``balanced`` chooses the replicas for rings whose ``spread`` setting is "balanced". ``places`` lets
+a transaction check that no member's position on the ring has changed.
 
-Feature level 5 adds named rings. ``specs`` derives them from the state, and ``rules`` guards them.
-The members whose ids begin with a named ring's prefix form that ring. All others form the default
-ring, whose name is "".
+Feature level 5 adds named rings. ``specs`` derives them from the state, and ``rules`` validates
+changes to them. A named ring consists of the members whose ids begin with its prefix. All other
+members form the default ring, whose name is "".
 """
 
 from trex_paxos.core.metadata.rings.specs import (

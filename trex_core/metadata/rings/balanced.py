@@ -1,6 +1,8 @@
-"""The walk of the spread "balanced": no zone holds more copies of a key than necessary.
+"""Chooses a key's replicas when the ring's ``spread`` is "balanced", so that no zone holds more
+copies than necessary.
 
-A member without a zone counts as its own zone. For a ring that needs ``want`` copies::
+Replicas are chosen by a *walk*, which visits the members clockwise from the key. A member without a
+zone counts as its own zone. For a ring that needs ``want`` copies::
 
     cap      the smallest c with  sum(min(c, members of the zone)) >= want
     extra    want - sum(min(cap - 1, members of the zone))

@@ -1,4 +1,9 @@
-"""What a member's place on the ring depends on, and a digest of the places of many members."""
+"""Lets a transaction check that a ring's layout has not changed, by comparing a digest of its
+members' *places*.
+
+A member's place is everything that determines which ranges it owns: its id, zone, weight and
+tokens.
+"""
 
 from __future__ import annotations
 

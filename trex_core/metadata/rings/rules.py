@@ -1,7 +1,9 @@
-"""The rules of named rings. They hold whichever command writes or deletes their keys.
+"""Validates changes to the configuration keys that define named rings, whichever command writes or
+deletes those keys.
 
-Together the rules ensure that a member stays in one ring from joining to leaving, so creating or
-deleting a ring never moves data. The texts of the rejections are a part of level 5.
+Together, the checks ensure that a member stays in one ring from when it joins until it leaves, so
+creating or deleting a ring never moves data. The rejection messages are part of feature level 5,
+and must not change.
 """
 
 from __future__ import annotations
