@@ -1,8 +1,8 @@
 """Loads the two add-ons that may be removed from an installation: services (``service``) and etcd's
 API (``etcd``).
 
-The rest of TRex imports their modules only when a user requests the feature, so a process that runs
-no service never loads that code.
+The rest of TRex imports an add-on's modules only when a user requests its feature. For example, a
+process that runs no service loads none of the code for services.
 """
 
 from __future__ import annotations

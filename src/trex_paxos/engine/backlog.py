@@ -1,7 +1,9 @@
-"""The queue before a user's network, which joins the envelopes that wait for one voter.
+"""Queues outgoing messages for a user-supplied network, and merges those that are waiting for the
+same voter.
 
-Such a ``send`` may wait for a round trip, as an HTTP request does. A busy leader makes envelopes as
-fast as its quickest follower takes them. Sent one by one, the backlog of a follower that had paused
+An *envelope* is the batch of messages that goes into one ``send``. A user's ``send`` may wait for a
+round trip, as an HTTP request does, and a busy leader produces envelopes as fast as its quickest
+follower accepts them. If they were sent one at a time, the backlog of a follower that had paused
 would never shrink, and all its requests would time out.
 """
 

@@ -1,4 +1,5 @@
-"""The callers of ``wait_changed``."""
+"""Implements ``wait_changed``: wakes the callers that are waiting for the engine to apply a new
+slot."""
 
 from __future__ import annotations
 

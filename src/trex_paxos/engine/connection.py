@@ -1,11 +1,12 @@
-"""One connection of a ``TcpNetwork``.
+"""One TLS connection of a ``TcpNetwork``, and its wire format.
 
-Inside TLS, each *frame* is a length of 4 bytes, big endian, and that many bytes. The first frame in
-each direction is the greeting: "TxNet", the version (1), and the ids of its sender and of the voter
-that it is meant for (0: whichever has dialled), with 2 bytes each. All others are messages.
+Inside TLS, each *frame* is a 4-byte big-endian length followed by that many bytes. The first frame
+in each direction is a greeting: "TxNet", the version (1), the sender's id and the intended
+receiver's id. Each id takes 2 bytes, and a receiver of 0 means whichever voter opened the
+connection. All later frames are messages.
 
-TLS runs on memory buffers here, because the event loops' own TLS takes several times as long for
-a small message.
+TLS runs on memory buffers here, because the event loops' own TLS takes several times as long for a
+small message.
 """
 
 from __future__ import annotations

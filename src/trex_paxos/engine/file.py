@@ -1,4 +1,5 @@
-"""An engine's storage in an append-only file (``file_format``)."""
+"""``FileStorage``, which keeps an engine's records in an append-only file. ``file_format`` defines
+the layout."""
 
 from __future__ import annotations
 

@@ -1,16 +1,18 @@
-"""The format of a ``FileStorage``, and how its end is found. This module does no I/O.
+"""The file format of ``FileStorage``, and how to find the end of the valid data. This module does
+no I/O.
 
-A file is a head, entries, and zeros. Numbers are big endian::
+A file consists of a header (``head``), entries, and zero padding. Sizes below are in bytes, and
+numbers are big endian::
 
     head    6 magic "TxRecs", 2 version (1), 8 the storage's random id, 8 its writes so far,
             8 the size of the entries that were written with the head, 4 CRC-32 of all that, 4 zero
     entry   8 the id, 8 length of the body, 4 CRC-32 of the body, 4 CRC-32 of those 20 bytes,
             the body (MessagePack of a list of records), then 8 to 15 bytes 0xff
 
-Each append is one entry, written over zeros that are on the disk already. So only the last entry
-can be torn, and then one of its sectors is still zero. Any other fault is damage. An entry begins
-and ends with 8 bytes that are not zero, at multiples of 8, so no single damaged byte empties its
-part of a sector.
+Each append writes one entry over zeros that are already on the disk. A crash can therefore tear
+only the last entry, and one of that entry's sectors is then still zero. Any other mismatch is
+corruption. An entry is aligned to 8 bytes, and begins and ends with 8 non-zero bytes, so a single
+corrupt byte cannot turn its part of a sector into zeros and make it look torn.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The lock file beside a shipped storage, and the errors that such storages share.
+"""The lock file that keeps two engines from using the same built-in storage, and the errors that
+the built-in storages share.
 
-The file also has a copy of the storage's id and of its number of writes, made after each sync. A
-storage with that id and fewer writes has lost its end, or was restored from a backup. The copy is
-not synced: after a power failure it may be old, which only makes the check weaker.
+The lock file also holds a copy of the storage's id and write count, which is updated after each
+sync. A storage with the same id but fewer writes has been truncated or restored from a backup. The
+copy itself is not synced. It may be out of date after a power failure, which only weakens the
+check.
 """
 
 from __future__ import annotations

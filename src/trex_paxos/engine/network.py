@@ -1,4 +1,5 @@
-"""The interface of the network between engines, a network in memory, and the tasks that use one."""
+"""The interface through which engines exchange messages, an in-memory implementation of it, and the
+tasks that send and receive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The optional methods of a network or a storage, whose names a user may have given to others."""
+"""Looks up the optional methods of a user's network or storage.
+
+The user's class may have an unrelated method with the same name, so a method that the engine cannot
+call is logged and ignored.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Recovery after a lost majority: a saved state from the storages that are left."""
+"""Recovers from the loss of a majority of the voters, by building a saved state from the remaining
+storages. A new cluster can start from that state."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""TLS 1.3 from a shared key. Each key gives one self-signed certificate, the same at all voters,
-and both ends of a connection must prove that they have its private key."""
+"""Sets up TLS 1.3 between voters that have only a shared secret key.
+
+Every voter derives the same self-signed certificate from the key, and both ends of a connection
+must prove that they have that certificate's private key.
+"""
 
 from __future__ import annotations
 

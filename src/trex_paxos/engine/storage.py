@@ -1,4 +1,5 @@
-"""The interface of an engine's storage, and the first records of a voter."""
+"""The interface that an engine's storage must implement, and the formatting of a new voter's
+storage."""
 
 from __future__ import annotations
 

@@ -1,12 +1,13 @@
-"""A network between engines over TCP, with TLS from a shared key.
+"""``TcpNetwork``, which connects engines over TCP, using TLS with a shared key.
 
 Two voters use one connection for both directions, so TCP's acknowledgements travel with the
-replies. A voter dials when it has something to send and no connection. If there are two, the voter
-with the lower id uses the newer one, and the other voter follows.
+replies. A voter connects when it has something to send and no connection. If two connections exist,
+the voter with the lower id uses the newer one, and the other voter follows that choice.
 
-Two machines may run under one id: a replaced one that has booted again, or a successor that is not
-added yet. Only the engine knows which of them votes. So each storage has a link of its own, a
-connection replaces only those of the same storage, and a message takes all links of its voter.
+Two machines may be running with the same voter id, for example if a replaced machine has booted
+again, or if its replacement has not been added yet. Only the engine knows which of them votes. The
+network therefore keeps a separate *link* for each storage of a voter. A new connection replaces
+only connections to the same storage, and each message is sent on all links of its voter.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""An engine in an event loop: its ticks, its storage's thread, and the callers that wait."""
+"""Runs an engine in an asyncio event loop: drives its clock ticks, calls its storage in a thread,
+and wakes the callers that are waiting for results."""
 
 from __future__ import annotations
 
