@@ -31,7 +31,12 @@ from trex_paxos.core.metadata.encoding import state_chunks
 from trex_paxos.core.metadata.state import EMPTY
 from trex_paxos.core.sessions import NO_SESSIONS
 from trex_paxos.core.snapshot import NOT_FORMED, SnapshotError, decode_snapshot, encode_snapshot
-from trex_paxos.core.wire.messages import SNAPSHOT_SLOTS, CatchupEntries, SnapshotOffer
+from trex_paxos.core.wire.messages import (
+    HISTORY_BUSY,
+    SNAPSHOT_SLOTS,
+    CatchupEntries,
+    SnapshotOffer,
+)
 from trex_paxos.listeners.changes import difference
 from trex_paxos.listeners.machines import metadata_in
 from trex_paxos.listeners.source.catchup import CatchupClient, CatchupError
@@ -215,23 +220,38 @@ class Backfill:
     async def _recent(self) -> Stored | None:
         """The state in a snapshot that is RECENT_SLOTS old, or else in the oldest one, since
         frequent backups leave only new snapshots. None if the log is short, or has no snapshot."""
+        offers: dict[int, SnapshotOffer] = {}
         while True:
             newest = await self._ask(self._writer.stored + 1)
             tip = newest.slot if isinstance(newest, Stored) else newest.tip.slot
             if tip <= YOUNG_SLOTS:
                 return None
-            answers, before = [], tip - RECENT_SLOTS
-            for voter in self._voters():
+            before, has_log, must_wait = tip - RECENT_SLOTS, False, False
+            for voter in [each for each in self._voters() if each not in offers]:
                 with suppress(CatchupError):
-                    answers.append(answer := await self._archives.newest(voter, 1, before=before))
-                    if isinstance(answer, SnapshotOffer) and answer.slot < before:
-                        break
-            if offers := [each for each in answers if isinstance(each, SnapshotOffer)]:
+                    answer = await self._archives.newest(voter, 1, before=before)
+                    if isinstance(answer, SnapshotOffer):
+                        offers[voter] = answer
+                        if answer.slot < before:
+                            must_wait = False
+                            break
+                    elif isinstance(answer, CatchupEntries):
+                        has_log = True
+                    elif answer.reason == HISTORY_BUSY:
+                        must_wait = True  # this voter may have an older snapshot
+            if offers and not must_wait:
                 with suppress(CatchupError, SnapshotError):
-                    return await self._downloaded(min(offers, key=lambda offer: offer.slot))
-            elif any(isinstance(each, CatchupEntries) for each in answers):
+                    return await self._download_oldest(offers)
+            elif has_log and not offers:
                 return None
             await anyio.sleep(RECENT_PAUSE_S)
+
+    async def _download_oldest(self, offers: dict[int, SnapshotOffer]) -> Stored:
+        """Download the oldest of the voters' ``offers``. Clears them, because they may be outdated
+        if the download fails."""
+        oldest = min(offers.values(), key=lambda offer: offer.slot)
+        offers.clear()
+        return await self._downloaded(oldest)
 
     async def _downloaded(self, offer: SnapshotOffer) -> Stored:
         data = await self._archives.snapshot(offer, self._voters())
@@ -240,24 +260,31 @@ class Backfill:
     async def _ask(self, first: int) -> CatchupEntries | Stored:
         """Entries from slot ``first`` on. The answer has no entries only if ``first`` is beyond the
         stored slot. If no voter's log reaches back to ``first``, the result is the state in the
-        oldest snapshot."""
+        oldest snapshot. A busy voter may still have the slots, so it is asked again first."""
         pause_s = PAUSE_S
-        oldest: SnapshotOffer | None = None
+        offers: dict[int, SnapshotOffer] = {}
+        busy: set[int] = set()
         asked = 0
         while True:
             voters = self._voters()
             voter = voters[self._turn % len(voters)]
+            busy.intersection_update(voters)
+            if offers and asked >= len(voters) and busy and voter not in busy:
+                self._turn += 1  # only the busy voters' answers are still missing
+                continue
             asked += 1
+            busy.discard(voter)
             try:
                 answer = await self._archives.entries(voter, first)
                 if isinstance(answer, CatchupEntries):
                     if answer.values or first > self._writer.stored:
                         return answer
                 elif isinstance(answer, SnapshotOffer):
-                    oldest = min(answer, oldest or answer, key=lambda offer: offer.slot)
-                if oldest is not None and asked >= len(voters):
-                    offer, oldest = oldest, None
-                    return await self._downloaded(offer)
+                    offers[voter] = answer
+                elif answer.reason == HISTORY_BUSY and voter not in offers:
+                    busy.add(voter)
+                if offers and asked >= len(voters) and not busy:
+                    return await self._download_oldest(offers)
             except (CatchupError, SnapshotError) as error:
                 reason = {"voter": voter, "first": first, "reason": str(error)}
                 log_event(_log, logging.INFO, "listener.history.failed", reason)

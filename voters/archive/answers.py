@@ -14,6 +14,7 @@ from trex_paxos.core.snapshot import DIGEST_BYTES, SnapshotError, decode_snapsho
 from trex_paxos.core.wire.crypto import Signer
 from trex_paxos.core.wire.frames import FrameError, Identity
 from trex_paxos.core.wire.messages import (
+    HISTORY_BUSY,
     RUN_BYTES_MAX,
     RUN_SLOTS_MAX,
     SNAPSHOT_SLOTS,
@@ -184,7 +185,7 @@ class Archive:
         the answer is ``AskOther``.
         """
         if self._past_waiting >= PAST_WAITING_MAX:
-            return AskOther(0, "many others fill their history from this archive now"), cursor
+            return AskOther(0, HISTORY_BUSY), cursor
         self._past_waiting += 1
         try:
             async with self._past_turn:

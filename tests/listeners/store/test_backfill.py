@@ -31,6 +31,7 @@ from trex_paxos.core.wire.messages import (
     Value,
     encode_value,
 )
+from trex_paxos.listeners.source.catchup import CatchupError
 from trex_paxos.listeners.sql.queries import FILLING_FORMAT
 from trex_paxos.listeners.store import backfill
 from trex_paxos.listeners.store.backfill import HISTORY_FILE, Backfill
@@ -266,6 +267,57 @@ async def test_recent_history_begins_at_a_snapshot_that_is_old_enough(
     slots = range(begin, snapshots[-1] + 1)
     assert held == [(min(slots, default=None), max(slots, default=None), len(slots))]
     assert store.history_from_slot == begin and not rows(store, "FROM history_gaps")
+    store.close()
+
+
+BUSY = AskOther(0, "many others fill their history from this archive now")
+"""What released voters send."""
+
+
+@pytest.mark.parametrize("only_recent", [False, True])
+@pytest.mark.parametrize(
+    ("second", "third", "begin"),
+    [
+        (["busy"] * 5 + ["serves"], ["down"], 101),
+        (["busy"] * 5 + ["down"], ["refuses"], 351),
+        (["busy", "busy", "offers", "busy"], ["busy"] * 5 + ["offers", "busy"], 351),
+        (["refuses"], ["down"], 351),
+    ],
+)
+async def test_a_snapshot_is_accepted_only_once_each_busy_voter_has_answered(
+    tmp_path, monkeypatch, only_recent, second, third, begin
+):
+    """Voter 1 has only a late snapshot. Each voter repeats its last listed answer forever."""
+    for name, value in {"PAUSE_S": 0, "RECENT_PAUSE_S": 0, "RECENT_SLOTS": 100}.items():
+        monkeypatch.setattr(backfill, name, value)
+    monkeypatch.setattr(backfill, "YOUNG_SLOTS", 300)
+    log = Log()
+    for slot in (100, 350, 400):
+        log.more(slot - len(log.slots))
+    log.retained_from, log.snapshots = 101, [100, 350]
+    scripts = {1: ["offers", "busy"], 2: list(second), 3: list(third)}
+
+    def answer(voter, first):
+        if first > 1:
+            return None
+        script = scripts[voter]
+        kind = script.pop(0) if len(script) > 1 else script[0]
+        if kind == "down":
+            raise CatchupError(voter, "it is down")
+        offers = {"serves": log.offer(100), "offers": log.offer(350)}
+        return {**offers, "busy": BUSY, "refuses": AskOther(0, "its disk hangs")}[kind]
+
+    async def newest(voter, first, **_options):
+        return answer(voter, first)
+
+    log.answers, log.newest = answer, newest
+    store = open_store(tmp_path, fills=True)
+    async with filling(store, log, only_recent=only_recent) as writer:
+        writer.reset(log.states[400])
+        await writer.wait_missing()
+        with anyio.fail_after(DEADLINE_S):
+            await writer.wait_filled()
+    assert store.history_from_slot == begin
     store.close()
 
 

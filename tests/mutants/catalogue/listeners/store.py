@@ -98,9 +98,18 @@ MUTANTS = (
         "first-snapshot-offered-is-taken",
         "history begins at a snapshot only if no voter's log reaches back",
         BACKFILL,
-        "                if oldest is not None and asked >= len(voters):\n",
-        "                if oldest is not None:\n",
+        "if offers and asked >= len(voters) and not busy:",
+        "if offers and not busy:",
         "listeners/store/test_backfill.py::test_another_voters_log_may_reach_back_further",
+    ),
+    one(
+        "busy-voter-is-not-waited-for",
+        "a busy voter may still have the history that a snapshot would skip",
+        BACKFILL,
+        "busy.add(voter)",
+        "pass",
+        "listeners/store/test_backfill.py"
+        "::test_a_snapshot_is_accepted_only_once_each_busy_voter_has_answered",
     ),
     one(
         "state-of-a-later-slot-is-begun-with",
