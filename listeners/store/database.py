@@ -294,11 +294,11 @@ class Store:
             if file.refusal is not None and file.refusal.by_hand:
                 raise file.refusal
         store._may_fill = store.fills  # the caller starts a backfill now or never
-        if is_default and store.slot and store._space.history_bytes is None:
+        if store._is_default and store.slot and store._space.history_bytes is None:
             why = (
-                f"{path} keeps all history, as it did before, and so grows without a bound. Set "
-                "--history (in a program: ListenerOptions.history) to a size such as 2GiB, or to "
-                "all if you want that"
+                f"{path} keeps all history, and so grows without a bound. Set --history (in an "
+                "agent's file or in ListenerOptions: history) to a size such as 2GiB, or to all if "
+                "you want that"
             )
             log_event(_log, logging.WARNING, "listener.history.unlimited", {"why": why})
         return store
@@ -696,8 +696,8 @@ class Store:
         self._stored = stored if self.fills else None
 
     def _protect_history(self) -> None:
-        """Use the default limit in place of a lower one, if an agent has got the store of a
-        listener that is no agent. That history may be an audit trail."""
+        """Treat a limit below the default as "auto", if an agent has the store of a listener with
+        another name. That history may be an audit trail."""
         slots = self._history_slots
         limit_bytes = self._history_bytes if slots is None else slots * SLOT_BYTES
         if not self.is_optional or limit_bytes is None or limit_bytes >= HISTORY_BYTES:
@@ -708,9 +708,12 @@ class Store:
             return
         self._history_slots = self._history_bytes = None
         self._is_default, self.keeps_history, self.fills = True, True, self._may_fill
+        self._read_limit()
+        kept = "all history" if self._space.history_bytes is None else "the default amount"
         why = (
-            f"{self.path} holds the history of listener {owner!r}, so the agent ignores its lower "
-            "`history` setting and uses the default. To keep less, give the agent its own directory"
+            f"{self.path} holds the history of listener {owner!r}, so the agent ignores its "
+            f"`history` setting and keeps {kept}. For the setting to apply, set `store` to an "
+            f"empty directory, or set `name` back to {owner!r} if this agent was renamed"
         )
         log_event(_log, logging.WARNING, "listener.history.kept", {"why": why})
 

@@ -83,6 +83,25 @@ def test_an_agent_keeps_a_listeners_history(tmp_path, caplog, owner, before, lim
     assert ("listener.history.kept" in caplog.text) == is_ignored
 
 
+@pytest.mark.parametrize(("slots", "kept"), [(100, "all history"), (None, "the default amount")])
+def test_a_renamed_agent_logs_how_much_history_it_keeps(tmp_path, caplog, slots, kept):
+    feed, path = Feed(), tmp_path / FILE
+    limit = {"history_slots": slots} if slots else {"history_bytes": 1 << 20}
+
+    def opened(name):
+        optional = OptionalStore((), bool)
+        return closing(Store.open(path, CLUSTER_ID, name, optional=optional, **limit))
+
+    with opened("web-1") as store:
+        store.write(feed.batch(feed.start()))
+    with opened("web-2"):
+        assert f"keeps {kept}" in caplog.text and "set `name` back to 'web-1'" in caplog.text
+        assert ("listener.history.unlimited" in caplog.text) == (kept == "all history")
+    caplog.clear()
+    with opened("web-1"):
+        assert "listener.history" not in caplog.text
+
+
 def test_another_clusters_store_is_never_read_and_stays_until_the_voters_answer(path):
     reached = []
     with closing(open_other(path, lambda: bool(reached))) as store:
