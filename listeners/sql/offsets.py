@@ -48,6 +48,13 @@ def cast_to_timestamp(tree: object, version: str) -> list[dict[str, Any]]:
     return [each for cast in casts if _type(cast) in types for each in _texts(cast)]
 
 
+def cast_to_zoned(tree: object) -> list[dict[str, Any]]:
+    """The constants and parameters that a parsed query casts directly to TIMESTAMPTZ."""
+    casts = (node for node in nodes_of(tree) if node.get("type") == "OPERATOR_CAST")
+    zoned = (cast for cast in casts if _type(cast) in ("TIMESTAMPTZ", "TIMESTAMP WITH TIME ZONE"))
+    return [each for cast in zoned for each in _operands(cast) if _is_value(each)]
+
+
 def compared(tree: object) -> list[dict[str, Any]]:
     """The constants and parameters that a parsed query compares with something, without a cast."""
     comparisons = (node for node in nodes_of(tree) if str(node.get("type")).startswith("COMPARE_"))

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -18,11 +19,9 @@ _PLACE: Final = re.compile(rb'\?\d*|\$(?:"[^"]*"|[\w\x80-\xff]+(?![\w\x80-\xff$]
 """A parameter, but not the start of a text such as ``$tag$text$tag$``."""
 _CASTS: Final = {
     float: "::DOUBLE",
-    Decimal: "::DECIMAL",
     bytes: "::BLOB",
     datetime: "::TIMESTAMP",
     date: "::DATE",
-    timedelta: "::INTERVAL",
 }
 _COPY_BYTES_MAX: Final = 1 << 20
 
@@ -83,8 +82,15 @@ def with_literals(sql: str, tokens: Sequence[tuple[int, object]], params: Params
 def _literal(value: object) -> str:
     if isinstance(value, list):
         return f" [{', '.join(map(_literal, value))}] "
-    if value is None or isinstance(value, int):
+    if isinstance(value, Enum):
+        return _literal(value.value)
+    if isinstance(value, float | Decimal) and not Decimal(value).is_finite():
+        return "(NULL::DOUBLE)"  # a plan with NaN is not valid JSON
+    if value is None or isinstance(value, int | Decimal):
         return "(NULL)" if value is None else f"({value})"
+    if isinstance(value, timedelta):
+        microseconds = value.seconds * 1_000_000 + value.microseconds
+        return f"('{value.days} days {microseconds} microseconds'::INTERVAL)"
     text = value.hex() if isinstance(value, bytes) else str(value)
     cast = next((cast for kind, cast in _CASTS.items() if isinstance(value, kind)), "")
     if isinstance(value, datetime) and value.tzinfo:

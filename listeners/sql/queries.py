@@ -65,7 +65,7 @@ from trex_paxos.listeners.sql.allowed import (
 )
 from trex_paxos.listeners.sql.memory import _mapped_bytes
 from trex_paxos.listeners.sql.names import FUNCTIONS, SCHEMAS, SLEEPS, TABLE_FUNCTIONS, TABLES
-from trex_paxos.listeners.sql.offsets import cast_to_timestamp, compared, zoned_texts
+from trex_paxos.listeners.sql.offsets import cast_to_timestamp, cast_to_zoned, compared, zoned_texts
 from trex_paxos.listeners.sql.params import (
     Params,
     by_name,
@@ -243,7 +243,7 @@ def run_select(
     try:
         if _brackets(sql) > BRACKETS_MAX:
             raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
-        tree = _check_allowed(connection, sql)
+        _check_zones(connection, sql, params, _check_allowed(connection, sql))
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
         here = connection.execute(
@@ -252,7 +252,6 @@ def run_select(
         assert here is not None
         if here[2] >= FILLING_FORMAT:
             _check_filled(connection, sql, params)
-        _check_zones(connection, sql, params, tree)
         connection.execute(sql, params)
         described = connection.description or []
         for column, kind, *_ in described:
@@ -316,14 +315,18 @@ def _check_zones(
     import duckdb
 
     values = by_name(params)
-    if not zoned_texts(tree, values):
-        return
+    # A list that also holds a datetime loses its zones before it is cast.
+    texts = {name: value for name, value in values.items() if isinstance(value, str)}
+    if len(zoned_texts(tree, values)) == len(zoned_texts(cast_to_zoned(tree), texts)):
+        return  # no zone can be lost, and a plan can cost far more than the query
+    connection.execute("BEGIN TRANSACTION READ ONLY")  # running out of memory aborts it
     try:
         copy = with_literals(sql, duckdb.tokenize(sql), params)  # parameters often prevent a plan
         ((text,),) = connection.execute(_PLAN, (copy,)).fetchall()
         plans = json.loads(text)["plans"]
-    except (KeyError, ValueError, RecursionError):
+    except (KeyError, ValueError, RecursionError, duckdb.OutOfMemoryException):
         plans = None
+    connection.rollback()
     # A plan lacks the casts that were evaluated while planning, such as in the arguments of range.
     if dropped := zoned_texts(cast_to_timestamp([tree, plans], duckdb.__version__), values):
         raise SqlInvalidError(
@@ -331,6 +334,7 @@ def _check_zones(
             "time in UTC, or cast it to TIMESTAMPTZ"
         )
     if plans is None and (unclear := zoned_texts(compared(tree), values)):
+        connection.execute("BEGIN TRANSACTION READ ONLY")
         connection.execute(f"EXPLAIN {sql}", params)  # if the query is wrong, this says why
         raise SqlInvalidError(
             f"DuckDB might ignore the zone of {unclear[0]!r:.80}, and this query cannot be checked "

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 
 import anyio
 import pytest
@@ -154,6 +155,47 @@ def test_a_query_without_a_plan_must_cast_the_times_that_it_compares(store, monk
     with pytest.raises(SqlInvalidError, match="cannot be checked"):
         run(store, "FROM commits WHERE time < ?", params=there)
     assert run(store, "FROM commits WHERE time < ?::TIMESTAMPTZ", params=there).rows == ()
+
+
+def test_a_time_that_is_cast_to_timestamptz_needs_no_plan(store, monkeypatch):
+    monkeypatch.setattr(queries, "_PLAN", "SELECT error('planned ' || $1)")
+    there = "2023-11-14 23:13:19+01"
+    assert run(store, f"SELECT TIMESTAMPTZ '{there}' = ?::TIMESTAMPTZ", params=[there]).rows
+    for sql, value in (
+        ("FROM commits WHERE time < $1::TIMESTAMPTZ AND time < $1", there),
+        ("SELECT len($1::TIMESTAMPTZ[])", [datetime.fromisoformat("2023-01-01"), there]),
+    ):
+        with pytest.raises(SqlInvalidError, match="planned"):
+            run(store, sql, params=[value])
+
+
+def test_a_plan_that_runs_out_of_memory_counts_as_no_plan(store):
+    there = ["2023-11-14 23:13:19+01"]
+    sql = "SELECT count(*) FROM unnest(range(600000)), commits WHERE slot = 3 AND "
+    assert run(store, sql + "key <> ?::VARCHAR", params=there).rows == ((600_000,),)
+    with pytest.raises(SqlInvalidError, match="cannot be checked"):
+        run(store, sql + "time < ?", params=there)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        timedelta(days=1),
+        timedelta(days=-1, seconds=5, microseconds=7),
+        Decimal("1E+20"),
+        Decimal("12345678901234567890.5"),
+        Decimal("NaN"),
+        float("nan"),
+        Enum("Level", {"HIGH": 2}, type=int).HIGH,
+    ],
+    ids=repr,
+)
+def test_other_parameters_do_not_prevent_the_check_of_zones(store, value):
+    sql = "SELECT count(*) FROM unnest([?]), commits WHERE "
+    params = [value, "2023-11-14 23:13:19+01"]
+    assert run(store, sql + "key = ?", params=params).rows == ((0,),)
+    with pytest.raises(SqlInvalidError, match="would ignore the zone"):
+        run(store, sql + "time < ?", params=params)
 
 
 def test_only_a_query_with_a_zone_is_planned_and_within_its_limits(store, monkeypatch):
