@@ -65,7 +65,7 @@ BEHIND: Final = (
     "The listener is catching up. If that does not end, check the load and the disk of this machine"
 )
 AHEAD: Final = (
-    "The voters' log ends before this listener's copy begins, so they cannot confirm the copy. If "
+    "The voters' log is shorter than this listener's copy, so they cannot confirm the copy. If "
     "the voters were formatted again, stop this process, move its store away, and start it again"
 )
 SKIPPED_SLOTS: Final = 2 * SNAPSHOT_SLOTS

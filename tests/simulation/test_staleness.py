@@ -6,7 +6,7 @@ The judge of ``tests.simulator.staleness`` checks both rules after every event o
 import pytest
 
 from tests.simulator.staleness.judge import OLD_S
-from tests.simulator.staleness.world import FAULTS, cut, hang, open_world, play
+from tests.simulator.staleness.world import FAULTS, cut, format_all_voters, hang, open_world, play
 
 LONG_S = OLD_S + 2
 at_rest_and_with_writes = pytest.mark.parametrize("writes_per_s", [0, 3], ids=["rest", "writes"])
@@ -66,6 +66,12 @@ def test_the_short_log_of_a_cut_voter_does_not_make_a_listener_seem_ahead():
         for _ in range(50):
             world.run(0.1)
             assert not any(each.freshness.is_ahead for each in world.listeners)
+
+
+def test_voters_that_were_formatted_again_do_not_confirm_a_running_listener():
+    with open_world(seed=4) as world:
+        format_all_voters(world)
+        assert not any(each.freshness.is_recent(each.local.now_ms) for each in world.listeners)
 
 
 def test_listeners_keep_their_feeds_while_no_voter_has_a_majority():

@@ -22,6 +22,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from trex_paxos.core.cluster import TimingConfig
+from trex_paxos.core.stream.proof import ANCHORS_MAX
 from trex_paxos.core.wire.messages import StreamTip, VoterDigest
 
 NEVER: Final = -1
@@ -147,8 +148,9 @@ class ListenerFreshness(Freshness):
         self.polled_voter = 0
         """The voter whose answer to a poll was the last to confirm the copy; 0: none."""
         self._first_slot = 0
+        """A log that ends below this slot cannot be compared with the copy."""
         self.is_ahead = False
-        """True if the log of the last voter that was not stale ends before this copy began."""
+        """True if the last voter that was not stale has too short a log to confirm the copy."""
 
     def begin(self, slot: int) -> None:
         """Record that the copy begins at ``slot``, with the state of a store or a snapshot."""
@@ -156,9 +158,13 @@ class ListenerFreshness(Freshness):
 
     def _confirm_by_tip(self, slot: int, age_ms: int, at_ms: int) -> None:
         """Confirm the copy with a voter's newest slot. A follower's tip often lags behind the copy,
-        and still counts. But a log that ends before the copy began may be a different log, for
-        example after all voters were formatted again."""
-        is_ahead = slot < self._first_slot
+        and still counts. But a log that ends before the copy began, or before the oldest hash that
+        ``Proof`` keeps, may be a different log, for example after all voters were formatted again.
+        """
+        if slot <= self._slot - ANCHORS_MAX and age_ms <= self._stale_ms:
+            # Each tip of a different log displaces one more hash, so that log must reach the copy.
+            self._first_slot = self._slot
+        is_ahead = slot < max(self._first_slot, self._slot - ANCHORS_MAX + 1)
         if age_ms <= self._stale_ms:  # a voter that is cut off has a short log too
             self.is_ahead = is_ahead
         if not is_ahead:

@@ -16,6 +16,7 @@ from trex_paxos.core.stream.freshness import (
     ListenerFreshness,
     age_in,
 )
+from trex_paxos.core.stream.proof import ANCHORS_MAX
 from trex_paxos.core.wire.messages import NO_BALLOT, StreamTip, VoterDigest
 
 DIGEST = VoterDigest("leader", NO_BALLOT, 0, 0, 0, 0, 0, 0, "1", boot=1, incarnation=7, age_ms=0)
@@ -155,6 +156,26 @@ def test_a_stale_voter_does_not_decide_whether_the_copy_is_ahead(listener, way, 
         listener.hear_tip(3, replace(tip(age_ms=15_000), tip_slot=stale), 20_001)
     assert listener.is_ahead == (current < 100)
     assert listener.age_ms(20_002) == NEVER
+
+
+@pytest.mark.parametrize("age_ms", [0, 15_000])
+@pytest.mark.parametrize(("slot", "confirms"), [(100, False), (101, True)])
+def test_a_log_that_ends_before_the_oldest_kept_hash_confirms_nothing(
+    listener, slot, confirms, age_ms
+):
+    listener.reached(100 + ANCHORS_MAX)
+    listener.hear_answer(1, slot, age_ms, asked_ms=20_000)
+    assert listener.age_ms(20_000) == (age_ms if confirms else NEVER)
+
+
+@pytest.mark.parametrize(("age_ms", "later_ms"), [(0, NEVER), (15_000, 0)])
+def test_a_current_log_that_was_far_too_short_must_reach_the_copy(listener, age_ms, later_ms):
+    listener.reached(100 + ANCHORS_MAX)
+    listener.hear_answer(1, 5, age_ms, asked_ms=20_000)
+    listener.hear_answer(1, 99 + ANCHORS_MAX, age_ms=0, asked_ms=21_000)
+    assert listener.age_ms(21_000) == later_ms
+    listener.hear_answer(1, 100 + ANCHORS_MAX, age_ms=0, asked_ms=22_000)
+    assert (listener.age_ms(22_000), listener.is_ahead) == (0, False)
 
 
 def test_an_older_voter_is_not_stale_while_a_majority_confirms_the_copy(listener):

@@ -18,6 +18,8 @@ class Judge:
         """When each slot was first committed by any voter."""
         self._excused_s = {}
         """When each listener was last unable to reach a majority."""
+        self.formatted_s = None
+        """When all voters were formatted again. Every listener's ring is out of date since then."""
         self.oldest_s = 0.0
         self.too_low_s = 0.0
 
@@ -35,6 +37,9 @@ class Judge:
         now_s, slot = self._clock.now_s, listener.learning.state.slot
         true_s = now_s - self._commits_s[slot] if slot < self.slot else 0
         reported_s = listener.freshness.unconfirmed_ms(listener.local.now_ms) / 1000
+        if self.formatted_s is not None:
+            true_s = max(true_s, now_s - self.formatted_s)
+            self.excuse(listener)
 
         # At rest no ring is out of date, but the listener must also know that.
         able_s = now_s - self._excused_s.setdefault(listener, now_s)

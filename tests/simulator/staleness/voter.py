@@ -42,17 +42,21 @@ class Voter(Process):
             election_ticks_min=self.timing.election_ticks_min,
             election_ticks_max=self.timing.election_ticks_max,
         )
-        self.state = paxos.first_state(world.cluster_id)
+        self.side = 0
+        """Voters and their archives reach each other only on the same side of a cut."""
+        self.archive = Archive(self)
+        self.format()
+        self.after(world.clock.chance.random() / 10, self._tick)
+        self.after(world.clock.chance.random(), self._tell_archive)
+
+    def format(self):
+        self.state = paxos.first_state(self.world.cluster_id)
         self.gate = VoteGate(self.config, self.state)
         self.values = []
         self.chains = [self.state.chain]
-        self.side = 0
-        """Voters and their archives reach each other only on the same side of a cut."""
         self.age = VoterAge(self.config, self.timing.tick_ms)
         self.tips = TipSchedule()
-        self.archive = Archive(self)
-        self.after(world.clock.chance.random() / 10, self._tick)
-        self.after(world.clock.chance.random(), self._tell_archive)
+        self.archive.freshness = Freshness()
 
     @property
     def is_leading(self):

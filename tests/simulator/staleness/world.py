@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 from functools import partial
+from unittest.mock import patch
 
 from tests.partitions.simulation.clock import Clock
 from tests.simulator.staleness.judge import Judge
@@ -11,6 +12,7 @@ from tests.simulator.staleness.listener import Listener, installed
 from tests.simulator.staleness.voter import Voter
 from trex_paxos.core.cluster import ClusterConfig, StreamConfig, TimingConfig, VoterEntry
 from trex_paxos.core.paxos.state import Propose
+from trex_paxos.core.stream import freshness
 from trex_paxos.core.wire.messages import NO_BALLOT, Kind, Value, encode_value
 
 WAYS = ("multicast", "unicast", "relayed", "polling")
@@ -19,6 +21,8 @@ LOSSES = (0, 0.01, 0.1)
 STEP_S = 0.05
 START_S = 6
 """Enough for an election, and for every listener to find its way."""
+ANCHORS_MAX = 8
+"""Small, so that short runs have logs that end before the oldest hash that a listener keeps."""
 
 
 class World:
@@ -95,7 +99,7 @@ class World:
 @contextmanager
 def open_world(seed, *, voters=3, writes_per_s=0):
     world = World(seed, voters, writes_per_s)
-    with installed(world):
+    with installed(world), patch.object(freshness, "ANCHORS_MAX", ANCHORS_MAX):
         try:
             world.run(2)
             world.add_listeners()
@@ -128,6 +132,29 @@ def leave_only_a_minority(world):
     hang(*world.clock.chance.sample(list(world.voters.values()), len(world.voters) // 2 + 1))
 
 
+def format_all_voters(world):
+    """Give the listeners a long log. Then start a new one, which grows to nearly that length."""
+    world.writes_per_s = 5
+    world.run(10)
+    world.writes_per_s = 0
+    world.run(5)
+    old_slot = min(each.learning.state.slot for each in world.listeners)
+    assert old_slot > 2 * ANCHORS_MAX
+    world.has_majority = False
+    for voter in world.voters.values():
+        cut(voter)
+    world.run(1)  # until no message of the old voters is in flight
+    for voter in world.voters.values():
+        voter.format()
+    world.judge.formatted_s = world.clock.now_s
+    world.heal()
+    world.run(15)
+    for _ in range(old_slot - world.leader.state.fixed - ANCHORS_MAX // 2):
+        world.leader.deliver(partial(world.leader.fold, WRITE))
+    world.run(8)
+    assert all(each.freshness.is_ahead for each in world.listeners)
+
+
 FAULTS = {
     "cut-leader": lambda world: cut(world.leader),
     "cut-follower": lambda world: cut(world.any_follower()),
@@ -146,7 +173,8 @@ FAULTS = {
 
 
 def play(seed):
-    """Play four random faults, one after the other. Returns the judge."""
+    """Play four random faults, one after the other. Every fourth seed then formats all voters.
+    Returns the judge."""
     with open_world(seed, voters=5 if seed % 2 else 3) as world:
         chance = world.clock.chance
         world.loss = LOSSES[seed % len(LOSSES)]
@@ -159,6 +187,9 @@ def play(seed):
                 world.run(chance.uniform(0.5, chance.choice((5, 30))))
                 world.heal()
                 world.run(chance.uniform(3, 12))
+            if seed % 4 == 0:
+                played.append("format-all-voters")
+                format_all_voters(world)
         except AssertionError as error:
             raise AssertionError(f"seed {seed}, after {', '.join(played)}: {error}") from error
         return world.judge
