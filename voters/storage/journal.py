@@ -34,7 +34,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import lru_cache, partial
 from pathlib import Path
 from queue import Empty
@@ -65,6 +65,7 @@ from trex_paxos.voters.storage.disk import Disk, naming, write_all
 from trex_paxos.voters.storage.segments import (
     HEAD_BYTES,
     KEEP,
+    REPLACE,
     JournalError,
     Stop,
     Survey,
@@ -183,7 +184,8 @@ def format_journal(
             raise JournalError(
                 directory,
                 f"not empty ({min(names)} is there). A journal is formatted once in its life. If "
-                "this voter ran before, start it; if it is new, choose another directory",
+                "this voter ran before, start it; if it is new, choose another directory. To "
+                f"replace a voter whose journal is corrupt while a majority runs, {REPLACE}",
             )
         # First the snapshot: after a crash, a journal without it could neither start nor be
         # formatted again.
@@ -565,6 +567,10 @@ class Journal:
         """How many segments there are."""
         return len(self._kept)
 
+    def retains(self, segment: int) -> bool:
+        """True unless retention has passed the segment with that number."""
+        return bool(kept := self._kept) and segment >= kept[0].number
+
     @property
     def syncs(self) -> int:
         """How many batches were synced since the start."""
@@ -800,7 +806,8 @@ class Journal:
                     return
                 self._kept = kept[1:]
             # One at a time, oldest first: a crash in between leaves no hole.
-            self._disk.unlink(self.directory / segment_name(kept[0].number))
+            with suppress(FileNotFoundError):  # an operator may have moved it away
+                self._disk.unlink(self.directory / segment_name(kept[0].number))
             self._disk.sync_directory(self.directory)
 
 

@@ -99,9 +99,13 @@ _OVERHEAD_BYTES: Final = _GUARD_BYTES + len(_END)
 _LENGTH_AT: Final = 56  # offset of the length in a frame's header: the table in wire
 _SAME_BYTES: Final = 20  # magic, version, channel and cluster id: the same in all our frames
 _ALL_ONES: Final = 0xFFFFFFFF
+REPLACE: Final = (
+    "move the voter's directory aside (and its journal_directory, if it has one), and then follow "
+    "docs/changing-voters.md"
+)
 KEEP: Final = (
     "Do not repair, delete or format these files. Leave this voter stopped: the cluster works "
-    "without it while a majority of its voters runs. To replace it, see docs/changing-voters.md."
+    f"without it while a majority of its voters runs. To replace it in that case, {REPLACE}."
 )
 
 assert HEADER_BYTES + _OVERHEAD_BYTES < SECTOR_BYTES, "a frame's header spans two sectors at most"
@@ -542,7 +546,8 @@ def survey(
             directory,
             "there is no journal here. If this voter is new, format it: "
             f"`trex-voter format --id {voter}`. If it ran before, do not format it, because its "
-            "promises are lost with the journal: put the old disk back",
+            "promises are lost with the journal: put the old disk back. Only if that disk is lost "
+            "or corrupt, format and replace the voter as docs/changing-voters.md describes",
         ) from FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(directory))
     found: list[Segment] = []
     cut: Cut | None = None

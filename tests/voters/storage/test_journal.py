@@ -692,6 +692,18 @@ def test_deletion_and_restart_from_a_snapshot(directory: Path) -> None:
     journal.close()
 
 
+def test_retention_passes_a_segment_that_was_moved_away(directory: Path) -> None:
+    writer = Writer(opened(directory, retain_bytes=0))
+    while writer.journal.segments < 6:
+        writer.fix(20, 400)
+    (directory / segment_name(3)).unlink()
+    assert writer.journal.retains(3)
+    writer.journal.delete_below(writer.state.fixed)
+    writer.journal.close()
+    assert not writer.journal.retains(3)
+    assert verify(directory, CLUSTER, VOTER).segments[0].number > 4
+
+
 def test_a_promise_outlives_the_segment_it_was_made_in(directory: Path) -> None:
     """Only headers tell of it by then, and it is above the ballot of every accept behind them."""
     writer = Writer(opened(directory, retain_bytes=0))

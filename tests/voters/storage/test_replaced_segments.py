@@ -14,7 +14,7 @@ from tests.voters.storage.journals import CLUSTER, SEGMENT_BYTES, VOTER
 from trex_paxos.core.paxos.state import PromiseRecord, first_state
 from trex_paxos.core.wire.messages import Ballot
 from trex_paxos.voters.storage.disk import Disk
-from trex_paxos.voters.storage.journal import Journal, verify
+from trex_paxos.voters.storage.journal import Journal, format_journal, verify
 from trex_paxos.voters.storage.segments import JournalError, segment_name
 
 DAMAGES = {
@@ -140,3 +140,11 @@ def test_skipped_segments_are_deleted_up_to_the_oldest_snapshot(voter):
         assert journal.size_bytes > 6 * SEGMENT_BYTES
         journal.delete_below(voter.slot_in[5])
     assert verify(voter.paths.journal, CLUSTER, VOTER).segments[0].number == 5
+
+
+def test_the_errors_about_a_corrupt_journal_say_how_to_replace_the_voter(voter):
+    damage(voter, 7, "entry")
+    with pytest.raises(JournalError, match="move the voter's directory aside"):
+        opened(voter, 0)
+    with pytest.raises(JournalError, match="move the voter's directory aside"):
+        format_journal(voter.paths.journal, CLUSTER, VOTER)
