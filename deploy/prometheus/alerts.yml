@@ -155,6 +155,13 @@ groups:
         annotations:
           summary: Voter {{ $labels.instance }} cannot write a snapshot
           description: Its journal grows until it can. Never delete it. `trex status` names the attribute or the error.
+      - alert: TrexJournalCorrupt
+        expr: trex_journal_corrupt == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: Voter {{ $labels.instance }} has a corrupt or missing segment in its journal
+          description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
       - alert: TrexClientsRelayed
         expr: trex_relayed_clients > 0
         for: 5m

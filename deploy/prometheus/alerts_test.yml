@@ -35,6 +35,23 @@ tests:
             exp_annotations:
               summary: No backup in the namespace new has succeeded for 80 minutes
               description: '`kubectl -n new logs -l part=backup` says why.'
+  - name: a journal has a corrupt segment until retention deletes it
+    interval: 1m
+    input_series:
+      - series: trex_journal_corrupt{instance="v1"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: TrexJournalCorrupt
+      - eval_time: 2m
+        alertname: TrexJournalCorrupt
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: v1}
+            exp_annotations:
+              summary: Voter v1 has a corrupt or missing segment in its journal
+              description: Check its disk, and run `trex-voter verify` on its machine before you restart it. `trex doctor` says more.
+      - eval_time: 3m
+        alertname: TrexJournalCorrupt
   - name: heartbeats pass, and proposals do not
     interval: 10s
     input_series:

@@ -13,6 +13,7 @@ from trex_paxos.core.machine import SERVICE_PREFIX
 from trex_paxos.core.monitoring.services import count_buckets
 from trex_paxos.core.monitoring.vitals import (
     ETCD_TROUBLES,
+    JOURNAL_CORRUPT,
     Durations,
     EtcdState,
     GroupVitals,
@@ -281,6 +282,13 @@ VOTER: Final = (
             for name in each.names
         },
         "listener",
+    ),
+    Metric(
+        "trex_journal_corrupt",
+        "gauge",
+        "1 if the voter's archive has found a "
+        "[corrupt segment](troubleshooting.md#a-journal-segment-is-corrupt) in the journal",
+        lambda v, _: v.status.counters.get(JOURNAL_CORRUPT, 0),
     ),
     Metric(
         "trex_disk_free_bytes",

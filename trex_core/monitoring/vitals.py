@@ -23,6 +23,9 @@ VITALS: Final = b"="
 
 Older versions ignore such lines.
 """
+JOURNAL_CORRUPT: Final = "journal.corrupt"
+"""The key in ``Status.counters`` that is 1 while a voter's journal retains a segment that its
+archive could not read."""
 REST_TIMES: Final = 20
 """A thread that computes figures shares the GIL with the listener's loop, and so rests for this
 multiple of the time spent computing."""

@@ -45,7 +45,7 @@ from trex_paxos.runtime.cluster_file import credentials_folder, read_cluster
 from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.http.binding import Site
 from trex_paxos.runtime.logs import log_to_stderr
-from trex_paxos.runtime.supervisor import say_ready, watch_owner
+from trex_paxos.runtime.supervisor import reporter, say_ready, watch_owner
 from trex_paxos.voters.archive.answers import Archive
 from trex_paxos.voters.archive.ports import Ports
 from trex_paxos.voters.archive.server import ArchiveServer
@@ -80,7 +80,8 @@ async def _run(
     entry = cluster.voter(voter_id)
     cluster_id = cluster.cluster_id_bytes
     signer = Signer(credentials.keys.signing, cluster_id, voter_id, address_mark(cluster))
-    server = ArchiveServer(Archive(paths, cluster_id, signer), cluster_id, credentials, pair)
+    archive = Archive(paths, cluster_id, signer)
+    server = ArchiveServer(archive, cluster_id, credentials, pair)
     loop = asyncio.get_running_loop()
     over, told = asyncio.Event(), asyncio.Event()
     ports = Ports(cluster, credentials.folder, site, server.revoked, paths)
@@ -111,6 +112,8 @@ async def _run(
             return
     await server.listen(entry.bind_host, entry.archive_port)
     say_ready()
+    report = reporter()
+    archive.on_corrupt = lambda segment: report(b"corrupt %d\n" % segment)
     async with asyncio.TaskGroup() as group:
         beside = (_reload_credentials(credentials, voter_id), server.relay.run(), ports.run())
         tasks = [group.create_task(each) for each in beside]

@@ -78,6 +78,9 @@ class Archive:
         self._signer = signer
         self.files = Files(paths, cluster_id)
         self.files.on_bad_sector = partial(self.log_error, "archive.disk.failed")
+        self.on_corrupt: Callable[[int], None] = lambda _segment: None
+        """Called whenever a corrupt segment is read, with the highest such segment so far."""
+        self._corrupt_segment = 0
         self._tip_cursor: Cursor | None = None
         self._far_behind_slots = far_behind_slots
         self._tip_lock = asyncio.Lock()
@@ -111,7 +114,7 @@ class Archive:
             for _ in range(2):
                 if corrupt := self.files.refresh():
                     names = ", ".join(map(segment_name, corrupt))
-                    self.log_error("archive.journal.damaged", f"corrupt header in {names}")
+                    self._report_damage(f"corrupt header in {names}", max(corrupt))
                 cursor = self._cursor_near_the_end()
                 try:
                     await _read_until(cursor, _to_the_end)
@@ -143,6 +146,11 @@ class Archive:
             self._logged_s[event] = now_s + LOG_S
             log(logging.ERROR, event, why=why)
 
+    def _report_damage(self, why: str, segment: int) -> None:
+        self.log_error("archive.journal.damaged", why)
+        self._corrupt_segment = max(self._corrupt_segment, segment)
+        self.on_corrupt(self._corrupt_segment)
+
     async def answer(
         self, message: CatchupMessage, cursor: Cursor | None
     ) -> tuple[CatchupMessage, Cursor | None]:
@@ -169,7 +177,7 @@ class Archive:
                     case _:
                         raise FrameError("body")
             except DamagedError as error:
-                self.log_error("archive.journal.damaged", str(error))
+                self._report_damage(str(error), error.segment)
                 return AskOther(0, f"the journal of this voter cannot be read: {error}"), None
             except TimeoutError:
                 return AskOther(0, "this archive is still reading its snapshot"), None
@@ -229,7 +237,7 @@ class Archive:
                 taken = await (read() if request.past else self._chunks.get(key, read))
             except DamagedError as error:
                 # A voter starts despite damage in the segments that its snapshot replaces.
-                self.log_error("archive.journal.damaged", str(error))
+                self._report_damage(str(error), error.segment)
                 if (offer := await self._offer(first, oldest=request.past)) is None:
                     raise
                 return offer, None

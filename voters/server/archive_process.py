@@ -5,6 +5,7 @@ A voter keeps working while the archive is down, but other nodes cannot catch up
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -40,9 +41,16 @@ class ArchiveChild(Supervisor):
         self.monitors: Final = bool(setup.site.fds)
         """True if the archive serves metrics and health, and so needs the voter's reports."""
         fields = {"voter": setup.voter}
-        super().__init__((module, *options), LOG, "voter.archive", fields, (end, *setup.site.fds))
+        fds = (end, *setup.site.fds)
+        super().__init__((module, *options), LOG, "voter.archive", fields, fds, self._take_report)
+        self.corrupt_segment = 0
+        """The highest segment that an archive process has found corrupt, or 0."""
         self._settings = ArchiveSettings()
         self.tell(self._settings.encode())
+
+    def _take_report(self, line: bytes) -> None:
+        if found := re.fullmatch(rb"corrupt (\d+)\n", line):
+            self.corrupt_segment = max(self.corrupt_segment, int(found[1]))
 
     def revoke(self, serials: frozenset[str]) -> None:
         """Send the archive the revoked certificates, now and after each restart."""

@@ -24,7 +24,7 @@ from trex_paxos.core.monitoring.alarms import (
     one_line,
 )
 from trex_paxos.core.monitoring.certificates import SHORT_NAME_BYTES
-from trex_paxos.core.monitoring.vitals import Histogram, VoterVitals
+from trex_paxos.core.monitoring.vitals import JOURNAL_CORRUPT, Histogram, VoterVitals
 from trex_paxos.core.paxos.state import Candidate, Config, Leader, Polling, Role, State, voters_now
 from trex_paxos.core.replica import name_of
 from trex_paxos.core.wire.messages import (
@@ -206,6 +206,13 @@ class StatusReporter:
     def count(self, name: str) -> None:
         """Increment the counter ``name`` (see ``Status.counters``)."""
         self.counters[name] = self.counters.get(name, 0) + 1
+
+    def note_corrupt(self, segment: int) -> None:
+        """Report the corrupt ``segment`` (0: none) until the journal's retention has passed it."""
+        if self._journal.retains(segment):
+            self.counters[JOURNAL_CORRUPT] = 1
+        else:
+            self.counters.pop(JOURNAL_CORRUPT, None)
 
     def changed(self, change: RoleChange, at_s: float) -> None:
         """Record a role change that happened at ``at_s``, by ``time.monotonic()``."""

@@ -65,8 +65,12 @@ _NUMBER: Final = attrgetter("number")
 
 class DamagedError(BaseTrexError):
     """A part of the journal that must be readable cannot be read. ``trex-voter verify`` reports
-    the damage too.
+    the damage too. ``segment`` is the number of the corrupt or missing segment, or 0 if unknown.
     """
+
+    def __init__(self, why: str, segment: int = 0) -> None:
+        super().__init__(why)
+        self.segment = segment
 
 
 class Head(msgspec.Struct, frozen=True):
@@ -173,7 +177,7 @@ class Files:
                 raise
             why = f"{segment_name(number)}: {error.strerror}"
             self.on_bad_sector(why)
-            raise DamagedError(why) from error
+            raise DamagedError(why, number) from error
 
     def read_snapshot(self, slot: int, offset: int, size_bytes: int) -> bytes:
         """Read from a snapshot. Returns fewer bytes at the end of the file."""
@@ -331,7 +335,7 @@ class Cursor:
         try:
             self._state, runs = replay(state, record)
         except ValueError as error:
-            raise DamagedError(f"{segment_name(self._number)}: {error}") from error
+            raise DamagedError(f"{segment_name(self._number)}: {error}", self._number) from error
         if self.keeps_runs:
             self._ready.extend(runs)
             for run in runs:
@@ -358,7 +362,8 @@ class Cursor:
             following = self._files.head(self._number + 1)
             if following is None:
                 if self._number < self._files.heads[-1].number:
-                    raise DamagedError(f"{segment_name(self._number + 1)} is missing or corrupt")
+                    number = self._number + 1
+                    raise DamagedError(f"{segment_name(number)} is missing or corrupt", number)
                 return None
             if self._offset < following.header.previous_end:
                 # The entry was written before the next segment, so the entry must be readable by
@@ -366,7 +371,8 @@ class Cursor:
                 self._data = b""
                 found = self._read_entry(head.identity)
                 if found is None:
-                    raise DamagedError(f"{segment_name(self._number)} at byte {self._offset}")
+                    where = f"{segment_name(self._number)} at byte {self._offset}"
+                    raise DamagedError(where, self._number)
                 entry, self._offset = found
                 return entry
             self._number, self._offset = following.number, following.end

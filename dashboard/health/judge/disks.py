@@ -6,7 +6,12 @@ from collections.abc import Iterator, Mapping
 from statistics import median
 from typing import Final
 
-from trex_paxos.core.monitoring.vitals import LONG_SYNC_KEPT_MS, SKIPPED_MAX, STALL_MS
+from trex_paxos.core.monitoring.vitals import (
+    JOURNAL_CORRUPT,
+    LONG_SYNC_KEPT_MS,
+    SKIPPED_MAX,
+    STALL_MS,
+)
 from trex_paxos.dashboard import fmt
 from trex_paxos.dashboard.fmt import count, micros, plural, size
 from trex_paxos.dashboard.health.evidence.evidence import Evidence, Report
@@ -158,7 +163,17 @@ def speed(evidence: Evidence) -> Iterator[Finding]:
 
 
 def journal(evidence: Evidence) -> Iterator[Finding]:
-    """Warn of a snapshot that is too old, and of a journal that is too large."""
+    """Warn of a snapshot that is too old, and of a journal that is too large or corrupt."""
+    for voter, status in evidence.statuses.items():
+        # Only a note: the voter still works, and an upgrade waits until no warning is left.
+        if status.counters.get(JOURNAL_CORRUPT):
+            yield Finding(
+                "snapshots", "note", f"voter {voter}",
+                "has a corrupt or missing segment in its journal, and cannot serve those slots",
+                f"Check its disk, and run `trex-voter verify --id {voter}` on its machine before "
+                'you restart it. See "A journal segment is corrupt" in docs/troubleshooting.md.',
+                "journal_corrupt", "corrupt journal",
+            )  # fmt: skip
     settings = evidence.view.journal
     most = JOURNAL_TIMES * (settings.retain_bytes + 2 * settings.segment_bytes)
     step = settings.snapshot_slots

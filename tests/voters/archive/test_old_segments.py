@@ -46,9 +46,10 @@ def bad_sectors(monkeypatch, number):
     on_read(monkeypatch, fail)
 
 
-def offers_until_the_tip(voter, *, past):
+def offers_until_the_tip(voter, *, past, on_corrupt=lambda _segment: None):
     """Follow the log from slot 1 and check each value. Returns the slots of the offers."""
     archive, offers = Archive(voter.paths, CLUSTER, SIGNER), []
+    archive.on_corrupt = on_corrupt
 
     async def follow():
         first, cursor = 1, None
@@ -82,7 +83,9 @@ def test_a_snapshot_is_offered_for_a_corrupt_segment(tmp_path, monkeypatch, logg
         bad_sectors(monkeypatch, 3)
     else:
         damage(voter, 3, kind)
-    assert offers_until_the_tip(voter, past=past) == [older if past else newer]
+    corrupt = set()
+    offers = offers_until_the_tip(voter, past=past, on_corrupt=corrupt.add)
+    assert (offers, corrupt) == ([older if past else newer], {3})
     expected = ["archive.disk.failed"] * (kind == "bad sectors") + ["archive.journal.damaged"]
     assert list(dict(logged)) == expected
     assert all(segment_name(3) in why for _, why in logged[: len(expected)])

@@ -62,6 +62,7 @@ class PeriodicWork:
         self.report.overload = self.clients.overload.latest
         self.archive.pair.confirm(self.report.age.confirmed)
         self.report.is_archive_down = self.archive.is_down
+        self.report.note_corrupt(self.archive.corrupt_segment)
         self.report.overflow = self.archive.pair.overflow(now_s)
         self.listener_pages.each_second(self.report.age.confirmed)
         self.stream.note_down_ports(now_s)
