@@ -54,7 +54,8 @@ class Salvaged(msgspec.Struct, frozen=True):
     """The result of salvaging: the newest ``fixed`` (committed) slot, the number of accepted slots
     above that slot, and the damage of each newer snapshot that could not be used. ``doubt`` says
     why the saved state may differ from the voter's; "" if nothing suggests that. ``warning``
-    describes damage in a part of the journal that was not needed.
+    describes damage in a part of the journal that was not needed. ``other_voters`` lists the
+    cluster's voters if this disk is not one of them, and is otherwise empty.
     """
 
     fixed: int
@@ -62,6 +63,7 @@ class Salvaged(msgspec.Struct, frozen=True):
     damaged: tuple[str, ...]
     doubt: str = ""
     warning: str = ""
+    other_voters: tuple[int, ...] = ()
 
 
 def salvage(
@@ -147,7 +149,9 @@ def salvage(
         results,
     )
     write_file(out, encode_seed(pieces, tail), write_whole)
-    return Salvaged(state.fixed, len(accepted), damaged, doubt, warning)
+    era = state.eras and (state.eras.coming or state.eras.now)
+    others = era.voters if era and not era.has(voter, survey.identity.incarnation) else ()
+    return Salvaged(state.fixed, len(accepted), damaged, doubt, warning, others)
 
 
 def verify_all(cluster: ClusterConfig, voter: int, paths: VoterPaths) -> tuple[Survey, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from tests.command import Ran
 from tests.voters.here import some_cluster
 from trex_paxos.core.chain import chain_run
 from trex_paxos.core.cluster import ConfigError
@@ -13,7 +14,18 @@ from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.paxos.state import AcceptRecord, FixedRecord, first_state, replay
 from trex_paxos.core.seed import LIFE_SLOTS, NOT_FORMED, decode_seed, merge, split_seed
 from trex_paxos.core.sessions import deliver
-from trex_paxos.core.wire.messages import Ballot, Genesis, Kind, OutcomeStatus, Value, encode_value
+from trex_paxos.core.wire.messages import (
+    Ballot,
+    EraChange,
+    Genesis,
+    Kind,
+    OutcomeStatus,
+    Seat,
+    Value,
+    encode_value,
+)
+from trex_paxos.dashboard.admin.cluster_init import file_of
+from trex_paxos.voters.__main__ import app as voter_app
 from trex_paxos.voters.config import VoterPaths
 from trex_paxos.voters.recovery.restore import encode_life, first_life, format_files, read_life
 from trex_paxos.voters.recovery.salvage import salvage
@@ -66,11 +78,11 @@ class Disk:
         journal.start(state)
         return journal, state
 
-    def holds(self, *runs, fixed):
+    def holds(self, *runs, fixed, log=LOG):
         """Accepted ``runs`` of (ballot, first, values); all up to ``fixed`` is fixed."""
         journal, state = self.open()
         records = [AcceptRecord(*run) for run in runs]
-        chain = chain_run(state.chain, 1, LOG)[fixed - 1]
+        chain = chain_run(state.chain, 1, log)[fixed - 1]
         for record in (*records, FixedRecord(fixed, chain)):
             journal.append([record])
             state, _ = replay(state, record)
@@ -99,6 +111,22 @@ def test_a_seed_holds_what_is_fixed_and_what_was_accepted_and_the_files_stay(clu
     assert [run.values for run in seed.tail.accepted] == [LOG[5:]]
     assert set(state_from(seed.snapshot.machine).config) == {"a", "b"}
     assert merge([seed]).voters == (1, 2, 3)
+
+
+@pytest.mark.parametrize("voter", [2, 3])
+def test_salvage_warns_that_a_voter_was_removed(cluster, tmp_path, voter):
+    change = msgspec.msgpack.encode(EraChange(0, (Seat(1, 11), Seat(2, 12))))
+    log = (*LOG, encode_value(Value(Kind.ERA, ONE, command=change)))
+    (path := tmp_path / "cluster.toml").write_text(file_of(cluster))
+    disk = Disk(cluster, tmp_path / f"voter-{voter}", voter)
+    disk.holds((ONE, 1, log), fixed=len(log), log=log)
+    options = ("--config", str(path), "--id", str(voter), "--out", str(disk.seed))
+    ran = Ran("salvage", *options, app=voter_app)
+    assert ran.code == 0 and disk.seed.exists()
+    if voter == 3:
+        assert "voter 3 was removed" in ran.err and "they are: 1, 2" in ran.err
+    else:
+        assert ran.err == ""
 
 
 def test_a_running_voter_is_refused(cluster, tmp_path):
