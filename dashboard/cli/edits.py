@@ -45,7 +45,8 @@ def carry_out(
     planned: tuple[Edit, ...] = ()
 
     def so_far() -> str:
-        return f"{len(slots)} of {len(planned)} keys are written"
+        done = "changed" if any(edit.kind == "removed" for edit in planned) else "written"
+        return f"{len(slots)} of {len(planned)} keys are {done}"
 
     async def work(client: Client) -> None:
         nonlocal planned
@@ -88,15 +89,21 @@ def carry_out(
         elif dry_run:
             raise typer.Exit(DIFFERENT)
         else:
-            keys = "1 key" if len(slots) == 1 else f"{len(slots)} keys"
             last = max(slots.values())
             where = f"in slot {last}" if min(slots.values()) == last else f"up to slot {last}"
-            say(f"{keys} written {where}")
+            say(f"{_counted(planned)} {where}")
 
     def interrupted(_: bool) -> str:
         return f"At least {so_far()}. {COMPLETES}" if planned else "Nothing was written"
 
     call.run(work, interrupted)
+
+
+def _counted(edits: tuple[Edit, ...]) -> str:
+    """A summary of ``edits``, such as "2 keys written and 1 key deleted"."""
+    deleted = sum(edit.kind == "removed" for edit in edits)
+    counts = {"written": len(edits) - deleted, "deleted": deleted}
+    return " and ".join(f"{n} key{'s' * (n != 1)} {done}" for done, n in counts.items() if n)
 
 
 def _end_stopped(error: bulk.StoppedError, so_far: str) -> NoReturn:

@@ -335,7 +335,14 @@ def _json(text: str) -> object:
             text, object_pairs_hook=Table, parse_int=Bare, parse_float=Bare, parse_constant=Bare
         )
     except json.JSONDecodeError as error:
-        raise ValueError(explain_syntax(error, text)) from error
+        why, line = explain_syntax(error, text), error.lineno
+        before = text[: error.pos].rstrip()
+        if text.startswith(("//", "/*", "#"), error.pos):
+            why = f"line {line} has a comment, which JSON does not allow. Remove it"
+        elif before.endswith(",") and text.startswith(("}", "]"), error.pos):
+            line = before.count("\n") + 1
+            why = f"line {line} has a trailing comma, which JSON does not allow. Remove it"
+        raise ValueError(why) from error
     return _top(found)
 
 

@@ -161,6 +161,15 @@ def test_bytes_survive_an_export(fake, latest, format_):
     assert stored(fake) == values
 
 
+def test_the_summary_counts_deleted_keys_separately(fake, file):
+    put(fake, **{f"app/{name}": "1" for name in "abcd"})
+    prune = ("--prune", "--prefix", "app/")
+    ran = config("apply", file("[app]\na = 2\nb = 2\nc = 1"), *prune)
+    assert "2 keys written and 1 key deleted " in ran.err
+    ran = config("apply", file("app.a = 2"), *prune)
+    assert "2 keys deleted " in ran.err and "written" not in ran.err
+
+
 def test_a_team_prunes_its_own_keys_only(fake, file):
     put(fake, **{"app/a": "1", "app/b": "2", "other": "3"}, **RING, **NOTES)
     path = file("app.a = 1")
