@@ -64,8 +64,29 @@ def test_a_second_run_sets_the_new_rate():
 
 
 def test_the_archives_queue_holds_200_ms():
-    _, queue = json.loads(output("shape lo 100mbit 7402; tc -j qdisc show dev lo"))
+    qdiscs = json.loads(output("shape lo 100mbit 7402; tc -j qdisc show dev lo"))
+    (queue,) = (each for each in qdiscs if each["kind"] == "bfifo")
     assert (queue["parent"], queue["options"]["limit"]) == (ARCHIVE, 90_000_000 // 8 // 5)
+
+
+def test_other_traffic_is_queued_fairly_also_after_a_second_run():
+    if run("tc qdisc add dev lo root fq_codel").returncode:
+        pytest.skip("the kernel lacks fq_codel")
+    qdiscs = json.loads(output("shape lo 1gbit 7402; shape lo 2gbit 7402; tc -j qdisc show dev lo"))
+    assert [each["parent"] for each in qdiscs if each["kind"] == "fq_codel"] == [OTHER]
+
+
+def test_a_warning_names_the_interface_that_leads_to_a_voter():
+    links = (
+        "ip link add name card type veth peer name tunnel; ip link set card up; "
+        "ip link set tunnel up; ip address add 10.9.0.1/24 dev tunnel; "
+    )
+    if run(links).returncode:
+        pytest.skip("the kernel lacks veth")
+    ran = run(f"{links} shape card 100mbit 7402 10.9.0.2")
+    assert ran.returncode == 0 and "the route to 10.9.0.2 uses tunnel, not card" in ran.stderr
+    # The machine's own address, and an address without a route, cause no warning.
+    assert output(f"{links} shape tunnel 100mbit 7402 10.9.0.2 10.9.0.1 10.8.0.2") == ""
 
 
 def test_a_very_fast_link_is_accepted():
@@ -82,7 +103,7 @@ def test_undo_restores_the_default_and_keeps_rules_for_incoming_traffic():
     "setup",
     [
         "tc qdisc add dev lo root pfifo",
-        "shape lo 1gbit 7402; tc qdisc add dev lo parent 7472:10 pfifo",
+        "shape lo 1gbit 7402; tc qdisc add dev lo parent 7472:15 pfifo",
     ],
 )
 def test_an_operators_setup_is_replaced_only_on_request(setup):
@@ -90,7 +111,7 @@ def test_an_operators_setup_is_replaced_only_on_request(setup):
     assert ran.stdout.startswith("1\n") and "pfifo" in ran.stdout
     assert "pass --replace" in ran.stderr
     shown = output(f"{setup}; shape --replace lo 100mbit 7402; tc -j qdisc show dev lo")
-    assert [each["kind"] for each in json.loads(shown)] == ["htb", "bfifo"]
+    assert {each["kind"] for each in json.loads(shown)} - {"fq_codel"} == {"htb", "bfifo"}
 
 
 def test_undo_leaves_an_operators_setup_alone():
