@@ -131,6 +131,48 @@ def test_an_editable_install_of_these_names_comes_before_the_aliases(tmp_path, i
     assert run(tmp_path, "-c", code) == "mine too trex_paxos.voters"
 
 
+@pytest.mark.parametrize("package", ["with __init__.py", "without __init__.py"])
+@pytest.mark.parametrize(
+    "first", ["import dashboard.pages.home", "from dashboard import pages", "import dashboard.fmt"]
+)
+def test_a_directory_of_these_names_supplies_the_submodules_that_trex_lacks(
+    tmp_path, package, first
+):
+    for name in ("pages/home.py", "node_modules/gyp/setup.py", "cli/setup.py"):
+        (tmp_path / "dashboard" / name).parent.mkdir(parents=True)
+        (tmp_path / "dashboard" / name).write_text("print('ran', __name__)")
+    if package == "with __init__.py":
+        (tmp_path / "dashboard" / "pages" / "__init__.py").write_text("print('ran', __name__)")
+    code = (
+        f"{first}\nimport dashboard.pages.home, dashboard.cli, dashboard.fmt\n"
+        "from dashboard.pages import home\n"
+        "from dashboard import local\n"
+        "print(dashboard.cli.__name__, dashboard.fmt.__name__, local.__name__)"
+    )
+    assert run(tmp_path, "-c", code).splitlines() == [
+        *(["ran dashboard.pages"] if package == "with __init__.py" else []),
+        "ran dashboard.pages.home",
+        "trex_paxos.dashboard.cli trex_paxos.dashboard.fmt trex_paxos.dashboard.local",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        (["voters/__init__.py", "voters/__main__.py"], "voters __main__"),
+        (["voters/__main__.py"], "__main__"),
+        (["voters.py"], "__main__"),
+        (["voters/__init__.py"], "Usage:"),
+    ],
+)
+def test_python_m_runs_the_users_program_of_these_names(tmp_path, files, expected):
+    for name in files:
+        (tmp_path / "mine" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "mine" / name).write_text("print(__name__, end=' ')")
+    later = {**INSTALLED, "PYTHONPATH": f"{INSTALLED['PYTHONPATH']}:{tmp_path / 'mine'}"}
+    assert run(tmp_path, "-m", "voters", "--help", environment=later).startswith(expected)
+
+
 def test_children_do_not_run_what_lies_in_the_current_folder(tmp_path):
     """The standard library imports ``queue``; so would every program that is started here."""
     (tmp_path / "queue.py").write_text("raise SystemExit('the program of the user was run')")

@@ -41,12 +41,35 @@ class _AliasFinder:
         top, _, rest = name.partition(".")
         if not rest or top not in ALIASES or sys.modules.get(top) is not _package(top):
             return None
+        if not sys.modules[name.rpartition(".")[0]].__name__.startswith(ALIASES[top]):
+            return None  # the parent package is the user's
         found = find_spec(_real_name(name))
-        if found is None or found.origin is None:
+        if found is None or found.origin is None or found.name != _real_name(name):
             return None
         spec = ModuleSpec(name, _AliasLoader(name, found.origin), origin=found.origin)
         spec.submodule_search_locations = found.submodule_search_locations  # for python -m
         return spec
+
+
+class _UsersFinder:
+    """Finds a submodule that TRex lacks in the user's directories that are named like an alias and
+    have no ``__init__.py``. Such a directory does not replace the alias unless it directly contains
+    Python files, because it may hold unrelated files, such as ``node_modules``."""
+
+    @staticmethod
+    def find_spec(
+        name: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        parent, _, child = name.rpartition(".")
+        for alias, real in ALIASES.items():
+            package = sys.modules.get(alias)
+            # `from dashboard import pages` asks for `trex_paxos.dashboard.pages`.
+            is_below = parent in (alias, real) and package and package is _package(alias)
+            if is_below and child not in getattr(package, "__all__", ()):
+                folders = [str(Path(each, alias).absolute()) for each in sys.path]
+                folders = [each for each in folders if not Path(each, "__init__.py").exists()]
+                return PathFinder.find_spec(f"{alias}.{child}", folders)
+        return None
 
 
 def stand_for(alias: str) -> None:
@@ -56,7 +79,7 @@ def stand_for(alias: str) -> None:
     if alias == "__main__":  # python -m voters
         spec = sys.modules[alias].__spec__
         assert spec is not None
-        runpy.run_module(ALIASES[spec.name], run_name=alias, alter_sys=True)
+        _run(spec.name)
         return
     users = _users_own(alias)
     if users is not None:
@@ -66,7 +89,21 @@ def stand_for(alias: str) -> None:
         return
     if _AliasFinder not in sys.meta_path:
         sys.meta_path.insert(0, _AliasFinder)
+        sys.meta_path.append(_UsersFinder)
     sys.modules[alias] = import_module(ALIASES[alias])
+
+
+def _run(alias: str) -> None:
+    """Run ``python -m alias``: the user's program of that name if there is one, or else TRex's."""
+    users = _users_own(alias)
+    folders = users and users.submodule_search_locations
+    if users and users.origin and folders is None:
+        runpy.run_path(users.origin, run_name="__main__")
+    elif folders and PathFinder.find_spec("__main__", list(folders)):
+        import_module(alias)
+        runpy.run_module(alias, run_name="__main__", alter_sys=True)
+    else:
+        runpy.run_module(ALIASES[alias], run_name="__main__", alter_sys=True)
 
 
 def _users_own(alias: str) -> ModuleSpec | None:
