@@ -79,6 +79,15 @@ def test_a_source_archive_is_whole_without_links(without_links, tmp_path):
     assert missing_in(built("wheel", unpacked)) == set()
 
 
+def test_a_source_archive_has_the_changelog_and_no_tests(with_links):
+    shutil.copy(ROOT / "CHANGELOG.md", with_links)
+    (with_links / "tests").mkdir()
+    shutil.copy(__file__, with_links / "tests")
+    with tarfile.open(built("sdist", with_links)) as archive:
+        top = {name.split("/")[1] for name in archive.getnames() if "/" in name}
+    assert "CHANGELOG.md" in top and "tests" not in top
+
+
 def test_no_package_carries_keys_that_were_made_in_the_clone(with_links):
     names = "cluster/seed", "a/b/authority/x", "credentials/x", "a/keys.toml", "a.key", "a/b.pem"
     for name in names:

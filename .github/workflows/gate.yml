@@ -17,7 +17,9 @@ jobs:
     # Debian 12 has the Python of the pins. As root, .ci/run gets the programs that tests need.
     container:
       image: debian:12
-      options: --init # to reap the orphans of the processes that tests kill
+      # --init reaps the orphans of the processes that tests kill. Without --privileged, the tests
+      # that create namespaces or mount file systems cannot run.
+      options: --init --privileged
     steps:
       # Without git, the next step would download only the files.
       - name: Install git and Python
@@ -25,12 +27,12 @@ jobs:
           apt-get update -qq
           apt-get install -qq -y --no-install-recommends bzip2 ca-certificates git python3-venv
           git config --global --add safe.directory '*'
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # tests check out earlier releases, and are skipped without them
           persist-credentials: false
       # The gate takes the image's Python from conda-forge, and skips that part without micromamba.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run

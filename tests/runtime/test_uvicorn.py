@@ -11,7 +11,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from trex_paxos.runtime.http.connection import Connection
 
-TESTED = (0, 58)
+TESTED = (0, 59)
 """Raise this and the bound once tests/listeners/http and tests/etcd pass with a newer version."""
 
 
