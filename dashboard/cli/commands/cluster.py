@@ -169,6 +169,8 @@ def init(
             "machine without arguments.",
         ),
     ] = None,
+    # For deploy/install/repair, which chooses the voters and takes the next steps itself.
+    scripted: Annotated[bool, typer.Option("--scripted", hidden=True)] = False,
 ) -> None:  # fmt: skip
     """Create the configuration file (DIR/cluster.toml) and certificates for a new cluster.
     With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
@@ -211,7 +213,14 @@ def init(
     witnesses: list[Witness] = []
     if seed:
         given = machine_named(service, machine)
-        life, runs, witnesses = _seed_encoder(seed, after_slot, accept_loss, given, old, running)
+        life, runs, witnesses = _seed_encoder(
+            seed, after_slot, accept_loss, given, old, running, is_scripted=scripted
+        )
+    if old is not None and scripted:
+        made = successor.init_like(directory, old, [*witnesses, *running], None, life, as_file=True)
+        for note in made.notes:
+            say(f"{note}.")
+        return
     if old is None:
         path, config = init_cluster(
             directory, voters, host or [], base_port, name, life, stream,
@@ -326,6 +335,8 @@ def _seed_encoder(
     machine: Machine | None,
     old: OldCluster | None,
     running: list[Witness],
+    *,
+    is_scripted: bool,
 ) -> tuple[Callable[[ClusterConfig], Iterable[bytes]], str, list[Witness]]:
     """Read the backups or salvaged ``files``. Returns a function that encodes the new cluster's
     initial data, the name of the state machine, and the voters and revoked certificates of ``old``
@@ -369,7 +380,8 @@ def _seed_encoder(
         say(f"The data is of another cluster than that in {old.base}.")
         witnesses = []
     typer.echo(backup.in_words(merged), err=True)
-    typer.echo(backup.slots_in_words(merged), err=True)
+    if not is_scripted:  # it advises options that the script's user cannot pass
+        typer.echo(backup.slots_in_words(merged), err=True)
     for rule in rules:
         say(f"The rule {rule!r} is off in the new cluster. {how_to_confirm(rule)}")
     if not (merged.is_backup or merged.is_whole or accept_loss):
