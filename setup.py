@@ -45,7 +45,8 @@ class BuildWithDeployFiles(build_py):
         if not self.editable_mode:
             target = Path(self.build_lib, "trex_paxos", "deploy")
             shutil.rmtree(target, ignore_errors=True)  # of an earlier build
-            shutil.copytree("deploy", target, ignore=shutil.ignore_patterns(*PRIVATE))
+            left_out = shutil.ignore_patterns(*PRIVATE, "__pycache__")
+            shutil.copytree("deploy", target, ignore=left_out)
 
 
 setup(packages=packages, package_dir=package_dir, cmdclass={"build_py": BuildWithDeployFiles})

@@ -28,26 +28,27 @@ _run_installer() {
 }
 
 # send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.
+# It adds a line to ~/trex/machines, so that a recovery knows where new credentials belong.
 send() {
-  _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@"
+  _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@" && _repair record "$@"
 }
 
 # send_credentials HOST USER NAME: the same without the cluster file.
 send_credentials() {
   local folder=/etc/trex/credentials/$3
   ls ~/trex/cluster/credentials/"$3" > /dev/null &&
-    ssh "root@$1" "umask 022; mkdir -p $folder && chown $2: $folder && chmod 700 $folder" &&
+    ssh "root@$1" "umask 022; mkdir -p ${folder@Q} && chown ${2@Q}: ${folder@Q} && chmod 700 ${folder@Q}" &&
     _send_files "$1" "$2" 600 ~/trex/cluster/credentials/"$3" "$folder" .
 }
 
 # _send_files HOST USER MODE FROM TO NAME. The files get their names only when all are on the disk,
 # because a voter does not start with an empty file, or with a key that is not its certificate's.
 _send_files() {
-  tar -c --dereference -C "$4" "$6" | ssh "root@$1" "set -e; umask 022; mkdir -p $5"'
+  tar -c --dereference -C "$4" "$6" | ssh "root@$1" "set -e; umask 022; mkdir -p ${5@Q}"'
     sent=$(mktemp -d /etc/trex/.sent.XXXXXX); trap "rm -rf $sent" EXIT
     mkdir "$sent/files"; cd "$sent/files"'"
-    tar -x; chown $2: *; chmod $3 *; sync -f .
-    mv * $5; sync -f $5"
+    tar -x; chown ${2@Q}: *; chmod ${3@Q} *; sync -f .
+    mv * ${5@Q}; sync -f ${5@Q}"
 }
 
 # healthy: wait up to five minutes until no voter has a problem, and it is safe to stop any one of them.
@@ -103,3 +104,17 @@ upgrade_all() {
 back_all() {
   _on_each_voter back_on && back_on "$APP" "trex-listener@$APP" && trex upgrade
 }
+
+# The commands of docs/changing-voters.md and docs/recovery.md. Each one explains itself with --help.
+replace_voter() { _repair replace_voter "$@"; }
+add_voters() { _repair add_voters "$@"; }
+remove_voters() { _repair remove_voters "$@"; }
+rotate_keys() { _repair rotate_keys "$@"; }
+send_all() { _repair send_all "$@"; }
+fetch_backup() { _repair fetch_backup "$@"; }
+restore_backup() { _repair restore_backup "$@"; }
+recover_majority() { _repair recover_majority "$@"; }
+switch_over() { _repair switch_over "$@"; }
+
+# settings.sh does not export APP.
+_repair() { APP=${APP-} ANYWAY=${ANYWAY-} PYTHONPATH=$TREX_DEPLOY/install python3 -P -m repair "$@"; }

@@ -1,0 +1,113 @@
+"""Bringing machines up to date: ``send_all`` and ``switch_over``."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+
+from repair import checks, files, machines, on_server, server
+from repair.cluster_file import ClusterFile
+from repair.console import RepairError, say, to_do
+from repair.machines import Delivery
+from repair.plans import Recovery
+
+
+def send_all(*, asks: bool) -> None:
+    """Copy the cluster file and the credentials to every machine."""
+    cluster = ClusterFile.read()
+    checks.working_cluster(cluster)
+    machines.review(cluster.voters.values(), machines.deliverable(), asks=asks)
+    send_everywhere(cluster)
+
+
+def send_everywhere(cluster: ClusterFile) -> None:
+    """As :func:`send_all`, after the operator has reviewed the list of machines."""
+    voters = [Delivery(each.host, "trex", each.name) for each in cluster.voters.values()]
+    deliveries = machines.deliverable([*voters, *machines.read()])
+    recovery = Recovery.load()
+    listed = {each.host for each in machines.read()}
+
+    def update(host: str) -> None:
+        # With new credentials alone, a machine that missed a recovery would prune the old backups.
+        if recovery and host in listed and host not in recovery.switched:
+            _switch(host, cluster, deliveries)
+        else:
+            _send(host, cluster, deliveries)
+
+    missed = _visit((each.host for each in deliveries), update)
+    to_do("When it suits you, restart listeners and applications, to load the new cluster file.")
+    for name in machines.unrecorded():
+        to_do(f"No machine is listed for {name}. If one uses it, run: send HOST USER {name}")
+    _fail_for(missed, "send_all")
+
+
+def switch_over(hosts: Sequence[str]) -> None:
+    """Move machines that missed a recovery to the new cluster."""
+    cluster = ClusterFile.read()
+    if not files.LIFE_SEED.exists():
+        raise RepairError("This cluster has never been restored. To update machines, use send_all.")
+    checks.working_cluster(cluster, cluster.voters)
+    deliveries = [each for each in machines.deliverable() if each.host in hosts]
+    for host in hosts:
+        if all(each.host != host for each in deliveries):
+            raise RepairError(
+                f"{machines.PATH} lists no valid credentials for {host}. Add a line HOST USER NAME "
+                f"for each of them, such as `{host} trex listener`, and repeat the command."
+            )
+    machines.review((), deliveries, asks=False)  # the operator has just named these machines
+    switch_machines(cluster, deliveries)
+
+
+def switch_machines(cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
+    """Move every machine in ``deliveries`` to the new cluster."""
+    hosts = (each.host for each in deliveries)
+    missed = _visit(hosts, lambda host: _switch(host, cluster, deliveries))
+    _fail_for(missed, shlex.join(("switch_over", *missed)))
+
+
+def _send(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
+    say(f"Sending the cluster file and credentials to {host}.")
+    server.send_cluster_file(host, cluster)
+    for each in deliveries:
+        if each.host == host:
+            server.send_credentials(*each)
+
+
+def _switch(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> None:
+    server.take_step(host, on_server.leave_old_cluster, cluster_id=cluster.id)
+    _send(host, cluster, deliveries)
+    has_proxy_agent = server.take_step(host, on_server.join_new_cluster)
+    if (recovery := Recovery.load()) and host not in recovery.switched:
+        recovery.switched.append(host)
+        recovery.save()
+    say(f"{host} uses the new cluster.")
+    to_do(
+        "Restart your own applications. Give each listener that they embed an empty directory, if "
+        "it has a store."
+    )
+    if has_proxy_agent:
+        to_do(
+            f"Once your servers are in service: ssh root@{host} systemctl restart trex-proxy-agent"
+        )
+
+
+def _visit(hosts: Iterable[str], work: Callable[[str], None]) -> list[str]:
+    """Do ``work`` for each host, even if some fail. Returns the hosts that failed."""
+    missed = []
+    for host in dict.fromkeys(hosts):
+        try:
+            server.require_reachable(host, "Continuing without it.")
+            work(host)
+        except RepairError as error:
+            say(str(error))
+            missed.append(host)
+    return missed
+
+
+def _fail_for(missed: Sequence[str], command: str) -> None:
+    if missed:
+        to_do(f"When the machines that were missed work again, run: {command}")
+        raise RepairError(
+            f"The cluster works, but these machines were missed: {', '.join(missed)}. If one is "
+            f"permanently gone, delete its lines from {machines.PATH}, or replace its voter."
+        )
