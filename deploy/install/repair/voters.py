@@ -122,14 +122,10 @@ def _reasons_to_keep(cluster: ClusterFile, status: trex.Status, voter: Voter) ->
     if journal.state == "running":
         return [f"{who} is running, but does not respond. Run `trex doctor` to find out why."]
     if journal.state == "unchecked":
-        return [
-            f"{who} still has a journal, but TRex does not run there. Reinstall it instead: "
-            f"install_on {voter.host} {unit}"
-        ]
-    return [
-        f"{who} can start from its journal. Start it instead: "
-        f"ssh root@{voter.host} systemctl start {unit}"
-    ]
+        reinstall = f"install_on {voter.host} {unit}"
+        return [f"{who} has a journal, but TRex does not run there. Reinstall it: {reinstall}"]
+    start = f"ssh root@{voter.host} systemctl start {unit}"
+    return [f"{who} can start from its journal. Start it instead: {start}"]
 
 
 def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
