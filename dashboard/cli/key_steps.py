@@ -1,8 +1,9 @@
-"""Which running processes lack a step of a key rotation, for ``trex keys show``."""
+"""Which running processes lack a step of a key rotation, for ``trex keys``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -59,6 +60,35 @@ async def read_progress(cluster: ClusterConfig, folder: Path, keys: Keys) -> Pro
     return Progress(
         len(survey.statuses) + len(listeners), gaps, [] if is_sure else list(doubts(survey))
     )
+
+
+async def rotation_warning(cluster: ClusterConfig, folder: Path, before: Keys, now: Keys) -> str:
+    """A warning if a voter has neither the keys ``now`` nor those of the step ``before``, or could
+    not be checked; otherwise "". Takes at most ``ASK_S``."""
+    found: Mapping[int, Status | Unavailable] = {}
+    with anyio.move_on_after(ASK_S), suppress(TrexError, ConfigError, OSError):
+        with anyio.move_on_after(ASK_S / 4):
+            await until_known(voter.host for voter in cluster.voters)
+        # Stop waiting for a dead voter early enough to keep the others' answers.
+        left_s = anyio.current_effective_deadline() - anyio.current_time()
+        found = await Driver(cluster, folder).statuses(0.9 * left_s)
+    old = {(each.process, each.ring) for each in voter_gaps(found, before)}
+    gaps = [
+        each
+        for each in voter_gaps(found, now)
+        if (each.process, each.ring) in old
+        and getattr(before, each.ring) != getattr(now, each.ring)
+    ]
+    if late := dict.fromkeys(each.process for each in gaps if each.step == "lacks"):
+        return (
+            f"Warning: the previous step has not reached {', '.join(late)}. Voters that are two "
+            "steps apart may be unable to decrypt each other's messages, which can stop all "
+            "writes. Copy the directories of all voters now, with no pause between them."
+        )
+    if gaps or not found:
+        unknown = ", ".join(dict.fromkeys(each.process for each in gaps)) or "the voters"
+        return f"Could not check whether the previous step has reached {unknown}."
+    return ""
 
 
 def voter_gaps(found: Mapping[int, Status | Unavailable], keys: Keys) -> Iterator[Gap]:

@@ -95,7 +95,8 @@ def cert_issue(
         typer.Option(
             "--new-key",
             envvar="TREX_CERT_NEW_KEY",
-            help="Make a new signing key, for a voter whose folder and disk were lost.",
+            help="Make a new signing key, for a voter whose key was lost or stolen. The command "
+            "prints the steps that put the key into use.",
         ),
     ] = False,
     for_etcd: Annotated[
@@ -138,7 +139,7 @@ def cert_issue(
     """
     import shlex
 
-    from trex_paxos.core.access import ROLES, Grant, issue_command
+    from trex_paxos.core.access import ROLES, Grant, issue_command, voter_of
     from trex_paxos.core.cluster import ConfigError
     from trex_paxos.core.credentials import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, PRIVATE_FILE
     from trex_paxos.dashboard.admin.authority import read_authority
@@ -163,6 +164,8 @@ def cert_issue(
         with suppress(ConfigError):  # `trex keys rotate` will report which folder is damaged
             authority.spread_keys(base)
     call.show([_certificate_row(call, folder, holder, frozenset())])
+    if new_key and voter_of(grant) in voters:
+        say(_new_key_steps(cluster, voter_of(grant), folder))
     if before is not None and before != grant:
         say(
             f"The rights in {folder} have changed. The old certificate keeps its own until it "
@@ -172,6 +175,20 @@ def cert_issue(
         files = {"--cacert": AUTHORITY_FILE, "--cert": CERTIFICATE_FILE, "--key": PRIVATE_FILE}
         words = (word for flag, file in files.items() for word in (flag, str(folder / file)))
         say(f"Use it with: etcdctl {shlex.join(words)}")
+
+
+def _new_key_steps(cluster: ClusterConfig, voter: int, folder: Path) -> str:
+    from trex_paxos.core.addresses import with_port
+    from trex_paxos.dashboard.health.judge.known_causes import how_to_record_key
+
+    places = {each.id: with_port(each.host, each.client_port) for each in cluster.voters}
+    steps = how_to_record_key(voter, places.get(voter, "HOST:PORT"))
+    return (
+        f"Warning: listeners trust the old signing key of voter {voter}, and reject the new one, "
+        f"until the log has the new key. Copy {folder} to the voter's machine, and restart the "
+        f"voter. If it has kept its disk, {steps} If it has a new disk, run "
+        f"`trex voters replace {voter}` instead of removing and adding it."
+    )
 
 
 @cert_app.command("renew")
@@ -409,14 +426,20 @@ def keys_rotate(
     key from the voters. Take the next step when `trex keys show` lists no process that lacks this
     one. Folders that were issued elsewhere with --out are not written: if one needs the copy, issue
     into it again after each step.
+
+    If a running voter lacks the previous step, the command warns you, but still takes the step.
     """
+    import anyio
+
     from trex_paxos.core.credentials import FOLDER
     from trex_paxos.dashboard.admin.authority import read_authority
+    from trex_paxos.dashboard.cli.key_steps import rotation_warning
 
     if ring not in ("voter", "stream", "both"):
         end(USAGE, "--ring is voter, stream or both")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
+    before = authority.keys
     step = authority.rotate(base, voter=ring != "stream", stream=ring != "voter")
     call.show(_key_rows(call, authority.keys))
     say(step)
@@ -426,3 +449,6 @@ def keys_rotate(
         "made with --out, if they are among these. Before the next step, check with "
         "`trex keys show` that no process lacks this one, except a stolen one."
     )
+    folder = call.credentials_folder(base)
+    if warning := anyio.run(rotation_warning, cluster, folder, before, authority.keys):
+        say(warning)

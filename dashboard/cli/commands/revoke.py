@@ -45,6 +45,9 @@ def cert_revoke(
     NAME revokes every certificate that was ever issued to that name, the newest too. If one was
     stolen, revoke first, then issue a new one.
 
+    A voter with a revoked certificate cannot vote. If that leaves no majority, the command warns
+    you, but still revokes the certificate.
+
     A stolen certificate of a listener, an admin or a writer with --follow comes with the stream
     key: replace that, too (`trex keys rotate`). A thief's members may get requests until you
     remove them (`trex members leave`).
@@ -91,6 +94,7 @@ def cert_revoke(
 
     driver = Driver(cluster, call.credentials_folder(base))
     found = anyio.run(_find_voters, driver, call.deadline_s)
+    anyio.run(_warn_of_outage, driver.cluster, call.credentials_folder(base), found, who, serials)
     clocks_s = _clocks_s(driver.cluster, found)
     expired = _expired(base, cluster, clocks_s) if authority_is_here else frozenset()
     slots: dict[str, int | None] = {}
@@ -110,6 +114,39 @@ def cert_revoke(
             call.show([{"revoked": each, "slot": slot} for each, slot in sorted(slots.items())])
             return
     end(REFUSED, f"another command keeps issuing certificates to {who!r}. Stop it, and repeat this")
+
+
+async def _warn_of_outage(
+    cluster: ClusterConfig,
+    folder: Path,
+    found: Mapping[int, Status | Unavailable],
+    who: str,
+    serials: frozenset[str],
+) -> None:
+    """Warn if revoking ``serials``, which the user named as ``who``, leaves no majority."""
+    from trex_paxos.core.access import voter_name
+    from trex_paxos.dashboard.health.evidence.majority import listed
+    from trex_paxos.dashboard.health.gather.replies import evidence_of
+    from trex_paxos.dashboard.health.gather.revoked import revoked_if_known, serials_shown
+
+    if who not in map(voter_name, found) and who.lower().lstrip("0") not in serials:
+        return  # the name of a client or listener
+    judged = evidence_of(cluster, found).health
+    working = [each.voter for each in judged.voters if each.counts]
+    shown = await serials_shown(cluster, folder, working)
+    named = [each for each in found if who == voter_name(each) or shown.get(each) in serials]
+    if not named or len(found) == 1:  # only other voters reject a voter's certificate
+        return
+    # A voter that was revoked a moment ago may still look healthy.
+    before = await revoked_if_known(cluster, folder, found) or frozenset()
+    left = [each for each in working if each not in named and shown.get(each) not in before]
+    if len(left) < judged.majority:
+        say(
+            f"Warning: this revocation may stop all writes. Without {listed(named)}, only "
+            f"{len(left)} of {len(found)} voters can be counted on, and a majority is "
+            f"{judged.majority}. Start or repair the other voters, or run `trex cert renew "
+            f"{voter_name(named[0])}` and copy that directory to the voter's machine."
+        )
 
 
 class _Result(NamedTuple):

@@ -54,6 +54,8 @@ class Reply(msgspec.Struct, frozen=True):
     address: str = ""
     error: str = ""
     """The whole error, of which ``why`` is the reason."""
+    listen_host: str = ""
+    """The one address on which the cluster file tells the voter to listen, if not its host."""
 
 
 class Place(msgspec.Struct, frozen=True):

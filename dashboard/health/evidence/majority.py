@@ -43,11 +43,12 @@ START_S: Final = 1
 LEARNER: Final = "learner"
 """The role of a voter that copies the log but may not vote, such as one on a new disk."""
 
-Silence: TypeAlias = Literal["refused", "expired", "certificate", "unknown"]
+Silence: TypeAlias = Literal["refused", "expired", "foreign", "certificate", "closed", "unknown"]
 """Why a voter did not answer.
 
 "refused": nothing listens at the voter's port. "expired": the voter's certificate has expired.
-"certificate": one side has rejected the other's certificate for another reason.
+"foreign": the two certificates come from different clusters. "certificate": TLS has failed for
+another reason. "closed": the other side accepted the connection, and closed it without a reason.
 """
 HealthState: TypeAlias = Literal[
     "healthy", "degraded", "no leader", "no quorum", "disks stalled", "unknown"
@@ -111,12 +112,14 @@ class VoterHealth(msgspec.Struct, frozen=True):
     """The judgement of one voter.
 
     The voter counts towards a majority if ``causes`` is empty. ``may_stop`` is True if writes would
-    continue after a clean shutdown of the voter now.
+    continue after a clean shutdown of the voter now. ``is_heard`` is True if another voter has just
+    heard from it.
     """
 
     voter: int
     causes: tuple[Cause, ...]
     may_stop: bool
+    is_heard: bool = False
 
     @property
     def counts(self) -> bool:
@@ -159,6 +162,10 @@ class Health(msgspec.Struct, frozen=True):
     """True if a fleet is still connecting to some voter."""
     is_link_full: bool = False
     """True if writes fail, and the likely cause is that the leader's link is full."""
+    has_new_disks: bool = False
+    """True if some voter runs on a new disk, which has no vote."""
+    is_majority_lost: bool = False
+    """True if so many voters run on new disks that the others cannot form a majority."""
 
     @property
     def majority(self) -> int:
@@ -179,6 +186,8 @@ class Health(msgspec.Struct, frozen=True):
     @property
     def advice(self) -> str:
         """Advice on which voter may be stopped, or on how to regain a lost majority."""
+        if self.is_majority_lost:
+            return NEW_DISKS
         if self.may_run:
             return ASK_AGAIN
         if not self.has_majority:
@@ -240,6 +249,8 @@ class _Judge:
         self.knows_eras = any(each.knows_eras for each in known)
         self.leader, self.ballot = self._leader()
         self.has_majority = self._has_majority()
+        self.new_disks = [each.voter for each in known if each.learns]
+        self.is_majority_lost = not self.leader and len(known) - len(self.new_disks) < self.majority
         led = self.known[self.leader].waits if self.leader else Waits()
         self.missing = {each.voter: each for each in led.votes}
         """The voters that answer the leader's heartbeats, but not its proposals."""
@@ -301,7 +312,7 @@ class _Judge:
         answer do not hear the other voters either.
         """
         unanswered = sum(
-            each.silence in ("certificate", "unknown")
+            each.silence not in (None, "refused", "expired")
             and (each.voter in self.alive or not self.speaking)
             for each in self.known.values()
         )
@@ -337,44 +348,55 @@ class _Judge:
             0 <= each.hears.get(voter.voter, -1) <= GREETING_MS for each in self.speaking
         )
 
+    def _is_heard(self, voter: int) -> bool:
+        """True if another voter has just heard from ``voter``. While there is a leader, only its
+        links count, because they show a stopped voter soonest."""
+        return any(
+            self._hears(each.voter, voter)
+            for each in self.speaking
+            if each.voter != voter and self.leader in (0, each.voter, voter)
+        )
+
     def _causes(self, voter: Known) -> Iterable[Cause]:
         """The reasons why ``voter`` cannot support the current leader."""
         if voter.silent:
             if _has_ended(voter):
                 yield _certificate_ended(voter)
             else:
-                advice = _silence_advice(voter) + _if_lost(
+                advice = silence_advice(voter.silence, is_heard=self._is_heard(voter.voter))
+                advice = advice or _MAY_BE_STOPPED.format(voter.voter) + _if_lost(
                     voter.voter, has_majority=self.has_majority, knows_eras=self.knows_eras
                 )
                 yield Cause("voter_silent", "silent", voter.silent, advice)
             yield from voter.others
             return
         if voter.learns:
-            yield Cause(
-                "voter_learns",
-                "does not vote",
-                "has a new disk: it copies the log and does not vote yet",
-                f"Next: {_replace(voter.voter)}."
-                if self.has_majority
-                else "Leave it running. It can get a vote once a majority of the voters runs.",
-            )
+            advice = "Leave it running. It can get a vote once a majority of the voters runs."
+            if self.has_majority:
+                advice = f"Next: {_replace(voter.voter)}."
+            elif self.is_majority_lost:
+                advice = "It cannot get a vote, because that takes a majority of the old disks."
+            words = "has a new disk: it copies the log and does not vote yet"
+            yield Cause("voter_learns", "does not vote", words, advice)
             return
         if voter.revoked:
             yield Cause(
                 "certificate_revoked",
                 "certificate revoked",
                 "has a certificate that was revoked, so the other voters refuse it",
-                "Issue a new one with `trex cert renew` and copy its folder to that machine.",
+                f"Issue a new one with `trex cert renew voter-{voter.voter}`, and copy its folder "
+                "to that machine.",
             )
         elif self.leader == 0:
             reached = sum(self._hears(voter.voter, each) is not False for each in self.known)
             if reached < self.majority:
                 few = self.majority - 1
+                is_explained = sum(not each.revoked for each in self.speaking) < self.majority
                 yield Cause(
                     "voter_isolated",
                     "cut off from a majority",
                     f"hears from {f'fewer than {few}' if few > 1 else 'none of the'} other voters",
-                    _NETWORK,
+                    "See the other voters' problems first." if is_explained else _NETWORK,
                 )
         elif voter.voter != self.leader:
             yield from self._cut_off(voter)
@@ -420,8 +442,7 @@ class _Judge:
                 "does not hear the leader",
                 f"has not heard from the leader, voter {leader}{since}, although the leader hears "
                 "it",
-                "Its network lets packets out but not in. Check the firewall, the routes and its "
-                "peer_port (UDP).",
+                _NETWORK,
             )
         elif searching:
             yield Cause(
@@ -504,6 +525,7 @@ class _Judge:
                 each,
                 self.causes[each],
                 goes and each not in needed and self._survives({each}, sure=True),
+                self._is_heard(each),
             )
             for each in self.known
         )
@@ -521,6 +543,8 @@ class _Judge:
             self.may_run,
             is_crowded=is_crowded,
             is_link_full=is_link_full,
+            has_new_disks=bool(self.new_disks),
+            is_majority_lost=self.is_majority_lost,
         )
 
     def _writes(self) -> _Writes:
@@ -532,6 +556,10 @@ class _Judge:
             )
         if not self.speaking:
             return _Writes(None, "no voter answers")
+        if self.is_majority_lost:
+            old = _voters(len(self.known) - len(self.new_disks))
+            why = f"the disk is new at {listed(self.new_disks)}, so at most {old} can vote"
+            return _Writes(False, f"{why}, and {need}")
         if self.leader == 0:
             if len(self.speaking) < self.majority:
                 answer = "voter answers" if len(self.speaking) == 1 else "voters answer"
@@ -597,11 +625,13 @@ class _Judge:
         return None if voter.voter in self.missing else voter.has_room
 
 
-_NETWORK: Final = "Check its network, its firewall and its peer_port (UDP)."
-REPAIR_CUT: Final = (
-    "Check the network and the firewalls between them (peer_port, UDP). If another voter fails, "
-    "they may not find a leader."
+LINK_CAUSES: Final = (
+    "Possible causes are a network fault, a firewall (peer_port, UDP and TCP), a wrong "
+    "listen_host, a host name that resolves to another address, a wrong clock, and outdated "
+    "credentials."
 )
+_NETWORK: Final = f"Read its log. {LINK_CAUSES}"
+REPAIR_CUT: Final = f"{LINK_CAUSES} If another voter fails, they may not find a leader."
 _CUT_OFF: Final = (
     "voter_missed",
     "voter_alone",
@@ -620,6 +650,11 @@ MAJORITY_LOST: Final = "If the disks of a majority are lost for good, follow doc
 NO_MAJORITY: Final = (
     "A majority of the voters must run and have free disk space: start all that can be started. "
     + MAJORITY_LOST
+)
+NEW_DISKS: Final = (
+    "Waiting will not help. If the original disks still exist, start those voters from them, but "
+    "never from an older copy. Otherwise, save the remaining voters with `trex-voter salvage` and "
+    "create a new cluster (see docs/recovery.md). That can lose acknowledged writes."
 )
 ASK_AGAIN: Final = (
     "Do not stop any voter: too little is known. If this machine is busy or far from them, wait "
@@ -712,17 +747,36 @@ def _certificate_ended(voter: Known) -> Cause:
     )
 
 
-def _silence_advice(voter: Known) -> str:
-    """What to do about a voter that does not answer."""
-    if voter.silence == "certificate":
-        return (
-            "Check the clocks of both machines, and the certificates: `trex cert show` says when "
-            "they end."
-        )
-    return (
-        f"Check that its process runs (`systemctl status trex-voter@{voter.voter}`), and check its "
-        "disk and network."
-    )
+def silence_advice(silence: Silence | None, *, is_heard: bool) -> str:
+    """What to do about a voter that does not answer, if there are signs that it is running.
+    Otherwise "". ``is_heard`` is True if another voter has just heard from it."""
+    if silence in _LISTENS:
+        return _LISTENS[silence]
+    if not is_heard:
+        return ""
+    advice = ADDRESS_CAUSES if silence else "`trex doctor` may show why it is not heard here."
+    return f"Another voter heard it a moment ago, so it runs, unless it has just stopped. {advice}"
+
+
+ADDRESS_CAUSES: Final = (
+    "Possible causes are a wrong listen_host or port in a cluster file, a host name that resolves "
+    "to another address here, and a firewall."
+)
+_MAY_BE_STOPPED: Final = (
+    "Check that its process runs (`systemctl status trex-voter@{}`), and read its log. If it runs, "
+    "check its disk, its host and listen_host, and the network."
+)
+_LISTENS: Final[Mapping[Silence | None, str]] = {
+    "foreign": "A process is running there, but it does not belong to the cluster of these "
+    "credentials. If the cluster was restored or created again, install the new cluster file and "
+    "credentials on the machine that still has the old ones. Otherwise, check the address.",
+    "certificate": "A process is running there, but TLS failed. Check the clocks of both machines, "
+    "and the certificates: `trex cert show` says when they end.",
+    "closed": "A process accepts connections there. Possible causes are a clock on that machine by "
+    "which your certificate is not valid, too many connections, and a proxy in front of a stopped "
+    "voter. Check that clock, and read the voter's log.",
+}
+"""Advice for each kind of failure that shows that a process listens at the voter's address."""
 
 
 BACK_UP_FIRST: Final = (

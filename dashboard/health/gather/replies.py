@@ -42,7 +42,8 @@ def reply_of(
     # The rules name the voter themselves, and give their own advice.
     first_sentence = str(answer).partition("\n")[0].partition(". ")[0]
     why = first_sentence.removeprefix(f"voter {entry.id} at {address} cannot be reached: ")
-    return Reply(entry.id, None, took_ms, why, "", silence_of(answer), address, str(answer))
+    bound = "" if entry.listen_host in (entry.host, "0.0.0.0", "::") else entry.listen_host
+    return Reply(entry.id, None, took_ms, why, "", silence_of(answer), address, str(answer), bound)
 
 
 def silence_of(error: Exception) -> Silence:
@@ -53,7 +54,9 @@ def silence_of(error: Exception) -> Silence:
     if isinstance(cause, ssl.SSLCertVerificationError) and tls_fault(cause) is TlsFault.EXPIRED:
         return "expired"
     if isinstance(cause, ssl.SSLCertVerificationError | NotTrusted):
-        return "certificate"
+        return "foreign" if TlsFault.UNTRUSTED.value in str(error) else "certificate"
+    if isinstance(cause, ConnectionResetError) or "it closed the connection" in str(error):
+        return "closed"
     return "refused" if isinstance(cause, ConnectionRefusedError) else "unknown"
 
 

@@ -23,6 +23,7 @@ from trex_paxos.core.wire.messages import RevokeRequest, Status
 from trex_paxos.runtime.credentials import Credentials, other_end
 from trex_paxos.runtime.net.tls_streams import open_tls
 from trex_paxos.voters.client import connect
+from trex_paxos.voters.client.base import ReadLevel
 from trex_paxos.voters.driver.connection import answer_of
 from trex_paxos.voters.driver.relayed import ask_any_way
 from trex_paxos.voters.machines import has_own_machine
@@ -69,14 +70,20 @@ def joined(lists: Mapping[int, frozenset[str] | TrexError]) -> frozenset[str]:
 
 
 async def read_revoked(
-    cluster: ClusterConfig, folder: Path, found: Mapping[int, Status | Unavailable]
+    cluster: ClusterConfig,
+    folder: Path,
+    found: Mapping[int, Status | Unavailable],
+    read: ReadLevel = "linearizable",
 ) -> frozenset[str]:
     """The serials of the revoked certificates, read with the credentials in ``folder``. ``found``
     has each voter's status or error. Raises ``TrexError`` if the cluster does not send its list,
     and :class:`ConfigError` for unusable credentials."""
     if not has_own_machine(found.values()):
+        newest = max(
+            (each.applied for each in found.values() if isinstance(each, Status)), default=0
+        )
         async with connect(cluster, folder, deadline_s=ASK_S) as client:
-            return revoked_in(await client.get(REVOKED_KEY))
+            return revoked_in(await client.get(REVOKED_KEY, read=read, at_least=newest))
     lists = await _lists_of(cluster, folder, found)
     if not any(isinstance(each, frozenset) for each in lists.values()):
         raise Unavailable("no voter has sent its list of revoked certificates")
@@ -143,17 +150,31 @@ async def revoked_voters(
     suspects = [each.voter for each in answered if each.role in ("polling", "candidate")]
     if not suspects or not any(each.counters.get(REFUSED) for each in answered):
         return frozenset()
-    credentials = Credentials(folder, cluster.cluster_id_bytes)
-    revoked: set[int] = set()
     try:
-        serials = await read_revoked(cluster, folder, found)
-        with anyio.move_on_after(ASK_S):
-            for voter in suspects:
-                if await _serial(cluster, credentials, voter) in serials:
-                    revoked.add(voter)
+        # A local read needs no leader. The revocation may be the reason why there is none.
+        serials = await read_revoked(cluster, folder, found, "local")
     except (TrexError, ConfigError, OSError):
-        pass  # not known: the voter is then reported as cut off
-    return frozenset(revoked)
+        return frozenset()  # not known: the voter is then reported as cut off
+    shown = await serials_shown(cluster, folder, suspects)
+    return frozenset(voter for voter, serial in shown.items() if serial in serials)
+
+
+async def serials_shown(
+    cluster: ClusterConfig, folder: Path, voters: Iterable[int]
+) -> dict[int, str]:
+    """The serial of the certificate that each of ``voters`` presents. ``folder`` has the
+    credentials for asking. A voter that cannot be reached in time is left out."""
+    credentials = Credentials(folder, cluster.cluster_id_bytes)
+    shown: dict[int, str] = {}
+
+    async def ask(voter: int) -> None:
+        with anyio.move_on_after(ASK_S), suppress(TrexError, ConfigError, OSError):
+            shown[voter] = await _serial(cluster, credentials, voter)
+
+    async with anyio.create_task_group() as group:
+        for voter in voters:
+            group.start_soon(ask, voter)
+    return shown
 
 
 async def _serial(cluster: ClusterConfig, credentials: Credentials, voter: int) -> str:

@@ -13,6 +13,7 @@ from trex_paxos.dashboard.health.evidence.heard import PAST_WHY, Heard
 from trex_paxos.dashboard.health.evidence.heartbeats import claimants, heard_now
 from trex_paxos.dashboard.health.evidence.majority import (
     FULL_LINK_ADVICE,
+    NEW_DISKS,
     NO_MAJORITY,
     QUORUM_LATE_MS,
     Health,
@@ -70,7 +71,7 @@ def _how_to_write_again(judged: Health) -> str:
             "Nothing is lost. Clients' reads and leases go on. Check those disks. Restart no voter."
         )
     if not judged.has_majority:
-        return NO_MAJORITY
+        return NEW_DISKS if judged.is_majority_lost else NO_MAJORITY
     if judged.is_link_full:
         return f"Nothing is lost. Write fewer or smaller values. {FULL_LINK_ADVICE}"
     return "Nothing is lost. Repair or start the voters that are named in this list."
@@ -95,12 +96,15 @@ def leader(evidence: Evidence) -> Iterator[Finding]:
     code = "no_leader" if judged.state == "no leader" else "none_electable"
     doing = _doing(evidence.reports)
     short = f"no leader for {age(_leaderless_ms(evidence.view))}{doing}"
+    advice = (
+        "If a majority runs, it elects a leader within seconds. If it does not, check that the "
+        "voters reach each other on their peer_port (UDP), and that every voter ran at least once "
+        "since `trex-voter format`."
+    )
     yield Finding(
         "leader", "bad", "cluster",
         f"no voter leads, so writes fail{doing}",
-        "If a majority runs, it elects a leader within seconds. If it does not, check that the "
-        "voters reach each other on their peer_port (UDP), and that every voter ran at least once "
-        "since `trex-voter format`.",
+        "" if judged.is_majority_lost or evidence.revoked else advice,
         code, short,
     )  # fmt: skip
 
@@ -145,8 +149,8 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "leader", "warn", "cluster",
             judged.why,
-            "Its multicast does not reach this machine, but that of the others does. Check its "
-            "[stream] interface and ttl, and the switches between.",
+            "The other voters are heard here. It may have just stopped, or the fault may be in "
+            "its address, its credentials, its [stream] interface or ttl, or the switches between.",
             "leader_unheard",
         )  # fmt: skip
     if leader.stuck_ms is not None and heard_now(view, leader):
@@ -167,8 +171,8 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "voters", "warn", f"voter {leader.voter}",
             f"leads, but has not been heard from for {fmt.age(late_ms)}",
-            "It sends ten heartbeats a second. Either it just died, or this machine loses "
-            "them.",
+            "It sends ten heartbeats a second. It may have just stopped or paused, or this machine "
+            "may be losing them.",
             "leader_late", f"not heard from for {fmt.age(late_ms)}",
         )  # fmt: skip
 

@@ -20,7 +20,9 @@ def still(evidence: Evidence) -> Iterator[Finding]:
             "voters", "warn", f"voter {voter}",
             f"does not reach {others} by TCP, although UDP passes. "
             "So it cannot send them large values",
-            "Check the firewalls between these voters (peer_port, TCP), and the MTU of the path. "
-            "A leader that cannot reach a majority steps down, if the others can form one.",
+            "Possible causes are a wrong listen_host, a host name that resolves to another "
+            "address, a firewall (peer_port, TCP), a small MTU, and a certificate or clock that "
+            "makes TLS fail. A leader that cannot reach a majority steps down, if the others can "
+            "form one.",
             "link_still", f"no TCP to {others}",
         )  # fmt: skip

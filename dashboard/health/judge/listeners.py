@@ -201,9 +201,9 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
             f"is {fmt.plural(lag_slots(view, each), 'slot')} behind, for "
             f"{fmt.age(each.report.behind_ms)}"
         ),
-        "It catches up by itself, and no commit waits for it. If it stays behind, its machine is "
-        "overloaded or loses packets: check its CPU and net.core.rmem_max. If all listeners are "
-        f"behind, check first whether the leader's link is full. {FULL_LINK_ADVICE}",
+        "It catches up by itself, and no commit waits for it. If it stays behind, its machine may "
+        "be overloaded or losing packets: check its CPU and net.core.rmem_max. If all listeners "
+        f"are behind, check first whether the leader's link is full. {FULL_LINK_ADVICE}",
     )
 
 

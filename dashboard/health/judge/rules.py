@@ -15,6 +15,7 @@ from trex_paxos.dashboard.health.judge import (
     add_ons,
     certificates,
     disks,
+    known_causes,
     leadership,
     links,
     listeners,
@@ -38,6 +39,7 @@ RULES: Final[tuple[Callable[[Evidence], Iterable[Finding]], ...]] = (
     leadership.elections,
     voters.answers,
     voters.causes,
+    known_causes.signing_keys,
     voters.links,
     links.still,
     voters.relays,
@@ -97,6 +99,7 @@ def apply_rules(evidence: Evidence) -> list[Finding]:
         found += new
     if evidence.is_starved:
         found = this_machine.without_doubtful(evidence, found)
+    found = [known_causes.explained(each, evidence) for each in found]
     found.sort(key=lambda each: -LEVELS.index(each.level))
     return list(listeners.by_cause(found, evidence.health))
 

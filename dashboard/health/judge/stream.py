@@ -22,6 +22,10 @@ from trex_paxos.dashboard.health.evidence.majority import listed
 from trex_paxos.dashboard.health.finding import Finding, unchecked, well
 
 NOT_ALLOWED: Final = "not checked: this certificate may not receive the stream"
+ARCHIVE_CAUSES: Final = (
+    "Possible causes are an archive process that hangs, a wrong host or archive_port, and a "
+    "firewall. Read the voter's log. Restarting a voter also restarts its archive."
+)
 
 
 def arrival(evidence: Evidence) -> Iterator[Finding]:
@@ -103,7 +107,8 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
         yield Finding(
             name, "bad", "here",
             f"nothing was received from {group} in {listened}, although {listed(sorted(answered))} "
-            f"{_answer(answered)} over TCP: multicast does not reach this machine{others}",
+            f"{_answer(answered)} over TCP: multicast probably does not reach this machine"
+            f"{others}",
             "Until this is repaired, listeners here are late: they only catch up over TCP. "
             f"{check[0].upper()}{check[1:]}.",
             "no_stream", "no stream",
@@ -125,14 +130,14 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
     """Check how the voters' stream arrives by unicast, which is either configured or used because
     multicast is incomplete. ``name`` is the name of the check in the findings."""
     heard, answered = set(evidence.heard), set(evidence.statuses)
-    ports = "Check the firewall, and archive_port in the cluster file."
     if not heard:
+        causes = ARCHIVE_CAUSES if answered else "See the voters' problems first."
         although = f"although {listed(sorted(answered))} {_answer(answered)}" if answered else ""
         yield Finding(
             name, "bad", "here",
             f"nobody could be followed, {although or 'and no voter answers'}: "
             f"{reception.unfollowed or 'nothing came'}",
-            f"Until this is repaired, listeners here are late: they only catch up. {ports}",
+            f"Until this is repaired, listeners here are late: they only catch up. {causes}",
             "no_stream", "no stream",
         )  # fmt: skip
         return
@@ -140,8 +145,7 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
         yield Finding(
             name, "warn", f"voter {voter}",
             f"it answers over TCP, but no heartbeat of it came by {reception.unicast}",
-            "While it leads, listeners here are late. Check that the other voters reach its "
-            "archive_port.",
+            f"While it leads, listeners here are late. {ARCHIVE_CAUSES}",
             "no_heartbeat", "no heartbeats",
         )  # fmt: skip
     came = f"heartbeats of {listed(sorted(heard))} received by {reception.unicast}"
@@ -186,8 +190,8 @@ def repair(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             name, "warn", "here",
             f"a test datagram to {stream.group} did not come back",
-            f"This machine cannot multicast on its interface ({stream.interface}). Check that this "
-            "interface is up, and that no firewall drops what goes to the group.",
+            f"The interface ({stream.interface}) may be down or unable to multicast, or a firewall "
+            "may drop datagrams to the group.",
             "cannot_multicast", "cannot multicast",
         )  # fmt: skip
         return
@@ -260,9 +264,9 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
     elif silent_ms > HERE_SILENT_MS and not is_explained:
         yield Finding(
             "multicast stream", "bad", "here",
-            f"no voter has been heard from for {fmt.age(silent_ms)}. Either all are down or this "
-            "machine is disconnected. The data shown is that old",
-            "Ask the voters themselves: `trex status`. If they answer, multicast does not reach "
+            f"no voter has been heard from for {fmt.age(silent_ms)}. They may all be down, or "
+            "this machine may be disconnected. The data shown is that old",
+            "Ask the voters themselves: `trex status`. If they answer, the stream does not reach "
             "this machine, and `trex doctor` says what to check. If they do not, start them. "
             "After a restore, start trex-dash again with the new cluster file.",
             "cut_off", "disconnected from the voters",

@@ -18,7 +18,7 @@ NEIGHBOURS_FULL: Final = 0.8
 CLOCK_APART_MS: Final = 1_000
 """Wall clocks that differ by more than this get a note.
 
-Clocks decide nothing, but a difference makes logs hard to read.
+Consensus does not use wall clocks, but certificates do, and a difference makes logs hard to read.
 """
 BY_TIME_LIMIT: Final = (
     "voter_silent", "voter_unreachable", "no_voter", "archive_silent", "no_heartbeat", "no_stream",
@@ -96,7 +96,8 @@ def pauses(evidence: Evidence) -> Iterator[Finding]:
 def without_doubtful(evidence: Evidence, found: list[Finding]) -> list[Finding]:
     """``found``, with one warning in place of what a starved tool concludes from time limits."""
     # A refused connection or certificate is an answer, however late it was read.
-    sure = {f"voter {each.voter}" for each in evidence.replies if each.silence != "unknown"}
+    doubtful = ("unknown", "closed")
+    sure = {f"voter {each.voter}" for each in evidence.replies if each.silence not in doubtful}
     if len(sure) == len(evidence.replies):
         return found
     kept = [each for each in found if each.code not in BY_TIME_LIMIT or each.subject in sure]
@@ -148,7 +149,8 @@ def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
     if here_is_off:
         yield Finding(
             "clock", "note", HERE, f"the clock here is {_apart(-usual_ms)} the voters'",
-            "No decision of the cluster depends on it, but times in logs and tables differ.",
+            "Synchronise the clock that is wrong. Times in logs and tables differ, and a machine "
+            "rejects certificates that are not valid by its own clock.",
             "clock",
         )  # fmt: skip
     for voter, offset_ms in sorted(offsets_ms.items()):
@@ -160,8 +162,8 @@ def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
             continue
         yield Finding(
             "clock", "note", f"voter {voter}", f"has a clock that is {apart}",
-            "No decision of the cluster depends on it, but the times of what it proposes are "
-            "wrong (commits.time). Synchronise its clock.",
+            "Synchronise its clock. The times of what it proposes are wrong (commits.time), and it "
+            "rejects certificates that are not valid by that clock.",
             "clock",
         )  # fmt: skip
 

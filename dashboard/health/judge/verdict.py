@@ -70,6 +70,10 @@ def sum_up(judged: Health, found: Sequence[Finding]) -> Verdict:
         said, effect = {"stuck"}, "Nothing is lost"
         if state == "disks stalled":  # its reason names the voters
             said, effect = {"stuck", "disk_stalled"}, "Writes wait, and nothing is lost"
+        elif judged.is_majority_lost:
+            effect = "Recovery is needed"
+        elif judged.has_new_disks and not judged.has_majority:
+            effect = "The remaining disks are needed"
         more = _in_short(each for each in ours if each not in first and each.code not in said)
         text = f"{text or f'{state}: {judged.why}'}. {effect}{more}"
         return Verdict("bad", state, text, judged.leader, 0)

@@ -14,21 +14,24 @@ from trex_paxos.dashboard.health.evidence.evidence import Evidence, Reply
 from trex_paxos.dashboard.health.evidence.heard import Heard, awaited_ms, silent_after_ms
 from trex_paxos.dashboard.health.evidence.heartbeats import is_waking
 from trex_paxos.dashboard.health.evidence.majority import (
+    ADDRESS_CAUSES,
     FULL_LINK_ADVICE,
     RENEW,
     REPAIR_CUT,
     Health,
     listed,
+    silence_advice,
 )
 from trex_paxos.dashboard.health.finding import Finding, Level, unchecked, well
-from trex_paxos.dashboard.health.judge.stream import NOT_ALLOWED
+from trex_paxos.dashboard.health.judge.stream import ARCHIVE_CAUSES, NOT_ALLOWED
 from trex_paxos.voters.machines import how_to_start, in_words, machine_of, machine_of_cluster
 
 TCP_MS_MAX: Final = 300
 """A voter that takes longer than this to send its status is reported as slow."""
 START: Final = (
-    "Check that its machine is up, and start the voter with {}. If the voter has a systemd unit, "
-    "start that instead. The end of its log says why it stopped."
+    "Check that its machine is up, and read the end of its log. If it has stopped, start the voter "
+    "with {}, or with its systemd unit. If it runs, check its host and listen_host, and the "
+    "network."
 )
 _LEVELS_OF: Final[dict[str, Level]] = {
     "disk_full": "bad",
@@ -63,8 +66,8 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                 yield Finding(
                     "voters", "warn", subject,
                     f"it takes {age(reply.took_ms)} to answer at {where}",
-                    "The voter is overloaded, or its link is full or slow. Check its load and its "
-                    f"traffic. {FULL_LINK_ADVICE}",
+                    "The voter may be overloaded, or its link may be full or slow. Check its load "
+                    f"and its traffic. {FULL_LINK_ADVICE}",
                     "voter_slow", "slow to answer",
                 )  # fmt: skip
         elif reply.voter in heard:
@@ -84,7 +87,7 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
                 "voters", "warn", subject,
                 f"it does not answer at {where} ({reply.why})"
                 + ("" if is_deaf else " and sends no heartbeats"),
-                _start(evidence, reply.voter),
+                _start(evidence, reply),
                 "voter_silent", "silent",
             )  # fmt: skip
     answered = evidence.statuses
@@ -96,16 +99,25 @@ def answers(evidence: Evidence) -> Iterator[Finding]:
             f"slowest after {age(slowest)}",
         )  # fmt: skip
     elif not answered and not heard:
+        advice = (
+            "They may all be down, this machine may be disconnected, or its cluster file may be "
+            "outdated. Try from another machine."
+        )
+        if any(each.silence not in ("refused", "unknown") for each in evidence.replies):
+            advice = "A connection was accepted but then failed. See the advice for each voter."
         yield Finding(
-            "voters", "bad", "cluster",
-            "no voter answers, and none sends heartbeats",
-            "Either all of them are down, or this machine is disconnected. Try from another one.",
+            "voters", "bad", "cluster", "no voter answers, and none sends heartbeats", advice,
             "no_voter", "no voter answers",
         )  # fmt: skip
 
 
-def _start(evidence: Evidence, voter: int) -> str:
-    """What to do about a voter that does not run."""
+def _start(evidence: Evidence, reply: Reply) -> str:
+    """What to do about a voter that neither answers nor sends heartbeats."""
+    voter = reply.voter
+    if reply.silence == "expired":
+        return RENEW
+    if advice := silence_advice(reply.silence, is_heard=evidence.health.voter(voter).is_heard):
+        return advice
     machine = machine_of_cluster(evidence.statuses.values()) or evidence.machine
     return START.format(how_to_start(machine, voter)) + evidence.health.if_lost(voter)
 
@@ -113,9 +125,9 @@ def _start(evidence: Evidence, voter: int) -> str:
 def _open(evidence: Evidence, reply: Reply) -> str:
     """What to do about a voter that sends heartbeats and does not answer over TCP."""
     if reply.voter not in evidence.heard_now:
-        return _start(evidence, reply.voter)
+        return _start(evidence, reply)
     if reply.silence != "expired":
-        return "Check the firewall, and client_port in the cluster file."
+        return silence_advice(reply.silence, is_heard=False) or ADDRESS_CAUSES
     report = evidence.reports.get(reply.voter)
     reported = report and report.certificate_until_s
     return "" if reported else RENEW  # else the certificate check advises
@@ -145,8 +157,10 @@ def _is_new(view: Heard, voter_id: int) -> bool:
 
 
 def _what_is_left(judged: Health) -> str:
-    if judged.state == "unknown":
+    if judged.state == "unknown" or judged.is_majority_lost:
         return ""
+    if not judged.has_majority:
+        return "No write succeeds until more voters are well."
     if judged.leader == 0 or judged.writes is False:
         return "Nothing is lost, but no write succeeds until more voters are well."
     if judged.can_lose:
@@ -206,7 +220,7 @@ def archives(evidence: Evidence) -> Iterator[Finding]:
                 "archives", "warn", f"voter {reply.voter}",
                 f"its archive does not answer {reply.archive}",
                 "Voters and listeners that are behind download missing slots from this port. Any "
-                "voter's archive will do. Check the firewall and archive_port.",
+                f"voter's archive will do. {ARCHIVE_CAUSES}",
                 "archive_silent", "archive does not answer",
             )  # fmt: skip
     answered = sum(not each.archive for each in evidence.replies if each.status is not None)
@@ -228,7 +242,7 @@ def lag(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "lag of voters", "warn", f"voter {voter}",
                 f"has applied {count(each.applied)} of {count(each.fixed)} committed slots",
-                "Its processor is overloaded.",
+                "It may be overloaded, or some commands may be slow. Check its load and its log.",
                 "applies_slowly", "applies too slowly",
             )  # fmt: skip
     worst = newest - min(each.fixed for each in known.values())
@@ -244,7 +258,10 @@ def relays(evidence: Evidence) -> Iterator[Finding]:
         if (status := reply.status) is None:
             continue
         subject, where = f"voter {reply.voter}", reply.address or "its client_port"
-        advice = f"Requests still succeed. Check the firewall and the route to {where}"
+        advice = (
+            "Requests still succeed. Possible causes are a firewall, a missing route, and a host "
+            f"name that resolves to another address. Check the connection to {where}"
+        )
         if status.relayed_by:
             yield Finding(
                 "voters", "warn", subject,

@@ -78,8 +78,12 @@ def status_words(evidence: Evidence) -> list[str]:
         writes = f"It is not certain that writes succeed: {judged.why}."
     elif judged.writes is None:
         writes = f"It is unknown whether writes succeed: {judged.why}."
+    elif judged.is_majority_lost:
+        writes = f"Writes fail: {judged.why}."
     else:
-        writes = f"Writes fail: {judged.why}. Nothing that was committed is lost."
+        unseen = not judged.has_majority and any(each.is_silent for each in judged.voters)
+        condition = ", if the silent voters' disks are intact" if unseen else ""
+        writes = f"Writes fail: {judged.why}. Nothing that was committed is lost{condition}."
     urgent, others = [], []
     for each in noteworthy(apply_rules(evidence)):
         if each.check == "rings" and evidence.stores.is_bad:

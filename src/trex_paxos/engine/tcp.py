@@ -207,7 +207,8 @@ class TcpNetwork(ManagedNetwork):
         except ConnectionRefusedError:
             return "nothing listens there. Start that voter, or check the address and its warnings"
         except TimeoutError:
-            return str(unknown_name(host) or "nothing answers. Check the address and the firewall")
+            causes = "Its machine may be down, its address wrong, or a firewall in the way"
+            return str(unknown_name(host) or f"nothing answers. {causes}")
         except OSError as error:
             return str(error)
         await connection.settled.wait()

@@ -81,17 +81,16 @@ def test_notes_do_not_spoil_the_exit_code():
 
 
 def test_a_dead_voter_is_named_with_how_to_start_it():
-    tips = {voter: tip(voter) for voter in VOTERS if voter != 4}
+    heard_ms = (20, 20, 20, 9_000, 20)
+    tips = {voter: tip(voter, heard_ms=heard_ms) for voter in VOTERS if voter != 4}
     (line,), code = said(evidence(view=view(tips), replies=replies(without={4})), "voters")
     assert (line.level, line.subject, code) == ("warn", "voter 4", WRONG)
     assert "Connection refused" in line.words and "trex-voter run --id 4" in line.advice
 
 
 def test_without_quorum_the_exit_code_is_4_though_two_voters_answer():
-    tips = {
-        voter: tip(voter, leading=False, ballot=NO_BALLOT, role="polling", quorum_age_ms=-1)
-        for voter in (1, 3)
-    }
+    alone = {"role": "polling", "quorum_age_ms": -1, "heard_ms": (20, 9_000, 20, 9_000, 9_000)}
+    tips = {voter: tip(voter, leading=False, ballot=NO_BALLOT, **alone) for voter in (1, 3)}
     answers = tuple(
         Reply(
             v,
@@ -136,7 +135,7 @@ def test_voters_that_answer_too_late_leave_it_unknown_whether_writes_succeed():
 def test_multicast_is_blamed_where_tcp_answers_and_the_stream_is_silent():
     found = evidence(view=view({}))
     (line,), code = said(found, "multicast stream")
-    assert line.level == "bad" and "multicast does not reach this machine" in line.words
+    assert line.level == "bad" and "multicast probably does not reach" in line.words
     assert "ttl" in line.advice and "IGMP" in line.advice
     assert code == WRONG, "a leader is known over TCP"
     verdict = doctor.examine(found).findings[-1]

@@ -54,7 +54,7 @@ def test_without_a_leader_it_says_why_and_that_nothing_is_lost():
     few = Cluster(changes={1: None, 2: None, 3: None, 4: POLLS, 5: POLLS})
     assert not few.judged.serves and not few.judged.may_stop
     assert "Writes fail: only 2 voters answer, and 3 of 5 are needed." in few.said
-    assert "Nothing that was committed is lost." in few.said
+    assert "Nothing that was committed is lost, if the silent voters' disks are intact." in few.said
     one = Cluster(changes={1: None, 2: None, 3: None, 4: None, 5: POLLS})
     assert "Writes fail: only 1 voter answers, and 3 of 5 are needed." in one.said
     all_there = Cluster(changes=dict.fromkeys(range(1, 6), POLLS))

@@ -63,7 +63,7 @@ def test_where_neither_way_brings_anything_the_network_is_blamed():
     assert why in line.words and "archive_port" in line.advice
     (line,), code = said(evidence(view=view({}), unfollowed=why), "multicast stream")
     assert (line.level, code) == ("bad", WRONG)
-    assert "multicast does not reach this machine" in line.words and why in line.words
+    assert "multicast probably does not reach" in line.words and why in line.words
 
 
 def test_a_voter_that_no_way_brings_is_named():

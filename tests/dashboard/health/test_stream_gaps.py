@@ -73,7 +73,7 @@ def test_a_cluster_that_has_gone_is_a_failure_as_soon_as_its_leader_is_overdue()
     world.tell(Clock(world.now_ms))
     assert {each.level for each in verdicts(world, HERE_SILENT_MS - LEADER_SILENT_MS)} == {"bad"}
     world.tell(Clock(world.now_ms))
-    assert "Either all are down" in verdict(world.view).words
+    assert "They may all be down" in verdict(world.view).words
     assert verdict(world.run(60_000)).level == "bad"
 
 
