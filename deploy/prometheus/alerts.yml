@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: Messages of voter {{ $labels.voter }} do not reach {{ $value }} of the others
-          description: If it runs, check the network and the firewalls between the voters (peer_port, UDP).
+          description: Run `trex status`, which may name the cause. If the voter runs, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
       - alert: TrexVoterRestarts
         expr: changes(process_start_time_seconds{job="trex-voters"}[10m]) >= 3
         labels:
@@ -169,7 +169,7 @@ groups:
           severity: warning
         annotations:
           summary: Clients reach voter {{ $labels.instance }} only through other voters
-          description: Their requests still succeed. Check the firewall and the route from the clients' machines to this voter's client_port.
+          description: Their requests still succeed. Possible causes are a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
       - alert: TrexLeasesLate
         expr: increase(trex_leases_late_total[5m]) > 0
         labels:

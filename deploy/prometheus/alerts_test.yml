@@ -214,7 +214,7 @@ tests:
               voter: "3"
             exp_annotations:
               summary: Messages of voter 3 do not reach 1 of the others
-              description: If it runs, check the network and the firewalls between the voters (peer_port, UDP).
+              description: Run `trex status`, which may name the cause. If the voter runs, possible causes are the network, a firewall (peer_port), a wrong address or clock, and outdated or revoked credentials.
   - name: one restart is no alarm, three are
     interval: 1m
     input_series:
@@ -373,7 +373,7 @@ tests:
           - exp_labels: {severity: warning, instance: v1}
             exp_annotations:
               summary: Clients reach voter v1 only through other voters
-              description: Their requests still succeed. Check the firewall and the route from the clients' machines to this voter's client_port.
+              description: Their requests still succeed. Possible causes are a firewall, a missing route, and a host name that resolves to another address. Check the connection from the clients' machines to this voter's client_port.
       - eval_time: 11m
         alertname: TrexClientsRelayed
   - name: leases end late for a while
