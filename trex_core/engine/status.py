@@ -112,9 +112,11 @@ class Peers:
             return f"This voter is joining, and waits for the log of a running cluster{unheard}"
         if not self.is_voting(state):
             return "".join(self.warnings(state)) or (
-                "This voter's storage was not added to the cluster yet, or was removed. To add it, "
-                f"call change_voters(add=[{self._config.voter}]). That cannot succeed without a "
-                "majority of the old voters. If this machine was replaced, stop it instead"
+                "This voter's storage was not added to the cluster yet, or was removed. If it was "
+                "removed because its data is wrong, first stop it and format new storage with "
+                f"joining=True. To add it, call change_voters(add=[{self._config.voter}]). That "
+                "cannot succeed without a majority of the old voters. If this machine was "
+                "replaced, stop it instead"
             )
         if state.eras is None and (reason := self._why_not_founded(state, other_first_states)):
             return reason + unheard

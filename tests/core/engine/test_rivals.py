@@ -124,6 +124,14 @@ def test_a_replaced_machine_says_so_and_does_not_advise_to_add_it(replacements):
     assert not group[3].status().warnings
 
 
+def test_a_removed_voter_advises_formatting_before_it_is_added_back():
+    """Otherwise a voter that was removed for its wrong data would bring that data back."""
+    group = Rivals()
+    group.change(1, remove=[2])
+    why = group.until(lambda: not group[2].status().is_voting and group[2].status().why_no_leader)
+    assert why.index("format new storage with joining=True") < why.index("change_voters(add=[2])")
+
+
 def test_a_waiting_successor_and_a_removed_voter_are_not_called_replaced():
     group = Rivals()
     group.begin_successor()
