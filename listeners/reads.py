@@ -5,9 +5,12 @@ Each read takes one view of the replica, and computes the answer in the caller's
 
 from __future__ import annotations
 
+import logging
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from time import monotonic
+from typing import Final
 
 import msgspec
 
@@ -19,10 +22,17 @@ from trex_paxos.core.metadata.rings import ring_name_of
 from trex_paxos.core.metadata.rings.ring import Ring
 from trex_paxos.core.metadata.rings.specs import ids_in
 from trex_paxos.core.metadata.state import MetadataState
+from trex_paxos.listeners.following.logs import log
 from trex_paxos.listeners.replica import ListenerReplica
 from trex_paxos.listeners.view import ListenerView, RingsByName, known_ring
 from trex_paxos.partitions.core.view import Route, route_of, why_no_route
 from trex_paxos.runtime.attributes import replaceable_property
+
+FROZEN_MS: Final = 5000
+"""A listener that no longer follows the cluster warns when a state of this age is read. The last
+reads of an ordinary shutdown come sooner."""
+CHECK_S: Final = 0.5
+"""Reads check at most this often whether the listener still follows, because that is slow."""
 
 
 class NotReadyError(RuntimeError, BaseTrexError):
@@ -73,16 +83,18 @@ class ListenerStatus(msgspec.Struct, frozen=True):
     """The error that has stopped the listener, and that every read raises; None if none has."""
 
 
-def _is_ready(replica: ListenerReplica) -> bool:
-    return replica.view.confirmed and replica.failure is None and not replica.differences.since
-
-
 class MemoryReads(ABC):
     """What a listener answers from memory. Once the listener has failed, each read of the state or
-    of a ring raises that failure. The listener's position and :attr:`status` stay readable."""
+    of a ring raises that failure. The listener's position and :attr:`status` stay readable.
+
+    A listener that no longer follows the cluster, for example because it was closed, is not
+    :attr:`ready`. The reads that still answer use its last state. Once that state is 5 seconds old,
+    a read logs the warning ``listener.frozen``, once."""
 
     def __init__(self) -> None:
         self._warned_rings: set[str] = set()
+        self._opened_at_s = self._check_at_s = monotonic()
+        self._has_warned_frozen = False
 
     @replaceable_property
     def name(self) -> str:
@@ -97,6 +109,32 @@ class MemoryReads(ABC):
     def _own_replica(self) -> ListenerReplica:
         """The replica of this process."""
 
+    @abstractmethod
+    def _why_frozen(self) -> str:
+        """Why the listener no longer follows the cluster; "" if it still does."""
+
+    def _noting_read(self, replica: ListenerReplica) -> ListenerReplica:
+        """Return ``replica``, after logging a warning if its state is frozen and old."""
+        if (now_s := monotonic()) < self._check_at_s:
+            return replica
+        self._check_at_s = now_s + CHECK_S
+        if self._has_warned_frozen or replica.failure is not None:  # a failure has been logged
+            return replica
+        if (age_ms := replica.age_ms()) < 0:  # no voter has ever confirmed the state
+            age_ms = int((now_s - self._opened_at_s) * 1000)
+        if age_ms >= FROZEN_MS and (why := self._why_frozen()):
+            self._has_warned_frozen = True
+            why = (
+                f"This listener no longer follows the cluster, because {why}. Its state may be "
+                "out of date. Read a listener only while it is open, in the process that opened it"
+            )
+            log(logging.WARNING, "listener.frozen", name=self._own_name(), why=why)
+        return replica
+
+    def _is_ready(self, replica: ListenerReplica) -> bool:
+        is_sound = replica.failure is None and not replica.differences.since
+        return replica.view.confirmed and is_sound and not self._why_frozen()
+
     def _readable_replica(self) -> ListenerReplica:
         """The replica of this process, for a read that must not go back behind an earlier read."""
         return self._own_replica()
@@ -104,7 +142,9 @@ class MemoryReads(ABC):
     def _view(self) -> ListenerView:
         """The newest view. Raises the listener's failure."""
         replica = self._readable_replica()
-        replica.check()
+        # Tested here, because each further call would slow every request.
+        if replica.failure is not None or monotonic() >= self._check_at_s:
+            self._noting_read(replica).check()
         return replica.view
 
     def _confirmed_view(self, unknown: str) -> ListenerView:
@@ -130,7 +170,8 @@ class MemoryReads(ABC):
     def state(self) -> MetadataState:
         """The metadata after slot :attr:`applied`. The value is immutable, and safe to keep."""
         replica = self._readable_replica()
-        replica.check()
+        if replica.failure is not None or monotonic() >= self._check_at_s:  # as in `_view`
+            self._noting_read(replica).check()
         return replica.view.state
 
     @property
@@ -144,7 +185,7 @@ class MemoryReads(ABC):
         """The named rings: ``rings[NAME]`` is like :attr:`ring`. Each ring is immutable, so look
         the ring up again for each use. An unknown name raises :class:`NoRingError`, a ``KeyError``.
         """
-        self._own_replica().check()
+        self._noting_read(self._own_replica()).check()
         return RingsByName(lambda: self.state, lambda name: self._view().rings[name])
 
     @property
@@ -253,26 +294,26 @@ class MemoryReads(ABC):
 
     def revoked(self) -> frozenset[str]:
         """The serial numbers of the revoked certificates, as of slot :attr:`applied`."""
-        replica = self._readable_replica()
+        replica = self._noting_read(self._readable_replica())
         replica.check()
         return replica.access.revoked()
 
     @property
     def applied(self) -> int:
         """The newest slot that is applied to the state in memory."""
-        return self._readable_replica().view.applied
+        return self._noting_read(self._readable_replica()).view.applied
 
     @property
     def stored(self) -> int | None:
         """The newest slot in the store; None without a store. This slot follows :attr:`applied`
         within a few seconds, and at once for a query or :meth:`wait_stored`."""
-        storage = self._own_replica().storage
+        storage = self._noting_read(self._own_replica()).storage
         return storage.writer.stored if storage is not None else None
 
     @property
     def tip(self) -> int:
         """The newest slot known to be committed."""
-        return self._readable_replica().kept.tip
+        return self._noting_read(self._readable_replica()).kept.tip
 
     @property
     def lag(self) -> int:
@@ -281,14 +322,15 @@ class MemoryReads(ABC):
 
     @replaceable_property
     def ready(self) -> bool:
-        """True if the listener has caught up since its start (see :meth:`wait_ready`), has not
-        failed, and is not known to differ from the voters."""
-        return _is_ready(self._own_replica())
+        """True if the listener has caught up since its start (see :meth:`wait_ready`), still
+        follows the cluster, and is not known to differ from the voters. False after a failure or a
+        close. An outage of the voters does not make it false."""
+        return self._is_ready(self._noting_read(self._own_replica()))
 
     @property
     def status(self) -> ListenerStatus:
         """The listener's current position and condition, also after a failure."""
-        follower = self._own_replica()
+        follower = self._noting_read(self._own_replica())
         storage = follower.storage
         age_ms = follower.age_ms()
         applied = follower.view.applied  # after the age, which must not be of a newer slot
@@ -300,7 +342,7 @@ class MemoryReads(ABC):
             self.stored,
             tip,
             tip - applied,
-            _is_ready(follower),
+            self._is_ready(follower),
             dict(sorted(dict(follower.counters).items())),
             follower.listeners_counted,
             follower.store_error,

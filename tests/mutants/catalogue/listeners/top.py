@@ -240,4 +240,12 @@ MUTANTS = (
         "lambda: None,",
         "listeners/test_listener.py::test_a_snapshot_of_another_history_is_refused",
     ),
+    one(
+        "frozen-listener-is-ready",
+        "a listener that no longer follows is not ready",
+        "listeners/reads.py",
+        " and is_sound and not self._why_frozen()",
+        " and is_sound",
+        "listeners/test_frozen.py::test_any_read_of_a_closed_listener_answers_and_warns_once[ready]",
+    ),
 )
