@@ -9,10 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import (
     TYPE_CHECKING,
-    Concatenate,
-    ParamSpec,
     Self,
-    TypeVar,
 )
 
 from trex_paxos.core.request_errors import (
@@ -50,23 +47,6 @@ if TYPE_CHECKING:
     from trex_paxos.voters.client.rings import BlockingRings
     from trex_paxos.voters.client.watch.addresses import Via
     from trex_paxos.voters.client.watch.watches import BlockingWatch, PrefixWatch
-
-
-P = ParamSpec("P")
-T = TypeVar("T")
-
-
-def _blocking_block(
-    method: Callable[Concatenate[Client, P], AbstractAsyncContextManager[T]],
-) -> Callable[Concatenate[BlockingClient, P], AbstractContextManager[T]]:
-    @functools.wraps(method)
-    def call(
-        self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs
-    ) -> AbstractContextManager[T]:
-        thread = self._thread()
-        return thread.within(method(thread.value, *args, **kwargs), _closed_too_early)
-
-    return call
 
 
 def _closed_too_early() -> Fenced:
@@ -132,13 +112,56 @@ class BlockingClient(Threaded[Client]):
     locks = blocking(Client.locks)
     elections = blocking(Client.elections)
 
-    # A thread is not interrupted when it loses one of these locks. The thread should call
-    # ``ensure()``, and the end of the block raises Fenced.
-    lock = _blocking_block(Client.lock)
+    def lock(
+        self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
+    ) -> AbstractContextManager[HeldClaim]:
+        """Hold the lock ``name`` for the ``with`` block. Waiters get the lock in the order of their
+        requests.
+
+        If the lock is lost, your thread is not interrupted, and only the end of the block raises
+        Fenced. Call ``ensure()`` before each step, or poll ``lost.is_set()``. Do not call
+        ``lost.wait()``: it is a coroutine function, so in a thread it returns without waiting.
+
+        The lock is not reentrant: a nested block for the same name waits for the outer block, even
+        in the same thread.
+
+        ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
+        which NotGranted is raised. The lock is free again ``ttl_ms`` after its holder died.
+        """
+        return self._held(self.client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline_s))
+
     write_lock = lock
-    read_lock = _blocking_block(Client.read_lock)
-    semaphore = _blocking_block(Client.semaphore)
-    election = _blocking_block(Client.election)
+
+    def read_lock(
+        self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
+    ) -> AbstractContextManager[HeldClaim]:
+        """Like :meth:`lock`, but shared with other readers. A :meth:`write_lock` of the same name
+        excludes all readers. Losing the lock does not interrupt your thread, so call ``ensure()``
+        before each step."""
+        return self._held(self.client.read_lock(name, ttl_ms=ttl_ms, deadline_s=deadline_s))
+
+    def semaphore(
+        self, name: str, permits: int, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
+    ) -> AbstractContextManager[HeldClaim]:
+        """Like :meth:`lock`, but for up to ``permits`` holders at a time. All clients must pass the
+        same number. Losing the permit does not interrupt your thread, so call ``ensure()`` before
+        each step."""
+        block = self.client.semaphore(name, permits, ttl_ms=ttl_ms, deadline_s=deadline_s)
+        return self._held(block)
+
+    def election(
+        self, name: str, value: str = "", *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
+    ) -> AbstractContextManager[HeldClaim]:
+        """Wait to win the election ``name``, and lead for the ``with`` block. ``value`` is what
+        :meth:`elections` shows to other clients, such as an address. Otherwise this works like
+        :meth:`lock`: losing the election does not interrupt your thread, so call ``ensure()``
+        before each step."""
+        return self._held(self.client.election(name, value, ttl_ms=ttl_ms, deadline_s=deadline_s))
+
+    def _held(
+        self, block: AbstractAsyncContextManager[HeldClaim]
+    ) -> AbstractContextManager[HeldClaim]:
+        return self._thread().within(block, _closed_too_early, owner=self)
 
     @property
     def partitions(self) -> BlockingPartitions:
@@ -192,9 +215,10 @@ class BlockingClient(Threaded[Client]):
     def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AbstractContextManager[HeldLease]:
-        """As :meth:`Client.lease`. Check ``held`` or call ``ensure()`` on the lease."""
+        """As :meth:`Client.lease`. Check ``held`` or call ``ensure()`` on the lease. In a thread,
+        ``lost.wait()`` returns without waiting, so poll ``lost.is_set()`` instead."""
         thread = self._thread()
-        return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s))
+        return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s), owner=self)
 
     def registered(
         self,
@@ -219,7 +243,12 @@ class BlockingClient(Threaded[Client]):
         linger_s: float = LINGER_S,
         wait: bool = True,
     ) -> AbstractContextManager[BlockingRegistration]:
-        """As :meth:`Client.registered`. Each callback runs in a separate thread."""
+        """As :meth:`Client.registered`. ``on_joined`` and ``on_lost`` run in a separate thread,
+        where they may block and call this client.
+
+        If one of them is an ``async def``, it runs in a new event loop in that thread. It therefore
+        cannot use objects that belong to another loop, such as an async client or a connection
+        pool."""
         thread = self._thread()
         block = thread.value.registered(
             member,
@@ -242,18 +271,19 @@ class BlockingClient(Threaded[Client]):
             wait=wait,
             deadline_s=deadline_s,
         )
-        return for_threads(self, thread.within(block))
+        return for_threads(self, thread.within(block, owner=self))
 
     def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AbstractContextManager[HeldLease]:
-        """As :meth:`Client.keep_alive`."""
+        """As :meth:`Client.keep_alive`. Check for a loss as :meth:`lease` describes."""
         thread = self._thread()
-        return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s))
+        return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s), owner=self)
 
 
 class BlockingBarrier:
-    """As :class:`Barrier`, for programs with threads."""
+    """As :class:`Barrier`, for programs with threads. If the ``with`` block loses its hold on the
+    barrier, the thread is not interrupted: see :meth:`BlockingClient.lock`."""
 
     def __init__(self, client: BlockingClient, name: str, ttl_ms: int) -> None:
         self._client = client

@@ -9,10 +9,12 @@ Only an answer extends a lease.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import os
 import random
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
@@ -21,6 +23,8 @@ from typing import Final
 import anyio
 
 from trex_paxos.core.request_errors import Fenced, TrexError
+from trex_paxos.runtime.aio.loop_thread import is_cut_by_close
+from trex_paxos.runtime.aio.own_task import error_of_block
 from trex_paxos.runtime.interpreter_lock import short_turns
 from trex_paxos.runtime.kept_leases import keeping
 from trex_paxos.runtime.logs import log_event
@@ -52,7 +56,8 @@ _random = random.SystemRandom()
 class HeldLease:
     """A lease that this client keeps alive. ``id`` is the slot of the grant, and also the fencing
     token. The event ``lost`` is set as soon as the client can no longer be sure of holding the
-    lease. The end of the block does not set ``lost``.
+    lease, or if the program closes the client during the block. The end of the block does not set
+    ``lost``.
     """
 
     # Invariants:
@@ -148,6 +153,10 @@ class LeaseKeeper:
         self._wake = anyio.Event()
         self._renewal: anyio.CancelScope | None = None
         """The wait for the newest renewal."""
+        self.is_closed = False
+        """True once :meth:`run` has been cancelled, so that no lease is renewed any more."""
+        self.has_warned_of_release = False
+        """True once a lock of this client has logged that ``release()`` does not free it."""
 
     def check_ttl(self, ttl_ms: int) -> None:
         """Raises ``ValueError`` if the time to live is no longer than the margin for
@@ -194,6 +203,8 @@ class LeaseKeeper:
                 if lease in await self._driver.renew((lease,), ttl_ms / 1000):
                     self._extend(held, now_s)
         self._held.add(held)
+        if self.is_closed:
+            self._close()
         # A renewal of longer leases may be waiting, and would keep `run` from this one's expiry.
         if self._renewal is not None:
             lost_at = anyio.current_time() + held.lost_at_s - clock_s()
@@ -206,6 +217,9 @@ class LeaseKeeper:
             # The lease may have run out before `run` could notice. That loss is reported too.
             if held.lost.is_set():
                 self.lose(held)
+            # A blocking client was closed, and a thread is still inside the block.
+            if is_cut_by_close(error_of_block() or sys.exception()):
+                held.lost.set()
             held.is_kept = False
             self._held.discard(held)
 
@@ -238,7 +252,22 @@ class LeaseKeeper:
         return now_s
 
     async def run(self) -> None:
-        """Renew the leases and watch for their expiry, until cancelled."""
+        """Renew the leases and watch for their expiry, until cancelled. All leases that are still
+        held are then lost."""
+        process = os.getpid()
+        try:
+            await self._keep_renewing()
+        except asyncio.CancelledError:
+            if os.getpid() == process:  # in a forked child, the parent still holds the leases
+                self._close()
+            raise
+
+    def _close(self) -> None:
+        self.is_closed = True
+        while self._held:
+            self._held.pop().lost.set()
+
+    async def _keep_renewing(self) -> None:
         while True:
             now_s = self.drop_overdue()
             shortest_ms = min((each.ttl_ms for each in self._held), default=math.inf)

@@ -12,6 +12,7 @@ process notices the loss late, so the protected resource should check the token:
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import threading
@@ -29,10 +30,13 @@ from trex_paxos.core.request_errors import (
     Rejected,
     TrexError,
     Unauthorized,
+    Unavailable,
+    permanent,
 )
 from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
-from trex_paxos.voters.client.leases import HeldLease, LeaseKeeper
+from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.driver.connection_state import clock_s
 from trex_paxos.voters.driver.driver import grant_held_by
 
@@ -46,12 +50,21 @@ left to expire."""
 class HeldClaim:
     """A lock that this client holds, or an election that this client has won. ``token`` is the slot
     of the grant, and is larger than the token of every earlier holder. The event ``lost`` is set as
-    soon as the client can no longer be sure of holding the claim."""
+    soon as the client can no longer be sure of holding the claim, or if the program closes the
+    client during the block.
 
-    def __init__(self, name: str, token: int, lease: HeldLease) -> None:
+    ``lease`` is the id of the lease behind the lock. To write to TRex only while you hold the lock,
+    put ``when.lease(lock.lease)`` in a transaction's ``compare``, and check the result's ``held``.
+    Do not attach keys or members to that lease, because they would be deleted with it."""
+
+    def __init__(
+        self, name: str, token: int, lease: HeldLease, *, _keeper: LeaseKeeper | None = None
+    ) -> None:
         self.name: Final = name
         self.token: Final = token
+        self.lease: Final = lease.id
         self._lease = lease
+        self._keeper = _keeper
         self._released = False
 
     @property
@@ -65,8 +78,17 @@ class HeldClaim:
         return self._lease.held and not self._released
 
     def release(self) -> None:
-        """Mark the lock or election as no longer held. Called when the block ends, before another
-        client can get it."""
+        """Make :attr:`held` false. This does not free the lock, and logs a warning to say so, once
+        per client. To free the lock, leave its block."""
+        keeper = self._keeper
+        if keeper and not (self._released or keeper.has_warned_of_release):
+            keeper.has_warned_of_release = True
+            why = (
+                "release() does not free a lock, so other clients keep waiting. To free the lock, "
+                "leave its `with` block, or close the ExitStack that entered it"
+            )
+            fields: dict[str, object] = {"name": self.name, "why": why}
+            log_event(LOG, logging.WARNING, "client.lock.not_freed", fields)
         self._released = True
 
     def ensure(self) -> int:
@@ -170,15 +192,15 @@ async def hold(
                 if token and kept.held:
                     async with anyio.create_task_group() as group:
                         group.start_soon(_watch, client, keeper, name, claim, token, kept)
-                        held = HeldClaim(name, token, kept)
+                        held = HeldClaim(name, token, kept, _keeper=keeper)
                         try:
                             yield held
                         finally:
-                            held.release()
+                            held._released = True  # noqa: SLF001 - before another client gets it
                         is_lost = not kept.held
                         group.cancel_scope.cancel()
                     if is_lost:  # and the watch was cancelled before raising Fenced
-                        raise _fenced(name)
+                        raise _why_lost(keeper, name)
                     patience_s, shield, is_done = client.driver.deadline_s, False, True
         finally:
             with anyio.CancelScope(shield=shield):
@@ -242,7 +264,13 @@ async def _watch(
         group.start_soon(see_end)
         await lease.lost.wait()
         group.cancel_scope.cancel()
-    raise _fenced(name)
+    raise _why_lost(keeper, name)
+
+
+def _why_lost(keeper: LeaseKeeper, name: str) -> TrexError:
+    if keeper.is_closed:
+        return permanent(Unavailable(f"the client was closed while it was holding {name!r}"))
+    return _fenced(name)
 
 
 async def _release(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 import os
@@ -209,8 +210,14 @@ def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -
     ``client``."""
     if callback is None:
         return None
+
+    def call(registration: BlockingRegistration) -> None:
+        # Not on the client's loop, where a blocking call would stall the renewal of all leases.
+        if inspect.iscoroutine(result := callback(registration)):
+            asyncio.run(result)
+
     return lambda registration: anyio.to_thread.run_sync(
-        callback, BlockingRegistration(client, registration), abandon_on_cancel=True
+        call, BlockingRegistration(client, registration), abandon_on_cancel=True
     )
 
 

@@ -78,7 +78,7 @@ class BlockingPartitions:
             ttl_ms=ttl_ms,
             may_switch_faster=may_switch_faster,
         )
-        return thread.within(worker(client, keeper, settings, Runs(settings.keys, job)))
+        return thread.within(worker(client, keeper, settings, Runs(settings.keys, job)), owner=self)
 
     add = blocking(Partitions.add)
     remove = blocking(Partitions.remove)

@@ -16,22 +16,26 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 import anyio
 
 from trex_paxos.core.errors import BaseTrexError
-from trex_paxos.core.request_errors import OutcomeUnknown, Unavailable
+from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
+from trex_paxos.runtime.aio.own_task import is_open_in_this_loop
 from trex_paxos.runtime.failures import raised_again
 
 CALLS_S: Final = 1.0
 """Seconds that calls in progress get to finish after the resource that they use was closed."""
 INTERRUPTED_S: Final = 0.5
 """An interrupted call gets this many seconds to end."""
+CLEAN_UP_S: Final = 0.4
+"""How much longer, in seconds, an interrupt is delayed while its block is being exited."""
 SIGNAL_S: Final = 0.5
 """The interval at which a waiting thread wakes up, in seconds. A signal that arrives just before a
 wait begins does not interrupt that wait."""
@@ -50,6 +54,8 @@ _Closable = TypeVar("_Closable", bound="Closable")
 
 class LoopEndedError(RuntimeError, BaseTrexError):
     """The event loop is not running. ``begun`` is true if the call may have had an effect."""
+
+    _cuts_block = False
 
     def __init__(self, message: str, *, begun: bool = False) -> None:
         super().__init__(message)
@@ -71,6 +77,24 @@ def _request_error(message: str, *, begun: bool = False) -> LoopEndedError:
     error = _BrokenOffError(message, None) if begun else _ClosedError(message)
     error.begun = begun
     return error
+
+
+def is_cut_by_close(error: BaseException | None) -> bool:
+    """True if a block is being exited with ``error`` because the program has closed the loop, while
+    a thread is still inside the block. False if the interpreter's exit has closed the loop."""
+    return isinstance(error, LoopEndedError) and error._cuts_block  # noqa: SLF001 - same module
+
+
+def _explain_blocked_voter(error: BaseException | None) -> None:
+    """Extend the message of a timeout if the calling thread has blocked a voter's event loop. Such
+    a call is not rejected beforehand, because it works while the other voters have a leader."""
+    is_timeout = isinstance(error, Unavailable | NoQuorum | OutcomeUnknown | TimeoutError)
+    if is_timeout and isinstance(error, BaseTrexError) and is_open_in_this_loop("open_voter"):
+        message = (
+            f"{error}. This blocking call has stalled the event loop that runs a voter. Use the "
+            "async API in that loop, or make the call in another thread"
+        )
+        error.args = (message,)
 
 
 class LoopStuckError(BaseTrexError):
@@ -128,14 +152,15 @@ class LoopThread(Generic[T_co]):
         self._on_interrupt = on_interrupt
         self._process = os.getpid()
         self._stop = asyncio.Event()
-        self._ended = self._closed = False
+        self._ended = self._closed = self._is_at_exit = False
         self._over = threading.Event()
         self._failure: BaseException | None = None
         self._calls: set[Future[Any]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         """The tasks of the calls in progress. The loop itself holds only weak references."""
-        self._entered: list[AbstractAsyncContextManager[Any]] = []
-        """The context managers that :meth:`within` has entered and not yet exited."""
+        self._entered: list[tuple[AbstractAsyncContextManager[Any], object]] = []
+        """The context managers that :meth:`within` has entered and not yet exited, each with the
+        owner that it keeps alive."""
         self._loop = loop or new_loop()
         opened: Future[T_co] = Future()
         # As one of the calls, the wait below gets the exception if opening fails.
@@ -197,29 +222,25 @@ class LoopThread(Generic[T_co]):
             )
         call: Future[R] = Future()
         tasks: list[asyncio.Task[None]] = []
-
-        def begin() -> None:
-            tasks.append(asyncio.ensure_future(_settle(call, work)))
-            self._tasks.add(tasks[0])
-            tasks[0].add_done_callback(self._tasks.discard)
-
+        # The future's own wait ends with TimeoutError, which a signal handler may raise too.
+        pending = threading.Lock()
+        pending.acquire()
+        call.add_done_callback(lambda _: pending.release())
         self._calls.add(call)  # first: either this sees the end, or the end sees the call
         try:
             self._check_open()
             try:
                 with suppress(RuntimeError):  # the loop has just ended, and so will the call
-                    self._loop.call_soon_threadsafe(begin)
+                    self._loop.call_soon_threadsafe(lambda: tasks.append(self._begin(call, work)))
                 wait_s = SIGNAL_S
                 while not call.done():
                     if limit_s <= 0:
                         raise LoopStuckError
-                    with suppress(TimeoutError):
-                        # Unlike `result`, this never raises a TimeoutError of the work itself.
-                        call.exception(min(wait_s, limit_s))
+                    pending.acquire(timeout=min(wait_s, limit_s))
                     limit_s -= wait_s
                     wait_s = LONG_WAIT_S
             except BaseException as interrupt:
-                # Callbacks run in order, so `begin` has made the task before this cancels it. The
+                # Callbacks run in order, so the task exists before this cancels it. The
                 # cancelled work may add a note, such as that its command was sent and may be
                 # applied. The caller sees only the interrupt, so that gets the notes.
                 with suppress(RuntimeError, TimeoutError):
@@ -231,24 +252,46 @@ class LoopThread(Generic[T_co]):
             self._calls.discard(call)
         # The loop cancels the remaining tasks when it ends. A caller in a thread expects no
         # CancelledError, which `except Exception` would not even catch.
-        if isinstance(call.exception(), asyncio.CancelledError):
-            raise self._broken_off()
+        if (error := call.exception()) is not None:
+            if isinstance(error, asyncio.CancelledError):
+                raise self._broken_off()
+            _explain_blocked_voter(error)
         return call.result()
+
+    def _begin(self, call: Future[R], work: Callable[[], Awaitable[R]]) -> asyncio.Task[None]:
+        task = asyncio.ensure_future(_settle(call, work))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def clean_up(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run ``work`` for an interrupted caller, and ignore its errors. After CLEAN_UP_S, return
+        and let the work continue in the background."""
+        if self.inherited:
+            return
+        call: Future[None] = Future()
+        with suppress(RuntimeError):  # the loop has ended, and has exited all blocks
+            self._loop.call_soon_threadsafe(self._begin, call, work)
+            wait((call,), CLEAN_UP_S)
 
     def within(
         self,
         manager: AbstractAsyncContextManager[R],
         cut_short: Callable[[], Exception] | None = None,
+        *,
+        owner: object = None,
     ) -> AbstractContextManager[R]:
         """A blocking context manager that enters and exits ``manager`` on the loop. If the loop
         ends during the block, ``manager`` is exited with :class:`LoopEndedError`, and the end of
-        the block raises ``cut_short()``, if that is given."""
-        return _Within(self, manager, cut_short)
+        the block raises ``cut_short()``, if that is given. ``owner`` is the object whose garbage
+        collection would stop the loop. It is kept alive until the block has ended."""
+        return _Within(self, manager, cut_short, owner)
 
-    async def enter(self, manager: AbstractAsyncContextManager[R]) -> R:
-        """Enter ``manager``, which is exited at the latest when the loop ends."""
+    async def enter(self, manager: AbstractAsyncContextManager[R], owner: object = None) -> R:
+        """Enter ``manager``, which is exited at the latest when the loop ends. Keep ``owner`` alive
+        until then."""
         entered = await manager.__aenter__()
-        self._entered.append(manager)
+        self._entered.append((manager, owner))
         return entered
 
     async def leave(
@@ -256,9 +299,9 @@ class LoopThread(Generic[T_co]):
     ) -> None:
         """Exit ``manager``, unless the loop's shutdown has already done so. ``error`` is the
         exception that ended the block, if any."""
-        if manager in self._entered:
+        if entry := next((each for each in self._entered if each[0] is manager), None):
             # Before the await, so that the caller and the shutdown cannot both exit it.
-            self._entered.remove(manager)
+            self._entered.remove(entry)
             kind, traceback = (type(error), error.__traceback__) if error else (None, None)
             await manager.__aexit__(kind, error, traceback)
 
@@ -280,6 +323,10 @@ class LoopThread(Generic[T_co]):
         """Begin to close, without waiting for the end."""
         # A child shares the loop's wake-up descriptor with its parent, and must not write to it.
         if not self.inherited:
+            if not self._ended:
+                # Exit handlers run in the main thread, after it has been marked as ended.
+                main = threading.main_thread()
+                self._is_at_exit = threading.current_thread() is main and not main.is_alive()
             self._ended = True
             with suppress(RuntimeError):  # the loop has ended
                 self._loop.call_soon_threadsafe(self._stop.set)
@@ -336,9 +383,11 @@ class LoopThread(Generic[T_co]):
                 await self._stop.wait()
                 # Innermost first, and while the resource is open: a lock, for example, needs its
                 # client to be released.
-                for manager in reversed(self._entered.copy()):
+                for manager, _ in reversed(self._entered.copy()):
+                    error = self._broken_off()
+                    error._cuts_block = not self._is_at_exit  # noqa: SLF001 - same module
                     with suppress(Exception):  # no caller is left to receive the exception
-                        await self.leave(manager, self._broken_off())
+                        await self.leave(manager, error)
         finally:
             # The calls in progress get a moment to end with their own result or error, which says
             # more than the cancellation that follows.
@@ -398,28 +447,64 @@ def new_loop() -> asyncio.AbstractEventLoop:
 
 
 class _Within(AbstractContextManager[R], Generic[R]):
+    """A signal handler can raise just after the loop has entered the manager, or just before the
+    loop begins to exit it. The manager is then exited anyway. Otherwise a lock, for example, would
+    be renewed until its client is closed."""
+
     def __init__(
         self,
         thread: LoopThread[Any],
         manager: AbstractAsyncContextManager[R],
         cut_short: Callable[[], Exception] | None,
+        owner: object,
     ) -> None:
         self._thread = thread
+        self._owner = owner
         self._cut_short = cut_short
         self._manager = manager
 
     def __enter__(self) -> R:
-        return self._thread.run(lambda: self._thread.enter(self._manager))
+        # Each thread sets its own variable before it reads the other's. So at least one of them
+        # sees that the manager must be exited.
+        has_entered = False
+        interrupt: BaseException | None = None
+
+        async def enter() -> R:
+            nonlocal has_entered
+            value = await self._thread.enter(self._manager, self._owner)
+            has_entered = True
+            if interrupt is not None:
+                await self._thread.leave(self._manager, interrupt)
+            return value
+
+        try:
+            return self._thread.run(enter)
+        except BaseException as error:
+            interrupt = error
+            if has_entered:
+                self._thread.clean_up(partial(self._thread.leave, self._manager, error))
+            raise
 
     def __exit__(self, _: object, error: BaseException | None, _traceback: object) -> None:
+        has_begun = False
+
+        async def leave() -> None:
+            nonlocal has_begun
+            has_begun = True
+            await self._thread.leave(self._manager, error)
+
         try:
-            self._thread.run(lambda: self._thread.leave(self._manager, error))
+            self._thread.run(leave)
         except LoopEndedError as ended:
             # The shutdown has exited the manager, so the block may have run on without its lock,
             # for example. That is not so if this exit had begun, or in a fork, whose parent still
             # holds the manager. And the block's own exception must not be hidden.
             if self._cut_short and error is None and not (ended.begun or self._thread.inherited):
                 raise self._cut_short() from ended
+        except BaseException:
+            if not has_begun:
+                self._thread.clean_up(leave)
+            raise
 
 
 def loop_options() -> dict[str, bool]:

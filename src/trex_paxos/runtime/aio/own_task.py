@@ -27,8 +27,27 @@ loop holds only weak references to tasks."""
 def error_of_block() -> BaseException | None:
     """The exception that the ``async with`` block has raised, if any. Call this from a function of
     :func:`in_own_task`, after the ``yield``."""
-    task = asyncio.current_task()
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no loop runs in a child that was forked inside the block
+        return None
     return _tasks.get(task) if task else None
+
+
+def is_open_in_this_loop(name: str) -> bool:
+    """True if this thread's running event loop has an open block of the function ``name``."""
+    try:
+        return any(task in _tasks and task.get_name() == name for task in asyncio.all_tasks())
+    except RuntimeError:  # this thread runs no loop
+        return False
+
+
+def named(name: str, block: AbstractAsyncContextManager[T]) -> AbstractAsyncContextManager[T]:
+    """Make the errors of ``block``, from :func:`in_own_task`, refer to the public method ``name``
+    instead of the internal function."""
+    assert isinstance(block, _InOwnTask)
+    block._name = name  # noqa: SLF001 - same module
+    return block
 
 
 def in_own_task(
@@ -83,7 +102,8 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             raise TypeError(self._how())
 
         def __enter__(self) -> NoReturn:
-            raise TypeError(self._how())
+            opener = self._name if self._name.startswith(("open_", "connect")) else "connect"
+            raise TypeError(f"{self._how()} Without asyncio, use {opener}_blocking().")
 
         # Without this, `with` would raise Python's own error before it calls `__enter__`.
         def __exit__(self, *_: object) -> None: ...
@@ -122,7 +142,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._scope = anyio.CancelScope()
         # A generator runs only once, so each further block needs a new manager.
         manager, self._next = self._next or self._make(), None
-        self._task = asyncio.create_task(self._run(manager, opened))
+        self._task = asyncio.create_task(self._run(manager, opened), name=self._name)
         _tasks[self._task] = None
         self._task.add_done_callback(_tasks.pop)
         try:
