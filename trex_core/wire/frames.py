@@ -38,6 +38,7 @@ import msgspec
 
 from trex_paxos.core.errors import BaseTrexError
 from trex_paxos.core.wire.messages import (
+    COMMAND_BYTES_MAX,
     DATAGRAM_BYTES_MAX,
     PEER_DATAGRAMS_MAX,
     RECEIVED_BYTES_MAX,
@@ -59,6 +60,10 @@ _NUMBERS: Final = struct.Struct(">QBBHII")
 of one sender and key."""
 HEADER_BYTES: Final = _HEADER.size
 CLUSTER_ID_BYTES: Final = 16
+REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
+"""Maximum size of a request: a larger request closes the connection. A smaller request that exceeds
+the limit for its kind gets a refusal.
+"""
 DATAGRAM_BODY_BYTES_MAX: Final = DATAGRAM_BYTES_MAX - HEADER_BYTES
 RECEIVED_BODY_BYTES_MAX: Final = RECEIVED_BYTES_MAX - HEADER_BYTES
 PEER_UDP_BODY_BYTES_MAX: Final = DATAGRAM_BODY_BYTES_MAX * PEER_DATAGRAMS_MAX

@@ -15,6 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from trex_paxos.core.machine import METADATA
 from trex_paxos.core.metadata.commands import (
     MemberJoin,
@@ -23,7 +25,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.wire.messages import Eras, Status
 from trex_paxos.moved import moved_from
-from trex_paxos.runtime.aio.own_task import in_own_task
+from trex_paxos.runtime.aio.own_task import in_own_task, named
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.voters.client.base import BaseClient, encoded
@@ -36,6 +38,7 @@ from trex_paxos.voters.client.marked import (
     CHECK_TIMEOUT_S,
     LINGER_S,
 )
+from trex_paxos.voters.driver.arguments import as_sent
 from trex_paxos.voters.driver.driver import DEADLINE_S, IN_FLIGHT_MAX, Driver, contact_of
 from trex_paxos.voters.driver.own_certificate import once_valid
 
@@ -79,8 +82,12 @@ class Client(BaseClient):
         ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
         which NotGranted is raised. If the lock is lost, the block is cancelled and ends with
         Fenced. The lock is free again ``ttl_ms`` after its holder died.
+
+        The lock is not reentrant: a nested block for the same name waits for the outer block, even
+        on the same client.
         """
-        return hold(self, self._keeper, "lock", name, ttl_ms=ttl_ms, deadline_s=deadline_s)
+        block = hold(self, self._keeper, "lock", name, ttl_ms=ttl_ms, deadline_s=deadline_s)
+        return named("lock", block)
 
     write_lock = lock
 
@@ -89,18 +96,20 @@ class Client(BaseClient):
     ) -> AbstractAsyncContextManager[HeldClaim]:
         """As :meth:`lock`, but shared with other readers. A :meth:`write_lock` of the same name
         excludes all readers."""
-        return hold(
+        block = hold(
             self, self._keeper, "lock", name, shared=True, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
+        return named("read_lock", block)
 
     def semaphore(
         self, name: str, permits: int, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
         """As :meth:`lock`, for ``permits`` holders at once. All clients must pass the
         same number."""
-        return hold(
+        block = hold(
             self, self._keeper, "lock", name, permits=permits, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
+        return named("semaphore", block)
 
     def election(
         self,
@@ -112,9 +121,10 @@ class Client(BaseClient):
     ) -> AbstractAsyncContextManager[HeldClaim]:
         """Run in the election ``name``, and lead for the block. Otherwise as :meth:`lock`.
         ``value`` is what :meth:`elections` shows to other clients, such as an address."""
-        return hold(
+        block = hold(
             self, self._keeper, "election", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
+        return named("election", block)
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
         """The barrier ``name``. ``async with`` closes the barrier for the block, and ``wait()``
@@ -197,6 +207,8 @@ class Client(BaseClient):
 
         join = MemberJoin(member, address, zone, weight, state, dict(attributes or {}), tokens)
         encoded(join, encode_command, decode_command)
+        # The fields are compared with those that the voters report, where an enum has become text.
+        join = replace(as_sent(join, MemberJoin), id=member)
         options = Options(
             join=join,
             ttl_ms=ttl_ms,

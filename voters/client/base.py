@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from operator import attrgetter
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, get_type_hints
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import anyio
 import msgspec
@@ -76,6 +76,7 @@ from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
 from trex_paxos.voters.client.marked import keeping_marks, why_state_ends
+from trex_paxos.voters.driver.arguments import as_sent, check_argument, check_fields
 from trex_paxos.voters.driver.connection_state import ConnectionState, States, clock_s
 from trex_paxos.voters.driver.driver import Driver, known_grant
 
@@ -161,6 +162,7 @@ class BaseClient:
         self, key: str, value: str | bytes, *, lease: int = 0, deadline_s: float | None = None
     ) -> Done:
         """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends.
+        Without ``lease``, the key is permanent, even if it was attached to a lease before.
         Raises Rejected with the reason lease_not_found if the lease is gone."""
         if type(key) is str and type(value) is str and not lease:  # nothing is left to check
             return done(
@@ -198,7 +200,16 @@ class BaseClient:
         """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
         ``expected_slot`` (0: if the key is absent). Otherwise raises Rejected with the reason
         cas_failed, whose ``slot`` is the version found. The reason is not_found if the key is to be
-        removed and is absent as expected."""
+        removed and is absent as expected.
+
+        The write detaches the key from its lease, so the key no longer expires. To keep the lease,
+        use a transaction that passes the lease again, and check the result's ``held``:
+
+            result = await client.txn(
+                compare=[when.config(key, slot=expected_slot)],
+                then=[do.put(key, value, lease=lease_id)],
+            )
+        """
         return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
 
     async def list(
@@ -227,7 +238,7 @@ class BaseClient:
     ) -> int:
         """Wait until the version of ``key`` differs from ``slot``, and return the new version (0:
         the key is absent). At the deadline, return ``slot``. With ``table="member"``, ``key`` is
-        the id of a member."""
+        the id of a member. If the key is absent now, pass 0 as ``slot``."""
         return await self.driver.changed(table, key, slot, deadline_s)
 
     # --- members and ring -------------------------------------------------------------------
@@ -285,6 +296,7 @@ class BaseClient:
 
     async def _update_keeping_marks(self, command: MemberUpdate, deadline_s: float | None) -> Done:
         encoded(command, encode_command, decode_command)
+        command = as_sent(command, MemberUpdate)  # its fields are compared with the member's
         left_s = self._countdown(deadline_s)
         while True:  # until the deadline, at which a request raises
             try:
@@ -439,8 +451,9 @@ class BaseClient:
         """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before the
         grant was requested. Without ``sent_s``, the lease is renewed first, and the lease's own
         time to live applies if that is shorter than ``ttl_ms``. Raises Fenced if the lease is
-        gone."""
-        if sent_s is None:
+        gone. A ``sent_s`` in the future, such as one from ``time.time()``, is ignored."""
+        check_argument("lease", lease, int)  # or the task that renews all leases would fail
+        if sent_s is None or not sent_s <= clock_s():
             sent_s = clock_s()
             if lease not in await self.driver.renew((lease,)):
                 raise Fenced(f"lease {lease} does not exist any more. Grant a new one")
@@ -622,14 +635,14 @@ def _revoked(commands: Iterable[object]) -> set[int]:
 def encoded(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> bytes:
     """Encode ``message``, and check with ``decode`` that the bytes can be read back. Raises
     ``TypeError``, naming the argument, if no voter could decode the message."""
-    data = encode(message)
     try:
+        data = encode(message)
         decode(data)
-    except CommandError:
+    except (TypeError, CommandError):
         if isinstance(message, Txn):
             for part in (*message.compare, *message.then, *message.otherwise):
-                _check_types(part)
-        _check_types(message)
+                check_fields(part)
+        check_fields(message)
         raise
     return data
 
@@ -643,17 +656,6 @@ def _read(decode: Callable[[bytes], T], data: bytes, what: str) -> T:
         raise TrexError(
             f"{what} can only be read by a newer version of TRex. Upgrade it on this machine"
         ) from error
-
-
-def _check_types(message: object) -> None:
-    for name, kind in get_type_hints(type(message)).items():
-        value = getattr(message, name)
-        try:
-            msgspec.convert(value, kind)
-        except msgspec.ValidationError:
-            argument = "member" if name == "id" else name
-            wanted = getattr(kind, "__name__", kind) if isinstance(kind, type) else kind
-            raise TypeError(f"{argument} must be {wanted}, not {value!r:.100}") from None
 
 
 def _odd(reply: object) -> str:

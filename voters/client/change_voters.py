@@ -78,6 +78,9 @@ async def change_voters(
     """
     places = [address_of(each) for each in add]
     gone = tuple(dict.fromkeys(remove))
+    for voter in gone:
+        if not hasattr(voter, "real"):  # only a number can match; the rest would count as removed
+            raise TypeError(f"remove must hold the ids of voters as integers, not {voter!r:.100}")
     leader = await driver.find_leader(deadline_s)
     if leader.eras is None:
         raise _refused(

@@ -13,6 +13,7 @@ from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.core.request_errors import NotGranted, Rejected, Unauthorized
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.locks import HeldClaim
+from trex_paxos.voters.driver.arguments import as_sent
 from trex_paxos.voters.driver.driver import known_grant
 
 
@@ -49,14 +50,14 @@ class Barrier:
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
-        grant = await known_grant(self._client.driver)
+        name, grant = as_sent(self._name), await known_grant(self._client.driver)
         # The list of locks is cut, so the barrier would seem open.
-        if not may_read(grant, self._name):
+        if not may_read(grant, name):
             raise Unauthorized(why_unreadable(grant, f"the barrier {self._name!r}"))
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         while True:
             claims = await self._client.locks(self._name)
-            holders = (each for each in claims if each.name == self._name and each.token)
+            holders = (each for each in claims if each.name == name and each.token)
             holder = next(holders, None)
             if holder is None:
                 return
@@ -88,7 +89,10 @@ class Counter:
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
         """Add ``amount`` and return the new value. After OutcomeUnknown, use
         ``client.resolve(error)`` to find out whether the amount was added. Raises ``TypeError`` if
-        ``amount`` is not an integer."""
+        ``amount`` is not an integer.
+
+        If the counter's key was attached to a lease, the write detaches it, so the key no longer
+        expires. :meth:`Client.cas` shows a transaction that keeps the lease."""
         if type(amount) is not int:
             raise TypeError(f"a counter counts whole numbers, not {amount!r}")
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s

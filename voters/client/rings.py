@@ -62,7 +62,7 @@ class Rings:
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
         given = {
-            PREFIX: prefix,
+            PREFIX: "".join(prefix),  # `str` would give the name of an enum, not its text
             "replication_factor": replicas,
             "spread": spread,
             "tokens_per_weight": tokens_per_weight,

@@ -11,6 +11,7 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum
 from functools import partial
 from typing import Final
 
@@ -230,8 +231,13 @@ def _matching(members: Iterable[Member], where: Mapping[str, object]) -> list[Me
         member
         for member in members
         if is_awaited(member)
-        and all(_values(member).get(name) == str(value) for name, value in where.items())
+        and all(_values(member).get(name) in _texts(value) for name, value in where.items())
     ]
+
+
+def _texts(value: object) -> tuple[str, ...]:
+    """The texts that match ``value`` in ``where``. An enum is stored as its value."""
+    return (str(value), str(value.value)) if isinstance(value, Enum) else (str(value),)
 
 
 def _values(member: Member) -> dict[str, str]:

@@ -412,4 +412,5 @@ class Admin:
 
 
 def _unknown(voter: int, known: Iterable[int]) -> ConfigError:
-    return ConfigError(f"there is no voter {voter}. Known are {', '.join(map(str, sorted(known)))}")
+    listed = ", ".join(map(str, sorted(known)))
+    return ConfigError(f"there is no voter {voter!r}. Known are {listed}")

@@ -55,6 +55,7 @@ from trex_paxos.runtime.net.connecting import connect_to_any, unknown_name
 from trex_paxos.runtime.net.keepalive import keep_alive
 from trex_paxos.runtime.net.progress import Outflow
 from trex_paxos.runtime.net.sockets import AddressError
+from trex_paxos.voters.driver.arguments import check_request
 from trex_paxos.voters.driver.own_certificate import look_at
 
 NEVER_S: Final = 86_400.0
@@ -268,7 +269,9 @@ class _Link(asyncio.BufferedProtocol):
 
     async def ask(self, request: ClientRequest) -> ClientReply:
         """Send one request and wait for its reply. Replies to other requests are dropped. There is
-        no timeout. Raises :class:`_LinkLost` if the connection ends."""
+        no timeout. Raises :class:`_LinkLost` if the connection ends, and the errors of
+        :func:`check_request`."""
+        check_request(request)
         await self.send([request])
         while True:
             for reply in await self.receive() or ():

@@ -46,6 +46,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.net.progress import PROGRESS_BYTES
 from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 from trex_paxos.runtime.net.resolver import prefetch
+from trex_paxos.voters.driver.arguments import check_request
 from trex_paxos.voters.driver.connection import VoterFull, _Link, _link_to, _LinkLost, _TurnedAway
 from trex_paxos.voters.driver.contact import Contact
 from trex_paxos.voters.driver.deadlines import Pacing, loop_time
@@ -75,6 +76,8 @@ FOLLOWER_S: Final = 1.0
 """How long a follower gets to say whether a silent voter still leads."""
 PAUSES_PER_PATIENCE: Final = 8
 """In a fleet, a search asks about this many voters in one patience, to spare the election."""
+_LONGEST_ID: Final = 1 << 32
+"""A request id with the longest encoding, so that no copy of a checked request is larger."""
 
 
 class Dispatcher:
@@ -145,7 +148,9 @@ class Dispatcher:
 
     def add(self, request: PendingRequest) -> None:
         """Queue ``request`` for the leader, and return at once. The request is sent, also to later
-        leaders, until it is answered or :meth:`withdraw` is called."""
+        leaders, until it is answered or :meth:`withdraw` is called. Raises the errors of
+        :func:`check_request`."""
+        check_request(request.make(_LONGEST_ID))
         self._queue.append(request)
         self.schedule_send()
 

@@ -76,6 +76,7 @@ from trex_paxos.runtime.credentials import Credentials
 from trex_paxos.runtime.logs import command_id, log_event
 from trex_paxos.runtime.opening import found_on_disk
 from trex_paxos.voters.driver.admin import Admin
+from trex_paxos.voters.driver.arguments import check_fields
 from trex_paxos.voters.driver.connection import _refused, answer_of
 from trex_paxos.voters.driver.connection_state import ConnectionState, StateRecord, States
 from trex_paxos.voters.driver.contact import Contact, too_late
@@ -118,15 +119,10 @@ CLOSE_S: Final = 0.5
 _random = random.SystemRandom()
 
 
-# A voter closes the connection on a request that cannot be decoded. The driver would send that
-# request again on the next connection, with the requests of all other callers. So each request is
-# checked before queuing.
-
-
 def _checked_bytes(data: object, what: str, bytes_max: int) -> bytes:
     """Return ``data`` as bytes. Raises ``TypeError`` if the data is not bytes-like, and
     :class:`TooLarge` above ``bytes_max``. ``what`` names the argument in the error."""
-    if type(data) is not bytes and isinstance(data, bytearray | memoryview):
+    if type(data) is not bytes and isinstance(data, bytes | bytearray | memoryview):
         data = bytes(data)
     if not isinstance(data, bytes):
         raise TypeError(
@@ -302,6 +298,8 @@ class Driver:
             raise ValueError(f"deadline_s is {deadline_s}. It must be above 0")
         if in_flight_max < 1:
             raise ValueError(f"in_flight_max is {in_flight_max}. It must be at least 1")
+        if session:  # both numbers go into each command
+            check_fields(Submit(0, Kind.COMMAND, session, next_sequence, 0, b""))
         identity = Credentials(credentials, cluster.cluster_id_bytes)
         self._identity = identity
         self.deadline_s = deadline_s
@@ -840,8 +838,8 @@ class Driver:
         permits = self._urgent_permits if request.is_urgent else self._request_permits
         await self._acquire(permits, deadline_s, since)
         request.span = Span(since, since + deadline_s)
-        self._dispatcher.add(request)
         try:
+            self._dispatcher.add(request)
             await request.done.wait(self._deadlines, since + deadline_s)
         except asyncio.CancelledError:
             self._dispatcher.withdraw(request)  # first, since withdrawing sets maybe_done

@@ -32,7 +32,15 @@ from trex_paxos.core.access.reading import OutsideLimitError, limited
 from trex_paxos.core.access.vouching import is_proven
 from trex_paxos.core.cluster import VoterEntry
 from trex_paxos.core.machine import METADATA, OWN_MACHINE
-from trex_paxos.core.wire.frames import Channel, Frame, FrameError, Framer, Identity, decode_request
+from trex_paxos.core.wire.frames import (
+    REQUEST_BODY_BYTES_MAX,
+    Channel,
+    Frame,
+    FrameError,
+    Framer,
+    Identity,
+    decode_request,
+)
 from trex_paxos.core.wire.messages import (
     COMMAND_BYTES_MAX,
     FLEET,
@@ -83,10 +91,6 @@ time.
 HANDSHAKES_MAX: Final = 256
 """Maximum number of handshakes in progress; the oldest is closed for a new one. They may all end in
 one pass of the loop, which must not take as long as an election timeout."""
-REQUEST_BODY_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX + 256
-"""Maximum size of a request: a larger request closes the connection. A smaller request that exceeds
-the limit for its kind gets a refusal.
-"""
 INBOX_REQUESTS_MAX: Final = 8192
 """Number of one certificate's requests in an inbox at which reading pauses on the connections that
 send more."""

@@ -7,6 +7,7 @@ restart.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import sys
 import time
@@ -255,10 +256,22 @@ def refuse_fenced(directory: Path) -> None:
         )
 
 
+def _check_not_class(machine: object) -> None:
+    if isinstance(machine, type):
+        apply = inspect.getattr_static(machine, "apply", None)
+        # A class with only class methods or static methods works without an instance.
+        if apply is None or (inspect.isfunction(apply) and apply.__code__.co_argcount > 2):
+            name = machine.__name__
+            right = f"service={name}" if apply is None else f"machine={name}()"
+            raise TypeError(f"machine must be an instance, not the class {name}. Pass {right}")
+
+
 def _machine(machine: Machine | None, service: type | None) -> Machine:
     """The machine that the arguments of :func:`open_voter` ask for. Without either, the built-in
-    metadata machine. Raises ``TypeError`` if both are given.
+    metadata machine. Raises ``TypeError`` if both are given, or if ``machine`` is a class that
+    needs an instance.
     """
+    _check_not_class(machine)
     if service is None:
         return MetadataMachine() if machine is None else machine
     if machine is not None:

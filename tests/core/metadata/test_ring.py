@@ -468,3 +468,9 @@ def test_two_effects_meet_if_one_edits_a_token_that_the_other_looks_at(tokens, m
 
 def test_the_module_that_the_manual_names_has_the_token_of_a_key():
     assert import_module("trex_paxos.core.metadata.ring").key_token is key_token
+
+
+def test_a_key_of_the_wrong_type_gets_a_clear_error():
+    with pytest.raises(TypeError, match="key must be str or bytes, not 42"):
+        key_token(42)
+    assert key_token(bytearray(b"key")) == key_token("key")

@@ -153,7 +153,10 @@ def derived_tokens(member_id: str, count: int, skip: int = 0) -> tuple[int, ...]
 def key_token(key: str | bytes) -> int:
     """The token of a key."""
     digest = _KEY_STEM.copy()  # faster than a new hash
-    digest.update(key.encode() if isinstance(key, str) else key)
+    try:
+        digest.update(key.encode() if isinstance(key, str) else key)
+    except TypeError:
+        raise TypeError(f"key must be str or bytes, not {key!r:.100}") from None
     token: int = _WORD.unpack_from(digest.digest())[0]
     return token
 

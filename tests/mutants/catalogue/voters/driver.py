@@ -253,4 +253,13 @@ MUTANTS = (
         "self._overload.until",
         "voters/driver/test_pipeline.py::test_an_overload_leaves_nothing_out_of_a_pinned_session",
     ),
+    one(
+        "request-sent-unchecked",
+        "a request is checked before it is queued",
+        "voters/driver/dispatcher.py",
+        "        check_request(request.make(_LONGEST_ID))\n",
+        "",
+        "voters/client/test_wrong_calls.py::test_a_wrong_argument_is_rejected_and_the_connection_stays[unknown table]",
+        dies_of="Failed",
+    ),
 )
