@@ -67,7 +67,7 @@ def test_a_damaged_library_ends_each_program_with_70(unit, damage, tmp_path):
     (tmp_path / "typer.py").write_text(DAMAGE[damage])
     ran = run(RUNS[unit], tmp_path, "no file is read")
     assert ran.returncode == commands.CRASHED == process.CRASHED and is_restarted(unit, ran)
-    assert "Traceback" in ran.stderr and "install TRex again" in ran.stderr
+    assert "Traceback" in ran.stderr and "reinstall TRex" in ran.stderr
 
 
 @pytest.mark.parametrize("damage", ["missing", "unreadable"])

@@ -96,14 +96,17 @@ def why_no_host(host: str) -> str:
     if not host.isascii():
         return "is not in ASCII. Write the name as DNS stores it (xn--...)"
     if len(host) > HOST_CHARS_MAX or any(len(label) > 63 for label in labels):
-        return f"is too long: a name has {HOST_CHARS_MAX} characters at most, 63 between two dots"
+        return (
+            f"is too long: a name may have at most {HOST_CHARS_MAX} characters, and at most 63 "
+            "between two dots"
+        )
     if not all(_LABEL.fullmatch(label) for label in labels):
         return (
             "is neither a host name nor an address. A name consists of letters, digits and "
             "hyphens, with single dots between its parts"
         )
     if len(labels) >= 4 and host.replace(".", "").isdigit() and not is_address(host):
-        return "is not an IPv4 address: that is four numbers from 0 to 255"
+        return "is not an IPv4 address, which consists of four numbers from 0 to 255"
     return ""
 
 
@@ -111,16 +114,16 @@ def _why_no_ipv6(host: str) -> str:
     """Like :func:`why_no_host`, for a host that contains a colon."""
     address = _address(host)
     if host.count(":") == 1 or split_port(host) is not None:
-        return "contains a colon. Write the name or address alone: ports have keys of their own"
+        return "contains a colon. Write only the name or address, because ports are set separately"
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         return f"is an IPv4 address. Write {address.ipv4_mapped}"
     if not isinstance(address, ipaddress.IPv6Address) or kept(host) != host:
         return "is not an IPv6 address"
     if address.is_link_local or address.scope_id is not None:
         return (
-            "is an address of one link, which other machines cannot use. Write another address of "
-            "the machine, or its name"
+            "is a link-local or scoped address, which other machines cannot use. Use another of "
+            "the machine's addresses, or its host name"
         )
     if address.is_multicast:
-        return "is a multicast address. Write that of a machine"
+        return "is a multicast address. Use the address of a machine"
     return ""

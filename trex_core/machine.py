@@ -56,8 +56,8 @@ class TooOld(BaseTrexError):  # noqa: N818 - an established name
 
     def __init__(self, what: str) -> None:
         super().__init__(
-            f"{what}. This program is too old for that: upgrade it here and start it again. Its "
-            "files are intact, and it goes on from them"
+            f"{what}. This program is too old for that: upgrade it on this machine and restart it. "
+            "Its files are intact, and it will resume from them"
         )
         self._what = what
 

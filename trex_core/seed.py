@@ -274,8 +274,8 @@ def _check_clusters(seeds: Sequence[Seed]) -> None:
         formed = {one.snapshot.genesis, other.snapshot.genesis} - {NOT_FORMED}
         if len(ids) > 1 or len(formed) > 1:
             raise SeedError(
-                f"{one.name} and {other.name} are from different clusters. Give only seeds of the "
-                "cluster that you want to restore"
+                f"{one.name} and {other.name} are from different clusters. Pass only seeds from "
+                "the cluster that you want to restore"
             )
 
 
@@ -317,7 +317,7 @@ def _accepted(seeds: Sequence[Seed]) -> dict[int, tuple[Ballot, bytes, str]]:
 
 def _contradiction(one: str, other: str, slot: int) -> str:
     return (
-        f"{one} and {other} contradict each other at slot {slot}: voters of one cluster never do. "
-        "One of them was damaged, or is from a cluster that was made with the same id. Leave out "
-        "the one that you trust less"
+        f"{one} and {other} contradict each other at slot {slot}, which voters of the same cluster "
+        "never do. One of them was damaged, or is from another cluster that was created with the "
+        "same id. Leave out the one that you trust less"
     )

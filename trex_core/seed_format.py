@@ -63,10 +63,10 @@ def unframed(data: bytes) -> tuple[bytes, bytes | None]:
     if magic != MAGIC:
         return data, None
     if version not in FORMAT_VERSIONS:
-        raise SnapshotError(f"version: seed {version} is unknown here, only 1 and 2 are")
+        raise SnapshotError(f"version: seed format {version} is not supported, only 1 and 2 are")
     whole = memoryview(data)[:-DIGEST_BYTES]
     if hashlib.blake2b(whole, digest_size=DIGEST_BYTES).digest() != digest:
-        raise SnapshotError("digest: the bytes were changed")
+        raise SnapshotError("digest: the data does not match its checksum")
     at = max(0, len(data) - _END.size - length)
     return data[:at], data[at : -_END.size]
 
@@ -101,7 +101,7 @@ class EtcdSeed:
         snapshot is not intact.
         """
         if self._held != end_block(self._digest.digest()):
-            raise SnapshotError("digest: the snapshot was cut or changed")
+            raise SnapshotError("digest: the snapshot was truncated or modified")
         self._digest.update(self._held)
         tail = msgspec.msgpack.encode((cluster_id, cluster, 0, 0, 0, (), (), machine, ()))
         data = self._held + _after_snapshot(self._digest, tail, 1) + b"\1"

@@ -55,7 +55,7 @@ def _end_after_failed_import(error: BaseException) -> NoReturn:
         traceback.print_exception(error)
         sys.stderr.write(
             f"TRex cannot be imported from {sys.prefix}: a file is missing or damaged. Unless an "
-            "install is under way, install TRex again.\n"
+            "installation is in progress, reinstall TRex.\n"
         )
     sys.exit(CRASHED)
 

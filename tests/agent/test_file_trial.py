@@ -29,9 +29,9 @@ def test_a_file_that_would_not_be_updated_changes_nothing(machine, trex_cluster)
     start(machine)
     (out := machine.files / "proxy").chmod(0o640)
     typos = [
-        ("`check` ended with 1", {"text": "bad"}),
-        ("`check` ended with 1", {"text": "bad"}),  # a second try
-        ("`check` ended with 127", {"check": 'gerp ";" "$TREX_FILE"'}),
+        ("`check` exited with code 1", {"text": "bad"}),
+        ("`check` exited with code 1", {"text": "bad"}),  # a second try
+        ("`check` exited with code 127", {"check": 'gerp ";" "$TREX_FILE"'}),
         ("`check` was killed", {"check": "sleep 600 # $TREX_FILE", "deadline": 0.1}),
         ("there is no key 'typo'", {"text": "{{ config.typo }};"}),
         ("its `to` is now", {"to": "porxy"}),
@@ -69,7 +69,9 @@ def test_an_idle_ring_and_a_shared_failure_only_warn(machine, trex_client):
     table(machine, "{{ serving('idle') }};", name="idle", then="touch ran")
     (machine.files / "gone.toml").unlink()
     said = machine.do("reload", STRICT).err
-    assert "No longer updates" in said and "`check` ended with 1" in said and "is empty" in said
+    assert (
+        "Stopped updating" in said and "`check` exited with code 1" in said and "is empty" in said
+    )
     assert not (machine.files / "ran").exists()
 
 
@@ -87,7 +89,7 @@ def test_a_changed_then_runs_once_and_fails_each_reload_until_it_passes(machine,
     start(machine)
     table(machine, then="ture")
     for _ in range(2):
-        assert "`then` ended with 127" in failure("reload")
+        assert "`then` exited with code 127" in failure("reload")
     then = f"{machine.folder}/opt/trex agent reload {STRICT} && echo >> ran"
     table(machine, then=then, deadline=600)
     assert machine.do("reload", STRICT).err == ""
@@ -98,7 +100,7 @@ def test_a_changed_then_runs_once_and_fails_each_reload_until_it_passes(machine,
     machine.do("reload", STRICT)
     table(machine, "bad;", then='grep -q good "$TREX_FILE"')
     for _ in range(2):
-        assert "`then` ended with 1" in failure("reload")
+        assert "`then` exited with code 1" in failure("reload")
 
 
 @pytest.mark.full

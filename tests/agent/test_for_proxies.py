@@ -39,7 +39,7 @@ def test_its_name_differs_from_that_of_the_other_agent(folder, monkeypatch):
 @pytest.mark.parametrize("text", ['http = "127.0.0.1:8270"', 'store = "s"', '[members.a]\nid="a"'])
 def test_it_only_keeps_files(folder, text):
     (folder / "b.toml").write_text(text)
-    with pytest.raises(ConfigError, match=r"b\.toml: .* only keeps files"):
+    with pytest.raises(ConfigError, match=r"b\.toml: .* may only render files"):
         read_settings(folder)
 
 

@@ -53,7 +53,7 @@ async def test_a_hung_write_delays_no_stop_but_keeps_the_lock(tmp_path, monkeypa
             await until_async(lambda: hung)
             tasks.cancel_scope.cancel()
         target.close()
-        with pytest.raises(RenderError, match="Stop that one first"):
+        with pytest.raises(RenderError, match="Stop it first"):
             TargetFile(options)
 
     def is_free():

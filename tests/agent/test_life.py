@@ -65,14 +65,14 @@ def test_only_a_sound_file_and_installation_are_taken_up(machine, trex_client):
         assert "b.toml: members.b: wieght" in refusal()
         machine.member("b", check_command="false")
         machine.write("top", f'http = "127.0.0.1:{server.port}"')
-        assert "not possible to listen" in refusal()
+        assert "cannot listen" in refusal()
         machine.write("top", 'store = "a.toml/store"')
         assert "is not a writable directory" in refusal()
         machine.write("top", f'http = "127.0.0.1:{machine.port}"')
         machine.install("broken", "sys.modules['uvicorn'] = None")
         assert "uvicorn" in refusal()
         (machine.folder / "opt").unlink()
-        assert "does not run" in refusal()
+        assert "cannot be run" in refusal()
         assert "agent.reload.started" not in machine.log()
         machine.install("new", "import trex_paxos.version as v; v.VERSION = '9.9.9'")
         machine.process.send_signal(signal.SIGHUP)
@@ -185,7 +185,7 @@ def test_without_voters_it_keeps_its_ring_and_notes_an_unlisting(machine, trex_c
     with machine.steady_requests():
         trex_cluster.stop(1)
         refusal = Ran("agent", "reload").err
-        assert "cannot reach the voters" in refusal and "A restart loses the ring" in refusal
+        assert "cannot reach the voters" in refusal and "A restart would also lose" in refusal
         assert "have not confirmed" in machine.do("unlist").err
     assert machine.status()["ring"]["age_s"] > 10
     trex_cluster.start(1)
@@ -204,7 +204,7 @@ def test_a_store_and_a_unix_socket_outlast_a_reload(machine, run_dir):
         assert b" 200 " in link.recv(100)
     query = "sql", "--dir", f"{run_dir}/store", "--json", "select id from members"
     machine.until(lambda: Ran(*query).rows == [{"id": "a"}])
-    assert "another agent runs" in trex("agent", "run", machine.files).stderr
+    assert "another agent is already running" in trex("agent", "run", machine.files).stderr
     machine.process.terminate()
     assert machine.process.wait(120) == 0
     assert all(line.startswith("{") for line in machine.log().splitlines()), machine.log()
@@ -220,8 +220,8 @@ def test_a_wrong_ring_and_an_old_file_are_reported(machine):
     (machine.files / "t").write_text("{{ serving()[0].id }}")
     assert "out is not up to date" in machine.do("reload").err
     machine.until(lambda: "`then` ended with 1. Its output is in" in machine.row("list")["error"])
-    machine.until(lambda: "cannot join again" in machine.row("a")["error"])
-    machine.until(lambda: "cannot join again" in machine.log())
+    machine.until(lambda: "could not rejoin" in machine.row("a")["error"])
+    machine.until(lambda: "could not rejoin" in machine.log())
     machine.wait(a="up")
     machine.member("a", id="web/a", ring="default")
     machine.do("reload")

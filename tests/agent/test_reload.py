@@ -64,7 +64,7 @@ def test_with_the_flag_a_typo_changes_nothing(machine, trex_client):
         refusal = failure("reload")
         assert "web/1 would go out of service" in refusal and reason in refusal
     machine.member("a", **good, ttl="3000m")
-    assert "ttl: it is over a day" in failure("reload")
+    assert "ttl: the value is longer than the limit" in failure("reload")
     (machine.files / "a.toml").rename(machine.files / "a.tml")
     assert "has no tables" in failure("reload")
     assert "has a table" in failure("check", str(machine.files))
@@ -91,7 +91,7 @@ def test_with_the_flag_only_a_new_problem_fails_a_reload(machine):
     (machine.files / "t").write_text("text")
     machine.start()
     machine.wait(sick="starting", gone="up")
-    machine.until(lambda: "ended with 1" in machine.row("stuck")["error"])
+    machine.until(lambda: "exited with code 1" in machine.row("stuck")["error"])
     assert "member sick, file stuck" in failure("status", "--json")
     machine.member("sick", weight=2, **TEST)
     (machine.files / "gone.toml").unlink()
@@ -112,7 +112,7 @@ def test_a_renamed_table_stays_unlisted(machine):
     machine.do("unlist", "a", STRICT)
     machine.write("a", '[members.b]\nid = "web"\nttl = 60\nlinger = 0')
     (machine.files / "list.toml").unlink()
-    assert "No longer updates" in machine.do("reload", STRICT).err
+    assert "Stopped updating" in machine.do("reload", STRICT).err
     assert (machine.row("b")["state"], machine.row("b")["unlisted"]) == ("stopped", True)
     machine.member("c", id="other")
     machine.do("reload", STRICT)

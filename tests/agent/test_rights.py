@@ -45,7 +45,7 @@ def test_a_mark_stays_in_its_folder(run_dir, tmp_path):
 @pytest.mark.parametrize("address", ["0.0.0.0:8270", "[::]:8270", ":8270", "8270"])
 def test_the_port_is_local(tmp_path, address):
     (tmp_path / "a.toml").write_text(f'http = "{address}"')
-    assert "no loopback address" in Ran("agent", "check", str(tmp_path)).err
+    assert "not a loopback address" in Ran("agent", "check", str(tmp_path)).err
 
 
 def test_the_port_only_reads(machine, run_dir, trex_client):

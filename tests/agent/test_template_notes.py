@@ -21,5 +21,5 @@ def test_the_note_ends_with_its_cure(machine, trex_client):
     assert machine.log().count("render.template.doubted") == 1
 
     trex_client.put("flags/new", "maybe")
-    machine.until(lambda: "'flags/new' is no boolean" in machine.row("flags")["error"])
+    machine.until(lambda: "'flags/new' is not a boolean" in machine.row("flags")["error"])
     assert out.read_text() == "off"

@@ -246,7 +246,7 @@ def test_the_ranges_of_a_transaction_see_nothing_outside(start, end):
 
 
 def test_a_range_over_several_prefixes_is_refused_in_a_transaction():
-    with pytest.raises(OutsideLimitError, match="Give a range for each"):
+    with pytest.raises(OutsideLimitError, match="Use a separate range for each"):
         proposed(c.Txn((), (c.ConfigRange("", ""),)))
 
 

@@ -109,10 +109,10 @@ def test_a_file_of_etcdctl_that_is_changed_or_cut_is_refused():
 
 def test_a_snapshot_that_arrives_damaged_gets_no_checksum():
     for data in (b"", snapshot()[:-1], snapshot().replace(b"machine", b"mAchine")):
-        with pytest.raises(SnapshotError, match="cut or changed"):
+        with pytest.raises(SnapshotError, match="truncated or modified"):
             for_etcd(data)
     for at in range(len(snapshot())):
-        with pytest.raises(SnapshotError, match="cut or changed"):
+        with pytest.raises(SnapshotError, match="truncated or modified"):
             for_etcd(snapshot()[:at] + bytes([snapshot()[at] ^ 1]) + snapshot()[at + 1 :])
 
 

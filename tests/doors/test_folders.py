@@ -109,7 +109,7 @@ def test_nobody_reads_if_the_rule_no_longer_fits_the_write_credentials(cluster, 
         limiting(cluster[0], COMPANY, match="b.web.example.com"),
         limiting(cluster[0], authority("next")),
     ):
-        with pytest.raises(RefusedError, match="serves nobody"):
+        with pytest.raises(RefusedError, match="is rejecting all requests"):
             Ceiling(folder, cluster[0], rules)()
 
 

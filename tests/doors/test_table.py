@@ -46,7 +46,7 @@ DOORS = ("peer", *BY_RULE)
 AS_RELAY = ("followed", "asked-for-slots")
 AS_VOTER = ("client", "barrier", "key-giver", "archive")
 SERVERS = (*AS_RELAY, *AS_VOTER, "watched")
-ONLY_LETTERS = "a * stands for letters, digits, - and _ only"
+ONLY_LETTERS = "a * matches only letters, digits, - and _"
 
 
 class Kind(NamedTuple):
@@ -77,16 +77,18 @@ KINDS = {
     "sibling-of-bundle": Kind(),
     "expired": Kind(),
     "expired-intermediate": Kind(),
-    "claims-voter": Kind(words="names a role of a cluster, but is of another authority"),
-    "claims-admin": Kind(words="names a role of a cluster, but is of another authority"),
-    "authority": Kind(words="is that of an authority"),
+    "claims-voter": Kind(words="claims a role in a cluster, but was issued by another authority"),
+    "claims-admin": Kind(words="claims a role in a cluster, but was issued by another authority"),
+    "authority": Kind(words="is a CA certificate"),
     "wildcard": Kind(words=ONLY_LETTERS),
     "slash": Kind(words=ONLY_LETTERS),
     "line-break": Kind(words=ONLY_LETTERS),
     "nul": Kind(words=ONLY_LETTERS),
-    "two-names": Kind(words="exactly one name must fit the rule 'fleet'"),
+    "two-names": Kind(words="names must match the rule 'fleet'"),
     "name-of-another-rule": Kind(words="The rule 'db' needs the DNS name *.db.example.com"),
-    "rule-is-off": Kind(words="the rule 'restored' is off since the cluster was restored"),
+    "rule-is-off": Kind(
+        words="the rule 'restored' has been disabled since the cluster was restored"
+    ),
     "shut-out": Kind(words="an admin has shut out the name 'stolen.web.example.com'"),
 }
 
@@ -194,7 +196,7 @@ async def test_a_machine_without_keys_follows_and_passes_a_barrier(site):
 def test_a_folder_that_trusts_the_companys_authority_is_refused(tmp_path):
     own, company = authority("trex test"), authority("company")
     folder = company.issue(WEB_1).write(tmp_path / "machine", own.pem + company.pem)
-    with pytest.raises(ConfigError, match="must have only the cluster's own authority"):
+    with pytest.raises(ConfigError, match="must contain only the cluster's own CA"):
         Credentials(folder, bytes(16))
 
 

@@ -81,7 +81,12 @@ def test_a_restart_of_etcds_port_lifts_no_limit_that_has_expired_or_was_removed(
     endpoint.rule("--remove")
     until(lambda: endpoint.status(b"app/key") == 503, 20)
     endpoint.restart("valid")
-    until(lambda: "serves nobody" in endpoint.web.post("/v3/kv/range", json={"key": "YQ=="}).text)
+    until(
+        lambda: (
+            "is rejecting all requests"
+            in endpoint.web.post("/v3/kv/range", json={"key": "YQ=="}).text
+        )
+    )
     endpoint.trust("--read-prefix", "app/")
     until(lambda: endpoint.status(b"app/key") == 200)
 

@@ -210,7 +210,9 @@ def test_clients_write_whoever_leads_until_their_voter_loses_its_seat(tmp_path):
 
         admin.change_voters(remove=[3])
         with voters[3].connect(deadline_s=SOON_S) as removed:
-            with pytest.raises(Unauthorized, match="voter 3 has no seat"):
+            with pytest.raises(
+                Unauthorized, match="voter 3 is not one of the cluster's current voters"
+            ):
                 removed.put("visits", "0")
             assert removed.get("visits").value == "6"
 
@@ -383,7 +385,7 @@ os.wait()
     [
         ("voter.close()", "^closed True None$"),
         ("driver.begin(b'too much')", "^failed True the voter has stopped: .*MemoryError"),
-        ("os.kill(os.getpid(), signal.SIGKILL)", r"^failed True .* its process \d+ has ended$"),
+        ("os.kill(os.getpid(), signal.SIGKILL)", r"^failed True .* its process \d+ has exited$"),
     ],
     ids=["closed", "failed", "killed"],
 )

@@ -182,9 +182,9 @@ def test_a_call_and_a_close_end_although_the_thread_hangs(monkeypatch):
         try:
             thread.submit(voter.submit, b"hang", SOON_S)
             assert hangs.wait(SOON_S)
-            with pytest.raises(OutcomeUnknown, match="thread hangs"):
+            with pytest.raises(OutcomeUnknown, match="thread is stuck"):
                 voter.submit(b"a", 0.01)
-            with pytest.raises(EngineFailedError, match=r"thread hangs.*End this process"):
+            with pytest.raises(EngineFailedError, match=r"thread is stuck.*Exit this process"):
                 voter.close()
         finally:
             may_go_on.set()

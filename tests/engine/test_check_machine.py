@@ -92,7 +92,7 @@ class Silent(Stub):
         (Clock, "command 4, b'c', .* second new machine.* a clock"),
         (Dice, "command 2, b'b', .* random numbers"),
         (Stub, "command 2, b'b', gives b'2' at a new machine, but b'1' .* a stub"),
-        (Forgetful, "command 4, b'c', .* a field that they forget"),
+        (Forgetful, "command 4, b'c', .* omits a field"),
         (Merging, "command 1, b'a', .* a used machine .* keeps a part"),
     ],
 )
@@ -140,9 +140,9 @@ def test_exceptions_and_unequal_snapshots_are_lawful(undo):
 @pytest.mark.parametrize(
     ("methods", "text"),
     [
-        ({"snapshot": lambda _: b"data"}, "snapshot has failed with TypeError"),
-        ({"restore": lambda *_: 1 / 0}, "restore has failed with ZeroDivisionError"),
-        ({"apply": lambda *_: "text"}, "Each command has failed, the first with TypeError"),
+        ({"snapshot": lambda _: b"data"}, "snapshot failed with TypeError"),
+        ({"restore": lambda *_: 1 / 0}, "restore failed with ZeroDivisionError"),
+        ({"apply": lambda *_: "text"}, "Every command failed, the first with TypeError"),
     ],
 )
 def test_a_method_that_fails_is_named(methods, text):
@@ -292,5 +292,5 @@ def test_the_examples_pass(example, name, commands):
 
 
 def test_queries_that_all_fail_are_no_check():
-    with pytest.raises(WrongMachine, match="Each query has failed"):
+    with pytest.raises(WrongMachine, match="Every query failed"):
         check_machine(type("Machine", (Tape,), {"query": lambda *_: 1 / 0}), [b"a"], [b""])

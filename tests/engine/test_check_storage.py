@@ -116,7 +116,7 @@ class KeepsTheEnd(Table):
 
 
 class ReplacesWithoutCommit(Table):
-    rule = "a replacement is there after reopening"
+    rule = "the records from replace are there after reopening"
 
     def replace(self, records):
         self.db.execute(self.delete)

@@ -243,7 +243,7 @@ async def test_a_close_ends_although_its_snapshot_hangs(monkeypatch, caplog):
     storage.may_write.clear()
     with monkeypatch.context() as patch:
         patch.setattr("trex_paxos.engine.voter.LAST_WRITE_S", 0.1)
-        with pytest.raises(EngineFailedError, match="has not returned"):
+        with pytest.raises(EngineFailedError, match="has still not returned"):
             await opened.aclose()
     assert "engine.close.failed" in caplog.text
     if storage.is_stuck:  # on a busy machine, the deadline may have come before the snapshot

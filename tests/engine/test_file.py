@@ -78,7 +78,7 @@ def test_a_newer_format_is_refused(path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(file_format, "VERSION", 2)
         filled(path)
-    with pytest.raises(EngineStorageError, match=r"format is 2\. Install the newer"):
+    with pytest.raises(EngineStorageError, match=r"format version is 2\. Install the newer"):
         loaded(path)
 
 
@@ -110,7 +110,7 @@ def test_a_second_engine_is_refused_here_and_in_another_process(path):
         for name in (path, link):
             with pytest.raises(EngineStorageError, match="close its storage"):
                 FileStorage(name)
-        assert "one engine at a time" in in_another_process(path).stderr
+        assert "Only one engine can use a storage" in in_another_process(path).stderr
     assert loaded(path) == [b"a"]
 
 
@@ -177,7 +177,7 @@ def test_a_write_that_hangs_keeps_its_files_after_a_close(path, monkeypatch, met
         try:
             assert hangs.wait(SOON_S)
             storage.close()
-            with pytest.raises(EngineStorageError, match="one engine at a time"):
+            with pytest.raises(EngineStorageError, match="Only one engine can use a storage"):
                 FileStorage(path)
         finally:
             may_go_on.set()
@@ -270,7 +270,7 @@ def test_a_restored_copy_is_refused(path, method):
         copy = path.read_bytes()
         getattr(storage, method)([b"c"])
     path.write_bytes(copy)
-    with pytest.raises(ShortenedError, match="lacks its last 1 writes") as caught:
+    with pytest.raises(ShortenedError, match="is missing its last 1 writes") as caught:
         loaded(path)
     assert caught.value.records == [b"a", b"b"]
 

@@ -148,7 +148,9 @@ async def test_a_new_command_stops_only_the_voter_that_was_not_upgraded():
     group.submit(1, b'[2, "remove", "a"]')
 
     group.paused = set()
-    with pytest.raises(EngineFailedError, match=r"command of version 2.*upgrade it here"):
+    with pytest.raises(
+        EngineFailedError, match=r"command of version 2.*upgrade it on this machine"
+    ):
         group.read(3)
     group.start(3)
     assert group.read(3) == b"b"

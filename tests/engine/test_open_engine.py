@@ -255,7 +255,7 @@ async def test_a_storage_that_hangs_at_the_end_stays_in_use(monkeypatch):
     storage.may_write.clear()
     before = set(threading.enumerate())
     try:
-        with pytest.raises(EngineFailedError, match="has not returned"):
+        with pytest.raises(EngineFailedError, match="has still not returned"):
             async with alone(storage):
                 await until_async(lambda: storage.is_stuck)
         await assert_in_use(storage)
@@ -327,7 +327,7 @@ async def test_a_flood_of_messages_starves_no_request():
 
 async def test_wrong_arguments_are_refused():
     memory = MemoryNetwork()
-    with pytest.raises(TypeError, match=r"pass endpoint\(ID\)"):
+    with pytest.raises(TypeError, match=r"pass its endpoint\(ID\)"):
         await open_engine(Tape(), Storage(), memory).__aenter__()
     with pytest.raises(ValueError, match="tick_s"):
         await open_engine(Tape(), Storage(), memory.endpoint(1), tick_s=0).__aenter__()

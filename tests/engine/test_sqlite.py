@@ -56,7 +56,7 @@ def test_a_second_engine_is_refused_here_and_in_another_process(path, exists):
         for name in (path, link):
             with pytest.raises(EngineStorageError, match="close its storage"):
                 SqliteStorage(name)
-        assert "one engine at a time" in in_another_process(path).stderr
+        assert "Only one engine can use a storage" in in_another_process(path).stderr
         storage.append([b"a"])
     with SqliteStorage(path) as storage:
         assert storage.load() == [b"a"]
@@ -66,7 +66,7 @@ def test_the_lock_holds_after_the_program_has_read_the_file(path):
     """Closing any descriptor of a file ends all POSIX locks that the process has on it."""
     with SqliteStorage(path):
         path.read_bytes()
-        assert "one engine at a time" in in_another_process(path).stderr
+        assert "Only one engine can use a storage" in in_another_process(path).stderr
 
 
 def test_a_process_that_is_killed_in_a_replacement_leaves_the_old_records(path):
@@ -167,7 +167,7 @@ def test_a_flipped_bit_in_the_wal_is_refused_for_good_and_the_rest_is_salvaged(p
     for _ in range(2):
         with SqliteStorage(path) as storage:
             for call in (storage.load, lambda: storage.append([b"a"]), lambda: storage.replace([])):
-                with pytest.raises(EngineStorageError, match=r"lacks its last \d+ writes"):
+                with pytest.raises(EngineStorageError, match=r"is missing its last \d+ writes"):
                     call()
             state = salvage(Tape(), storage)
     assert "voter 1 has lost its newest writes" in caplog.text

@@ -32,7 +32,7 @@ async def test_a_byte_order_mark_changes_no_key(site, marked):
     one, two = await site.network(1, marked), await site.network(2, KEY)
     await passes(one, two)
     await passes(await site.network(3, KEY), one)
-    with pytest.raises(ConnectionError, match="another key"):
+    with pytest.raises(ConnectionError, match="a different key"):
         await (await site.network(4, BOM_UTF8 + OTHER_KEY.encode())).send(1, b"")
 
 

@@ -224,7 +224,7 @@ async def test_the_key_is_changed_under_load_by_three_rolling_restarts(site):
     applied = (await site.voters[1].query(b"", SOON_S)).split(b",")
     assert len(applied) == len(set(applied))
     assert set(applied) >= set(answered) != set()
-    with pytest.raises(ConnectionError, match="it has another key"):
+    with pytest.raises(ConnectionError, match="it has a different key"):
         await (await site.network(4, KEY)).send(1, b"")
 
 

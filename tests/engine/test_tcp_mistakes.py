@@ -32,7 +32,7 @@ def test_a_short_key_is_refused(key):
 
 def test_no_key_is_refused():
     for key in (None, []):
-        with pytest.raises(ValueError, match="at least one key"):
+        with pytest.raises(ValueError, match="At least one key"):
             TcpNetwork(1, ADDRESSES, key)
     with pytest.raises(TypeError, match="str or bytes, not NoneType"):
         TcpNetwork(1, ADDRESSES, [KEY, None])
@@ -77,7 +77,7 @@ def test_a_bad_id_is_refused():
 
 async def another_key(site):
     await site.network(2, OTHER_KEY)
-    return "it has another key"
+    return "it has a different key"
 
 
 async def a_new_key_too_early(site):
@@ -92,12 +92,12 @@ async def nobody_there(_site):
 async def swapped_addresses(site):
     await site.network(3)
     site.addresses[2], site.addresses[3] = site.addresses[3], site.addresses[2]
-    return "voter 3 has this address"
+    return "voter 3 is at this address"
 
 
 async def its_own_address(site):
     site.addresses[2] = site.addresses[1]
-    return "voter 1 has this address"
+    return "voter 1 is at this address"
 
 
 async def no_address(site):

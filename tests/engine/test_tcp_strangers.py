@@ -64,11 +64,11 @@ async def test_a_capture_shows_no_command_and_no_key(site):
         assert plain not in captured
 
 
-@pytest.mark.parametrize("has", ["no certificate", "another key", "the key, but TLS 1.2"])
+@pytest.mark.parametrize("has", ["no certificate", "a different key", "the key, but TLS 1.2"])
 async def test_a_caller_that_does_not_prove_the_key_hears_and_delivers_nothing(site, has):
     one, two = await site.network(1), await site.network(2)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if has == "another key":
+    if has == "a different key":
         context, _ = contexts([OTHER_KEY])
     elif has == "the key, but TLS 1.2":
         context, _ = contexts([KEY])
@@ -83,7 +83,7 @@ async def test_a_server_without_the_key_is_sent_nothing(site):
         await reader.read()
 
     await site.enter(StreamServer(greet, site.ports[2], ssl=trusting_all(contexts([OTHER_KEY])[1])))
-    with pytest.raises(ConnectionError, match="it has another key"):
+    with pytest.raises(ConnectionError, match="it has a different key"):
         await (await site.network(1)).send(2, b"secret")
 
 
@@ -108,7 +108,7 @@ async def test_an_authority_of_the_system_admits_no_server(site, of_system):
 
     context = context_of(of_system, ssl.PROTOCOL_TLS_SERVER)
     await site.enter(StreamServer(greet, site.ports[2], ssl=context))
-    with pytest.raises(ConnectionError, match="it has another key"):
+    with pytest.raises(ConnectionError, match="it has a different key"):
         await (await site.network(1)).send(2, b"secret")
 
 

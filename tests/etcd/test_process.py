@@ -162,7 +162,7 @@ def test_bad_options_are_refused_before_the_child_starts(cluster, ports):
     setup = EtcdSetup(config_of(cluster), cluster.credentials("listener"), "here", writer)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         for address, changes, words in (
-            ("2379", {}, "--etcd 2379: write HOST:PORT"),
+            ("2379", {}, "--etcd 2379: expected HOST:PORT"),
             (f"127.0.0.1:{taken.getsockname()[1]}", {}, "in use"),
             (free, {"advertise": ("node1:2379",)}, "--etcd-advertise node1:2379"),
             (free, {"writer": damaged}, "node.key cannot be read.*--write-credentials"),

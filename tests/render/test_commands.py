@@ -14,7 +14,7 @@ from trex_paxos.render.options import FileOptions, RenderError, as_keys
 async def test_the_log_gets_all_output_and_the_error_its_end(capfd):
     check = r"seq 50000; printf 'bad --flag\n\033in %s\377' $TREX_FILE >&2; exit 3"
     options = FileOptions(Path("t"), Path("f"), check, spell=as_keys)
-    with pytest.raises(RenderError, match="`check` ended with 3") as raised:
+    with pytest.raises(RenderError, match="`check` exited with code 3") as raised:
         await run_command(options, "check", Path("draft"))
     end = str(raised.value).partition(OUTPUT_ENDS)[2]
     assert end.endswith("50000 bad --flag in draft\ufffd") and len(end) <= END_BYTES

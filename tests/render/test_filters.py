@@ -43,7 +43,7 @@ def test_from_json_gives_all_of_a_key():
     value = {"a b": [1, -2.5, None, True, "x;\ny", ""], "on": "no"}
     source = "{% set all = config.a | from_json %}{{ [all, all.on | bool] | tojson }}"
     assert json.loads(text(source, a=json.dumps(value))) == [value, False]
-    with pytest.raises(RenderError, match="the value of 'a' is no boolean"):
+    with pytest.raises(RenderError, match="the value of 'a' is not a boolean"):
         text(source, a='{"on": 2}')
 
 

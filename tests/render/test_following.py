@@ -127,7 +127,7 @@ async def test_a_kept_file_outlasts_its_faults_and_a_restart_runs_no_command(
 
 def test_a_kept_file_needs_a_check_of_the_new_file(file):
     kept_file.check_file(FileOptions(Path("t"), file, check='./check "$TREX_FILE"'))
-    with pytest.raises(RenderError, match="does not name"):
+    with pytest.raises(RenderError, match="does not mention"):
         kept_file.check_file(FileOptions(Path("t"), file, check="nginx -t"))
 
 
@@ -178,7 +178,7 @@ async def test_a_limited_reader_gets_a_whole_ring_or_none(ports):
             return FileTemplate(text, "t").text(source.facts())
 
     for text in (SERVERS, "{{ members() }}"):
-        with pytest.raises(RenderError, match="may not read all"):
+        with pytest.raises(RenderError, match="not allowed to read all"):
             await text_for("ring/", "web/1", text=text)
     assert await text_for("web/") == b"a:1"
 

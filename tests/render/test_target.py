@@ -173,7 +173,7 @@ async def test_a_command_that_hangs_has_failed(file):
 def test_a_second_writer_and_a_folder_are_refused(file):
     with opened(file), pytest.raises(RenderError, match="another `trex render`"):
         opened(file)
-    with pytest.raises(OSError, match="no regular file"):
+    with pytest.raises(OSError, match="not a regular file"):
         opened(file.parent)
 
 
@@ -191,7 +191,7 @@ async def test_a_mounted_file_gets_advice_and_no_reload(file, monkeypatch):
         with pytest.raises(OSError, match="busy") as caught:
             await target.write(b"new")
         assert is_untouched(file) and not await target.reload()
-    assert "Mount its folder" in why_unwritten(file, caught.value)
+    assert "Mount its directory" in why_unwritten(file, caught.value)
 
 
 async def test_a_deleted_note_is_made_again(file):

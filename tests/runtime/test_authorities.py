@@ -79,11 +79,11 @@ ONLY_THERE = x509.NameConstraints([x509.IPAddress(ipaddress.ip_network("10.0.0.0
     ("before", "after", "days", "words"),
     [
         ((ROOT, OTHER), (ROOT,), 9, "user app"),
-        ((ROOT, OTHER), (OTHER,), 0, "403 the authority of your certificate is no longer in"),
+        ((ROOT, OTHER), (OTHER,), 0, "403 the CA that issued your certificate is no longer in"),
         ((TEAM, OTHER), (OTHER,), 0, "no longer in"),
         ((ROOT,), (Issued("root"),), 0, "no longer in"),
-        ((ROOT,), (), 0, "503 this listener cannot use its file"),
-        ((ROOT,), (ROOT,), 11, "403 the authority of your certificate has expired"),
+        ((ROOT,), (), 0, "503 this listener cannot use its --client-ca file"),
+        ((ROOT,), (ROOT,), 11, "403 the CA that issued your certificate has expired"),
         ((TEAM,), (TEAM,), 11, "has expired"),
         ((ROOT,), (TEAM,), 0, "user app"),
         ((ROOT,), (Issued("root", renews=ROOT),), 0, "user app"),
@@ -239,10 +239,10 @@ def test_a_file_that_is_mounted_singly_and_was_replaced_is_not_believed(tmp_path
         for file in (token, bundle, own):
             replaced(file, b"")
         assert not (known.is_usable() or tokens.current() or tls.authorities.trusted())
-        with pytest.raises(ConfigError, match="mount the file's folder"):
+        with pytest.raises(ConfigError, match="mount the file's directory"):
             tls.refresh()
     for event in ("users", "tokens", "authorities"):
-        assert "mount the file's folder" in logged(caplog, f"{event}.refused")[0]["why"]
+        assert "mount the file's directory" in logged(caplog, f"{event}.refused")[0]["why"]
 
 
 def test_trex_user_says_why_it_cannot_replace_a_mount(tmp_path, monkeypatch):

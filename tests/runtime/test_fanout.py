@@ -157,7 +157,7 @@ async def test_who_gets_no_stream_or_gets_it_through_the_asker_carries_none():
         relay.fanout.moved()
         with pytest.raises(AskedOtherError, match="its own stream ended"):
             await feed.receive()
-        with pytest.raises(AskedOtherError, match="no stream itself"):
+        with pytest.raises(AskedOtherError, match="not receiving the stream itself"):
             await relay.follow(LISTENER + 1)
         await feed.aclose()
 
@@ -253,7 +253,7 @@ async def test_a_feed_says_why_it_cannot_be_had_or_has_ended(monkeypatch):
             await archive.follow(check=lambda holder: why_not_voter(holder.grant, 2))
         feed = await archive.follow(check=lambda holder: why_not_voter(holder.grant, 1))
         monkeypatch.setattr(module, "SILENCE_S", 0.05)
-        with pytest.raises(ConnectionError, match="sends nothing"):
+        with pytest.raises(ConnectionError, match="stopped sending"):
             await feed.receive()
         await feed.aclose()
     with pytest.raises(ConnectionError, match="refused"):

@@ -111,7 +111,7 @@ def test_tokens_on_a_hung_disk_admit_nobody(tmp_path):
 def test_users_on_a_hung_disk_admit_nobody(tmp_path):
     assert trex_user(tmp_path / "users", "add ann --role reader", "secret\n").exit_code == 0
     users = Logins(tmp_path / "users", "--http")
-    with hanging(tmp_path), pytest.raises(RefusedError, match="file of users"):
+    with hanging(tmp_path), pytest.raises(RefusedError, match="--users file"):
         users.named("ann")
     assert users.named("ann")
 

@@ -77,7 +77,7 @@ def test_a_peer_is_the_user_that_the_kernel_names_and_else_nobody():
 
     assert peer(struct.pack("IIh2xI60x", 0, 501, 1, 20)) == 501
     for answer in (bytes(4), struct.pack("II68x", 1, 0)):  # neither may count as root
-        with pytest.raises(OSError, match="does not name the user"):
+        with pytest.raises(OSError, match="does not report which user"):
             peer(answer)
 
 

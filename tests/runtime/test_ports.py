@@ -110,7 +110,7 @@ def test_a_changed_bundle_is_read_again_and_a_bad_one_is_refused(company, tmp_pa
     assert trusted() == {"other"}
     for bad in ("", "words", joined(company, "root.key")):
         file.write_text(bad)
-        with pytest.raises(ConfigError, match="one or more authorities"):
+        with pytest.raises(ConfigError, match="one or more CA certificates"):
             tls_of(client_ca=file)
         tls.refresh()
         assert trusted() == set()

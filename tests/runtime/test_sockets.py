@@ -180,7 +180,7 @@ def test_one_file_finds_the_interface_of_each_machine(names):
     hosts = ("10.9.0.1", "10.9.0.2", "db3")
     with own_network():
         with pytest.raises(
-            AddressError, match=r"no way .* to a voter\. 10\.9\.0\.1: Network is un"
+            AddressError, match=r"no route .* to a voter\. 10\.9\.0\.1: Network is un"
         ):
             stream_address(cluster(*hosts, interface="auto"))
         ip("link add w0 type veth peer name w1")

@@ -79,9 +79,9 @@ async def test_closed_it_does_what_it_was_told_before_and_takes_nothing_more():
     one.close()
     assert ended.wait(NAP_S)
     assert seen == [1]
-    with pytest.raises(RuntimeError, match="told to end"):
+    with pytest.raises(RuntimeError, match="thread pool is closed"):
         one.submit(ended.set)
-    with pytest.raises(RuntimeError, match="told to end"):
+    with pytest.raises(RuntimeError, match="thread pool is closed"):
         await one.run(divmod, 1, 1)
 
 

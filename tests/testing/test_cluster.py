@@ -304,7 +304,7 @@ async def test_a_start_that_was_cancelled_may_be_repeated():
         ({"voters": True}, ValueError, "not True"),
         ({"deadline_s": float("nan")}, ValueError, "above 0"),
         ({"machine": Tally()}, TypeError, "each voter needs its own"),
-        ({"level": 2}, ValueError, "Give service= too"),
+        ({"level": 2}, ValueError, "Pass service= too"),
         ({"service": Tally, "machine": Tally}, ValueError, "only one of the two"),
     ],
 )
@@ -321,7 +321,7 @@ def test_bad_calls_are_refused_and_change_nothing(trex_cluster):
     with pytest.raises(TypeError, match="not 'a'"):
         trex_cluster.end_lease("a")
     for call in (trex_cluster.service, trex_cluster.replica, trex_cluster.raise_service_level):
-        with pytest.raises(ValueError, match="runs no service"):
+        with pytest.raises(ValueError, match="not running a service"):
             call()
     assert trex_cluster.leader() == 1
     trex_cluster.close()

@@ -51,7 +51,7 @@ class Grant(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if not 0 < len(self.name) <= NAME_CHARS_MAX or not self.name.isprintable():
             raise ConfigError(
-                f"a name has 1 to {NAME_CHARS_MAX} printable characters, not {self.name!r}"
+                f"a name must have 1 to {NAME_CHARS_MAX} printable characters, not {self.name!r}"
             )
         if self.prefixes and self.role != "writer":
             raise ConfigError(f"only a writer can be limited by prefixes, not the role {self.role}")
@@ -62,7 +62,9 @@ class Grant(msgspec.Struct, frozen=True):
                 )
         for prefix in self.prefixes + self.read_prefixes:
             if not 0 < len(prefix) <= PREFIX_CHARS_MAX:
-                raise ConfigError(f"a prefix has 1 to {PREFIX_CHARS_MAX} characters: {prefix!r}")
+                raise ConfigError(
+                    f"a prefix must have 1 to {PREFIX_CHARS_MAX} characters: {prefix!r}"
+                )
             if any("\ud800" <= each <= "\udfff" for each in prefix):
                 raise ConfigError(f"a prefix must be text in UTF-8, and {prefix!r} is not")
         if why := _why_senseless(self):
@@ -93,24 +95,24 @@ def _why_senseless(grant: Grant) -> str:
     """Why ``read_prefixes`` or ``follows`` contradict the rest of ``grant``; "" if they do not."""
     if grant.follows and grant.read_prefixes:
         return (
-            "--follow cannot be combined with --read-prefix, because the stream holds everything. "
+            "--follow cannot be combined with --read-prefix, because the stream contains all data. "
             "Leave out --follow, and watch through a listener's HTTP or etcd port"
         )
     if grant.follows and grant.role != "writer":
         return "--follow is only for the role writer. " + (
-            "For a reader with the stream, use the role listener"
+            "For a reader that receives the stream, use the role listener"
             if grant.role == "reader"
-            else f"The role {grant.role} has the stream already"
+            else f"The role {grant.role} already receives the stream"
         )
     if grant.read_prefixes and grant.role not in ("reader", "writer"):
         return (
-            f"--read-prefix is only for readers and writers. The role {grant.role} has the stream, "
-            "which holds everything"
+            f"--read-prefix is only for readers and writers. The role {grant.role} receives the "
+            "stream, which contains all data"
         )
     if grant.read_prefixes and grant.role == "writer" and not grant.prefixes:
         return (
-            "a writer with --read-prefix needs --prefix too, because it may read all that it may "
-            "write. Add --prefix, or use the role reader"
+            "a writer with --read-prefix needs --prefix too, because a writer can read everything "
+            "that it can write. Add --prefix, or use the role reader"
         )
     return ""
 
@@ -150,14 +152,17 @@ def why_unreadable(grant: Grant, what: str) -> str:
     if grant.rule:
         return f"{limit}. {from_rule(grant)}"
     return (
-        f"{limit}. That needs a certificate from `trex cert issue` (or a user from `trex user "
-        "add`) with another --read-prefix, or with none"
+        f"{limit}. To read that, use a certificate from `trex cert issue` (or a user from `trex "
+        "user add`) with a different --read-prefix, or with none"
     )
 
 
 def from_rule(grant: Grant) -> str:
     """Advice for a holder whose rule gives too few rights, without a full stop."""
-    return f"These rights come from the rule {grant.rule!r}, which `trex cert trust` can change"
+    return (
+        f"These permissions come from the trust rule {grant.rule!r}, which `trex cert trust` can "
+        "change"
+    )
 
 
 def issue_command(grant: Grant) -> str:
@@ -182,7 +187,7 @@ def why_no_stream(grant: Grant) -> str:
     if grant.read_prefixes:
         return (
             f"{grant.name!r} has the role {grant.role} with --read-prefix, so it may not receive "
-            "the stream, which holds everything. Watch through a listener's HTTP or etcd port, or "
+            "the stream, which contains all data. Watch through a listener's HTTP or etcd port, or "
             "use other credentials: `trex cert issue --role listener NAME`"
         )
     lacks = f"{grant.name!r} has the role {grant.role}. To receive the stream, it needs"
@@ -207,7 +212,9 @@ def grant_of(uris: Sequence[str], cluster_id: bytes) -> Grant:
     exactly one grant, and that grant is valid for this cluster."""
     ours = [uri for uri in uris if uri.startswith(f"{SCHEME}://")]
     if len(ours) != 1:
-        raise ConfigError("the certificate names no role of a TRex cluster, or more than one")
+        raise ConfigError(
+            "the certificate must contain exactly one TRex role, but has none or several"
+        )
     try:
         parts = urlsplit(ours[0])
         role, name = parts.path.removeprefix("/").split("/")
@@ -223,10 +230,13 @@ def grant_of(uris: Sequence[str], cluster_id: bytes) -> Grant:
     if not good:
         raise ConfigError("the role in the certificate cannot be understood")
     if parts.netloc != cluster_id.hex():
-        raise ConfigError("the certificate is of another cluster")
+        raise ConfigError("the certificate belongs to another cluster")
     known = next((each for each in ROLES if each == role), None)
     if known is None:
-        raise ConfigError("the certificate's role is unknown: it is of a newer TRex, or none")
+        raise ConfigError(
+            "the certificate's role is unknown: it is invalid, or comes from a newer version of "
+            "TRex"
+        )
     writes, reads = (tuple(v for k, v in query if k == key) for key in ("prefix", "read"))
     return Grant(unquote(name), known, writes, reads, _FOLLOWS in query)
 
@@ -262,7 +272,9 @@ def holder_of(certificate: bytes, cluster_id: bytes) -> Holder:
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
         begins, ends = read.not_valid_before_utc, read.not_valid_after_utc
     except (*UNREADABLE, x509.ExtensionNotFound) as error:
-        raise ConfigError("the certificate cannot be read, or names no holder") from error
+        raise ConfigError(
+            "the certificate cannot be read, or has no subject alternative name"
+        ) from error
     return Holder(
         grant_of(uris, cluster_id),
         f"{read.serial_number:x}",

@@ -73,13 +73,15 @@ class Rule(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
     def __post_init__(self) -> None:
         if self.role not in RULE_ROLES:
             raise ConfigError(
-                f"a rule gives the role reader, writer or listener, never {self.role}. Issue such "
-                "a certificate with `trex cert issue`"
+                f"a trust rule can give the role reader, writer or listener, never {self.role}. "
+                "Issue such a certificate with `trex cert issue`"
             )
         if why := why_no_pattern(self.match):
             raise ConfigError(why)
         if self.by_common_name and self.match.startswith(SPIFFE):
-            raise ConfigError("a SPIFFE URI is no common name. Leave out --common-name")
+            raise ConfigError(
+                "a SPIFFE URI cannot be matched as a common name. Leave out --common-name"
+            )
         for prefix in self.prefixes + self.read_prefixes:
             self._check_prefix(prefix)
         self.grant("rule", "name", "part")  # checks the rights
@@ -88,11 +90,14 @@ class Rule(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
     def _check_prefix(self, prefix: str) -> None:
         if re.search("[{}]", prefix.replace(NAME_PART + "/", "")):
             raise ConfigError(
-                f"the prefix {prefix!r} may have braces only in {NAME_PART}/. Without that slash, "
-                "web-1 could write the keys of web-10"
+                f"the prefix {prefix!r} may contain braces only as {NAME_PART}/, including the "
+                "slash. Without the slash, web-1 could write the keys of web-10"
             )
         if NAME_PART in prefix and "*" not in self.match:
-            raise ConfigError(f"{NAME_PART} stands for the * of the pattern, which has none")
+            raise ConfigError(
+                f"{NAME_PART} stands for the part of a name that matches *, but the pattern has no "
+                "*"
+            )
 
     @functools.cached_property
     def authorities(self) -> frozenset[bytes]:
@@ -127,7 +132,10 @@ def _filled(prefix: str, part: str) -> str:
     filled = prefix.replace(NAME_PART, part)
     # With the prefix {name}/, a machine called "ring" would own the settings of all rings.
     if filled.startswith(GUARDED_PREFIXES) and not prefix.startswith(GUARDED_PREFIXES):
-        raise ConfigError(f"the name would give the prefix {filled!r}, which is the cluster's")
+        raise ConfigError(
+            f"the certificate's name would produce the prefix {filled!r}, which is reserved for "
+            "the cluster's own keys"
+        )
     return filled
 
 
@@ -144,7 +152,9 @@ def why_no_rule_name(name: str) -> str:
     """Why no rule can be called ``name``; "" if one can."""
     if _RULE_NAME.fullmatch(name):
         return ""
-    return f"a rule's name has 1 to 32 small letters, digits, - and _, not {_shown(name)}"
+    return (
+        f"a rule's name must have 1 to 32 lower-case letters, digits, - and _, not {_shown(name)}"
+    )
 
 
 def rule_text(rule: Rule) -> str:
@@ -264,26 +274,29 @@ class OutsideRules:
         if others:
             names = ", ".join(_names_in_words(certificate)[:_SHOWN_NAMES_MAX]) or "no name"
             raise ConfigError(
-                f"no rule fits the certificate, which has {names}. The rule " + ", ".join(others)
+                f"no rule matches the certificate, which has {names}. The rule " + ", ".join(others)
             )
         if has_expired:
-            raise ConfigError("the certificate of an authority in the chain has expired")
+            raise ConfigError("a CA certificate in the chain has expired")
         raise ConfigError(why_no_rule(certificate))
 
     def _grant(self, name: str, rule: Rule, fitting: dict[str, str]) -> Grant:
         if not self.is_on(rule):
             raise ConfigError(
-                f"the rule {name!r} is off since the cluster was restored. An admin must check the "
-                f"shut-outs, and run `trex cert trust {name} --confirm`"
+                f"the rule {name!r} has been disabled since the cluster was restored. An admin "
+                f"must check which names are shut out, and run `trex cert trust {name} --confirm`"
             )
         if len(fitting) > 1:
             names = ", ".join(map(_shown, islice(fitting, _SHOWN_NAMES_MAX)))
-            raise ConfigError(f"exactly one name must fit the rule {name!r}, but these do: {names}")
+            raise ConfigError(
+                f"exactly one of the certificate's names must match the rule {name!r}, but several "
+                f"do: {names}"
+            )
         ((holder, part),) = fitting.items()
         if not is_usable_part(rule.match, part):
             raise ConfigError(
-                f"the name {_shown(holder)} does not fit the rule {name!r}: a * stands for "
-                "letters, digits, - and _ only"
+                f"the name {_shown(holder)} does not match the rule {name!r}: a * matches only "
+                "letters, digits, - and _"
             )
         return rule.grant(name, holder, part)
 
@@ -302,9 +315,9 @@ def why_no_rule(certificate: OutsideCertificate) -> str:
 def _why_never(certificate: OutsideCertificate, now_s: float) -> str:
     """Why no rule can admit ``certificate`` now; "" if a rule may."""
     if certificate.claims_role:
-        return "the certificate names a role of a cluster, but is of another authority"
+        return "the certificate claims a role in a cluster, but was issued by another authority"
     if certificate.is_authority:
-        return "the certificate is that of an authority. Use one that the authority has issued"
+        return "the certificate is a CA certificate. Use one that the CA has issued"
     if now_s >= certificate.not_after_s:
         return "the certificate has expired. Connect with a renewed one"
     return ""

@@ -83,7 +83,7 @@ def certificates_of(pem: bytes) -> tuple[bytes, ...]:
         for each in found:
             each.subject.rfc4514_string()  # a name is parsed only at its first use
     except UNREADABLE as error:
-        raise ConfigError("it has no certificate in PEM, or a damaged one") from error
+        raise ConfigError("it contains no PEM certificate, or a damaged one") from error
     return tuple(each.public_bytes(Encoding.DER) for each in found)
 
 

@@ -26,7 +26,7 @@ def plain_name(name: str) -> str:
 def why_no_pattern(pattern: str) -> str:
     """Why ``pattern`` is no valid pattern; "" if it is valid."""
     if len(pattern) > PATTERN_CHARS_MAX:
-        return f"a pattern has at most {PATTERN_CHARS_MAX} characters"
+        return f"a pattern may have at most {PATTERN_CHARS_MAX} characters"
     if pattern.count("*") > 1:
         return f"the pattern {pattern!r} has more than one *. Write one rule for each"
     if pattern.startswith(SPIFFE):

@@ -94,8 +94,8 @@ _Ranged: TypeAlias = (
 )
 _Name = TypeVar("_Name", str, tuple[str, str])
 _TOO_LONG: Final = (
-    f"a transaction has at most {TXN_COMPARES_MAX} comparisons, and {TXN_OPERATIONS_MAX} "
-    "operations in each branch. Do it in several"
+    f"a transaction may have at most {TXN_COMPARES_MAX} comparisons, and {TXN_OPERATIONS_MAX} "
+    "operations in each branch. Split it into several transactions"
 )
 
 
@@ -129,7 +129,7 @@ def limited(grant: Grant, request: ClientRequest, *, has_rows: bool) -> ClientRe
         case Submit() | SessionQuery() | StatusRequest() | LevelQuery() | ListenerQuery():
             pass
         case _:
-            raise _outside(grant, "this, which names no key")
+            raise _outside(grant, "the result of this request, which does not specify a key")
     return request
 
 
@@ -159,7 +159,7 @@ def _check_question(grant: Grant, data: bytes) -> None:
         case ConfigList() | MemberList() | ClaimList() | ClaimGet() | LeaseGet() | LeaseList():
             pass
         case _:
-            raise _outside(grant, "the answer to an unknown question")
+            raise _outside(grant, "the answer to an unknown query")
 
 
 # --- transactions --------------------------------------------------------------------------------
@@ -213,8 +213,8 @@ def _part(grant: Grant, readable: Sequence[str], part: _Part) -> _Part:
         if len(found) > 1:  # one operation has one range, and one result
             raise OutsideLimitError(
                 f"{grant.name!r} may only read what begins with {', '.join(map(repr, readable))}, "
-                "and a range of this transaction meets several of these prefixes. Give a range "
-                "for each"
+                "and a range in this transaction spans several of these prefixes. Use a separate "
+                "range for each prefix"
             )
         start, end = found[0] if found else (readable[0], readable[0])
         return replace(part, start=start, end=end)
@@ -237,7 +237,7 @@ def _check_comparisons(grant: Grant, txn: KvTxn) -> None:
         end = "" if compare.end == TO_LAST else compare.end.decode("latin-1") or start + "\0"
         is_empty = "" < end <= start
         if not is_empty and next(parts_within(readable, start, end), None) != (start, end):
-            raise _outside(grant, f"what a comparison of {compare.key[:200]!r} covers")
+            raise _outside(grant, f"the keys that the comparison of {compare.key[:200]!r} covers")
 
 
 # --- answers -------------------------------------------------------------------------------------
@@ -368,7 +368,7 @@ def status_within(grant: Grant, status: Status) -> Status:
     troubles = status.member_troubles and tuple(
         each for each in status.member_troubles if may_read(grant, each.prefix)
     )
-    why = status.snapshot_error and "this certificate may not read the reason"
+    why = status.snapshot_error and "this certificate is not allowed to read the reason"
     return replace(
         status,
         used=(),

@@ -118,8 +118,9 @@ def _no_writer(grant: Grant, voters: Collection[int]) -> str:
         if voter in voters:
             return ""
         return (
-            f"voter {voter} has no seat in the cluster, so its certificate may only read. Add it "
-            "with `trex voters add`, or use a certificate with the role writer or admin"
+            f"voter {voter} is not one of the cluster's current voters, so its certificate may "
+            "only read. Add it with `trex voters add`, or use a certificate with the role writer "
+            "or admin"
         )
     return _lacks(grant, "change anything", _WRITERS)
 
@@ -128,7 +129,10 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
     if grant.role in roles:
         return ""
     if grant.rule and roles == _ADMINS:
-        return f"{grant.name!r} may not {what}: only a certificate of the cluster can be an admin's"
+        return (
+            f"{grant.name!r} may not {what}: that needs the role admin, which only the cluster's "
+            "own CA can grant"
+        )
     if grant.rule:
         return f"{grant.name!r} has the role {grant.role}, and may not {what}. {from_rule(grant)}"
     needed = " or ".join(role for role in ROLES if role in roles)
@@ -157,13 +161,13 @@ def _limited(grant: Grant) -> str:
     if reach := ", ".join(map(repr, grant.readable or grant.prefixes)):
         return (
             f"{grant.name!r} is limited to what begins with {reach}, so it may not call the "
-            "service, whose calls no prefix can limit. Use a certificate without prefixes"
+            "service, because calls cannot be limited by prefix. Use a certificate without prefixes"
         )
     return ""
 
 
 def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
-    what = repr(name) if end is None else f"all from {name!r} to {end!r}"
+    what = repr(name) if end is None else f"the range from {name!r} to {end!r}"
     if kind in ("config", "claim") and grant.role != "admin" and _meets(RESERVED_PREFIX, name, end):
         return _lacks(grant, f"change {what}", _ADMINS)
     if not grant.prefixes:
@@ -184,7 +188,10 @@ def _out_of_reach(grant: Grant, kind: str, name: str, end: str | None) -> str:
             "other clients' members, so you cannot revoke it this way. Use `trex lease revoke` or "
             "`client.revoke`, outside a transaction"
         )
-    return f"{grant.name!r} may only change what begins with {reach}, and this command names no key"
+    return (
+        f"{grant.name!r} may only change what begins with {reach}, and this command does not "
+        "specify a key"
+    )
 
 
 def _tells_of_members(grant: Grant, kind: str, name: str, end: str | None) -> str:
@@ -217,8 +224,8 @@ def _too_wide(kind: str, start: str, end: str | None) -> str:
             what = f"from {start!r} to {end!r}" if end else f"from {start!r} on"
             return (
                 f"deleting all keys {what} would also delete the cluster's keys in {prefix!r}. "
-                "Nothing was changed. Give a longer prefix. To delete those keys on purpose, give "
-                f"a prefix that begins with {prefix!r}"
+                "Nothing was changed. Use a longer prefix. To delete those keys on purpose, use a "
+                f"prefix that begins with {prefix!r}"
             )
     return ""
 

@@ -54,7 +54,9 @@ def _why_not_put(put: _Put, state: MetadataState) -> str:
     text = put.value if isinstance(put.value, str) else put.value.decode(errors="replace")
     if put.key == REVOKED_KEY:
         if isinstance(put, KeyPut | BytesPut) and put.lease:
-            return f"{REVOKED_KEY} cannot have a lease, whose end would undo all revocations"
+            return (
+                f"{REVOKED_KEY} cannot have a lease, because its expiry would undo all revocations"
+            )
         if not _is_list(text, state):
             return (
                 f"{REVOKED_KEY} must be a JSON array of serials, each with 1 to 40 hexadecimal "

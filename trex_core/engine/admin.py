@@ -94,7 +94,7 @@ class VoterChange:
             if leader != NO_BALLOT:
                 outbox.send(leader.voter, AskChange(leader, self._change))
         elif newest.seats != self._change.seats:
-            reason = f"Another request has changed the voters meanwhile, to {newest.voters}"
+            reason = f"Another request has meanwhile changed the voters to {newest.voters}"
             requests.answer(self._request, error=OutcomeUnknown(reason, None))
         elif state.fixed >= newest.first:  # the old voters are no longer needed
             requests.answer(self._request)
@@ -124,8 +124,9 @@ class VoterChange:
         if ready.issuperset(self.add) and 2 * len(ready) > len(disks):
             return change
         self.waits_for = (
-            "Each added voter, and a majority of the new voters, must run, have the log, and "
-            f"finish a write to its storage. Start or wait for {name_voters(disks.keys() - ready)}"
+            "Each added voter, and a majority of the new voters, must be running, have the log, "
+            "and finish a write to its storage. Start or wait for "
+            f"{name_voters(disks.keys() - ready)}"
         )
         return None
 
@@ -153,7 +154,10 @@ class LeaderChange:
             )
             requests.answer(self._request, error=Rejected("invalid", reason))
         elif self.was_sent and state.tick >= self._until_tick:
-            reason = "No successor has taken over yet. It must run, and have the log"
+            reason = (
+                "No successor has taken over yet. The successor must be running, and be up to date "
+                "with the log"
+            )
             requests.answer(self._request, error=OutcomeUnknown(reason, None))
         elif leader != NO_BALLOT:
             self.was_sent = True

@@ -284,7 +284,10 @@ class Commands:
         elif outcome.status == OutcomeStatus.FAILED:
             self._requests.answer(sent.request, error=_failure(outcome, cause))
         else:
-            reason = "The command ran. This voter caught up by a snapshot, which lacks the result"
+            reason = (
+                "The command ran, but its result is not available, because this voter caught up "
+                "from a snapshot that does not include it"
+            )
             self._requests.answer(sent.request, error=Compacted(reason))
 
     def use_sessions(self, sessions: Sessions) -> None:

@@ -28,13 +28,15 @@ STATE_BYTES_PER_SLOT: Final = 128
 """Under load, hashing a state costs about this many bytes for each slot."""
 QUIET_PERIODS_MAX: Final = 64
 STATE_REPLACED: Final = (
-    "This voter fell behind, and has replaced its state with that of a voter from which it "
-    "differed. If its own state was the correct one, repair from another voter or from a backup"
+    "This voter fell behind, and has replaced its state with a copy from a voter that it had "
+    "diverged from. If its own state was the correct one, repair the cluster from another voter or "
+    "from a backup"
 )
 ONLY_SNAPSHOTS_EQUAL: Final = (
-    "This voter differed from another, and only equal snapshots have cleared that. If `snapshot` "
-    "omits a field, they still differ, and a restart erases the field. Before you restart, run "
-    "check_machine, and read 'Repair voters that differ' in docs/guides/engine.md"
+    "This voter had diverged from another, and the divergence was cleared only because their "
+    "snapshots are equal. If `snapshot` omits a field, they still differ, and a restart erases the "
+    "field. Before you restart, run check_machine, and read 'Repair voters that differ' in "
+    "docs/guides/engine.md"
 )
 
 

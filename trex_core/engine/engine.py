@@ -56,8 +56,8 @@ class Engine:
         if strict_replay and (changed := self._node.store.log.changed):  # P10
             raise EngineStorageError(
                 f"{replay_differs(changed)}. The storage is unchanged. To keep the earlier "
-                "results, run the old code once and close it, while a majority of the voters "
-                "runs. To accept the new ones, omit strict_replay"
+                "results, run the old code once and close it, while a majority of the voters is "
+                "running. To accept the new results, omit strict_replay"
             )
         self._is_closed = False
         self._failure: EngineFailedError | None = None
@@ -103,7 +103,7 @@ class Engine:
         The query also waits until the slot ``at_least`` is applied. If you give up during that
         wait, the error is :class:`Unavailable` too."""
         if read not in ("local", "linearizable"):
-            raise ValueError(f'read is "local" or "linearizable", not {read!r}')
+            raise ValueError(f'read must be "local" or "linearizable", not {read!r}')
         check_slot("at_least", at_least)
         asked = Query(_as_bytes("A query", query), read == "local", at_least)
         return self._request(self._node.query, asked)
@@ -159,7 +159,7 @@ class Engine:
         """Report that the write ``number`` is durable. If a write fails, discard the engine."""
         self._raise_failure()
         if not self._node.store.has_issued(number):
-            raise ValueError(f"This engine has given out no write with the number {number!r}")
+            raise ValueError(f"This engine has not issued a write with the number {number!r}")
         self._call(self._node.stored, number)
         if self._has_last_write and not self._node.store.is_writing:
             self._failure = EngineFailedError(
@@ -218,8 +218,8 @@ class Engine:
         if self._is_in_call:
             # Fatal, because an error inside `apply` would become a result at only this voter.
             self._failure = EngineFailedError(
-                "The engine was called during another of its calls. Use it from one thread, and "
-                "never from its machine"
+                "The engine was called while another call to it was in progress. Use it from one "
+                "thread, and never from its state machine"
             )
             raise self._failure
         self._is_in_call = True

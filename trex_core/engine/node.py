@@ -86,18 +86,18 @@ ELECTION_TICKS_MAX: Final = 75
 PERIOD_TICKS: Final = 50
 """The interval at which hashes are compared, and unused sessions closed."""
 NO_LEVELS: Final = (
-    "The machine has levels, but an engine never raises them, and TooOld does not stop such a "
-    "machine: an old voter would skip a new command. Remove level_command, and see the guide's "
-    "steps for adding a command"
+    "The machine has levels, which an engine does not support. An engine never raises the level, "
+    "and TooOld does not stop such a machine, so an old voter would skip a new command. Remove "
+    "level_command, and see the guide's steps for adding a command"
 )
 TOO_LATE: Final = (
-    "The voters have not answered in time. If this lasts, check their storages, and that the "
-    "network carries MESSAGE_BYTES_MAX in both directions"
+    "The voters have not answered in time. If this persists, check their storages, and that the "
+    "network can carry messages of MESSAGE_BYTES_MAX bytes in both directions"
 )
 PAST_CHANGED: Final = (
-    "This voter runs with the new results, so answers that were given may no longer hold. Check "
-    "your data. A close or a snapshot makes the new results final. To refuse such a start, pass "
-    "strict_replay=True"
+    "This voter is running with the new results, so earlier answers may no longer hold. Check your "
+    "data. Closing the voter or taking a snapshot makes the new results final. To make such a "
+    "start fail instead, pass strict_replay=True"
 )
 _SESSION_KINDS: Final = (Kind.OPEN, Kind.CLOSE)
 
@@ -530,7 +530,7 @@ class Node:
         if self.leader() != NO_BALLOT:
             return ""
         if self.store.pauses_voter:
-            return "This voter waits for its storage: a write has not been reported as stored"
+            return "This voter is waiting for its storage: a write has not been reported as stored"
         state = self._gate.state
         return self._peers.why_no_leader(state, self._storage_checks.other_first_states(state))
 

@@ -25,8 +25,8 @@ from trex_paxos.core.request_errors import Failed, Unavailable, with_cause
 from trex_paxos.core.wire.messages import NO_BALLOT, Ballot
 
 NO_LOCAL_READS: Final = (
-    "This voter answers no local query, because it has not applied the cluster's first slot, or "
-    "has no vote. Its machine may not have the cluster's state. Retry, and see "
+    "This voter cannot answer local queries, because it has not applied the cluster's first slot, "
+    "or has no vote. Its state machine may not have the cluster's state. Retry, and see "
     "status().why_no_leader"
 )
 

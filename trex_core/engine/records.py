@@ -40,8 +40,8 @@ RECORD_BYTES_MAX: Final = MESSAGE_BYTES_MAX
 """The size of the largest record that an engine writes: 1 MiB + 64 KiB."""
 REPLACE_IT: Final = (
     "To replace this voter's storage, format an empty one with joining=True, start it, and call "
-    "change_voters(add=[ID]) with the voter's id. That needs a majority of the voters. Without "
-    "one, found a new cluster with salvage() or a backup"
+    "change_voters(add=[ID]) with the voter's id. That needs a majority of the voters. Without a "
+    "majority, create a new cluster from salvage() or a backup"
 )
 
 
@@ -95,13 +95,13 @@ _batch: Final = msgspec.msgpack.Decoder(
 def voter_ids(ids: Iterable[int]) -> tuple[int, ...]:
     """A caller's ``ids``, sorted. Raises ``ValueError`` unless they are distinct ids of voters."""
     if not isinstance(ids, Iterable):
-        raise TypeError(f"Give the voters' ids as a list, such as [4], not as {ids!r}")
+        raise TypeError(f"Pass the voters' ids as a list, such as [4], not as {ids!r}")
     given = tuple(ids)
     for each in given:
         if type(each) is not int or not 0 < each <= VOTER_ID_MAX:
-            raise ValueError(f"A voter's id is an int from 1 to {VOTER_ID_MAX}, not {each!r}")
+            raise ValueError(f"A voter's id must be an int from 1 to {VOTER_ID_MAX}, not {each!r}")
     if len(set(given)) < len(given):
-        raise ValueError(f"Each voter may be named only once, but these are named: {given}")
+        raise ValueError(f"Each voter may be listed only once, but the list is {given}")
     return tuple(sorted(given))
 
 
@@ -115,9 +115,12 @@ def initial_records(
     if not 0 < len(ids) <= VOTERS_MAX:
         raise ValueError(f"A cluster has 1 to {VOTERS_MAX} voters, not {len(ids)}")
     if is_joining and ids == (voter,):
-        raise ValueError("A joining voter copies the log from others. Name them in `voters`")
+        raise ValueError("A joining voter copies the log from other voters. List them in `voters`")
     if not is_joining and voter not in ids:
-        raise ValueError(f"Voter {voter} is not among {ids}. For a later voter, pass joining=True")
+        raise ValueError(
+            f"Voter {voter} is not among {ids}. To add a voter to an existing cluster, pass "
+            "joining=True"
+        )
     founding = Founding(tuple(sorted({*ids, voter})), is_joining)
     return framed(me, 0, 0, replacement(founding, parts, ()))
 
@@ -151,8 +154,8 @@ def read_records(records: Sequence[bytes]) -> Stored:
     """Check and decode all records of a storage. Raises :class:`EngineStorageError`."""
     if not records:
         raise EngineStorageError(
-            "The storage has no records. An empty storage never starts, because this voter may "
-            "have voted before. For a new cluster, store first_records(...), or call "
+            "The storage has no records. An engine never starts from an empty storage, because the "
+            "voter may have voted before. For a new cluster, store first_records(...), or call "
             f"format_storage. {REPLACE_IT}"
         )
     frames = [_unframed(position, data) for position, data in enumerate(records)]
@@ -160,8 +163,8 @@ def read_records(records: Sequence[bytes]) -> Stored:
     for position, each in enumerate(frames):
         if cluster_of(records[position]) != cluster_id or _origin(each) != _origin(first):
             raise refusal(
-                f"record {position} is foreign to record 0. It is of another cluster, voter or "
-                "start, or a replacement has left old records behind"
+                f"record {position} does not belong with record 0. It comes from another cluster, "
+                "voter or run, or a replace has left old records behind"
             )
     _check_order([each.counter for each in frames])
     try:
@@ -237,5 +240,5 @@ def _check_order(positions: list[int]) -> None:
         if found < expected:
             raise refusal(f"record {found} is repeated")
         if expected in positions:
-            raise refusal(f"they are in a wrong order, with record {found} before {expected}")
+            raise refusal(f"they are in the wrong order, with record {found} before {expected}")
         raise refusal(f"there is a gap, because record {expected} is missing")

@@ -35,7 +35,10 @@ class Requests:
             reason = f"The request has {size:,} bytes, and the limit is {COMMAND_BYTES_MAX:,}"
             self.answer(request, error=TooLarge(f"{reason}. Split it"))
         elif len(self.waiting) > WAITING_MAX or self._bytes > WAITING_BYTES_MAX:
-            reason = f"At most {WAITING_MAX:,} requests of {WAITING_BYTES_MAX:,} bytes may wait"
+            reason = (
+                f"Too many requests are waiting. The limit is {WAITING_MAX:,} requests, or "
+                f"{WAITING_BYTES_MAX:,} bytes in total"
+            )
             self.answer(
                 request, error=Unavailable(f"{reason}. This one did not run. Retry it later")
             )

@@ -130,8 +130,9 @@ class StorageChecks:
         if foreign := self.foreign(state):
             found.append(
                 f"Messages from {name_voters(foreign)} are ignored, because they belong to another "
-                "history under this cluster's id: one side was formatted again. Stop the wrong "
-                "side. A storage that is to replace a voter's needs joining=True"
+                "history under this cluster's id: one side was reformatted. Stop the side whose "
+                "data you do not want. A storage that replaces a voter's storage must be formatted "
+                "with joining=True"
             )
         history = _history(state)
         others = [
@@ -141,8 +142,8 @@ class StorageChecks:
         ]
         if others and mine:
             found.append(
-                "This machine's snapshot at its first start differed from that of "
-                f"{name_voters(others)}. If their data differed, they give different answers. To "
-                "import data, pass it to all founders as state="
+                "This state machine's snapshot at its first start differed from that of "
+                f"{name_voters(others)}. If their data differed, they will give different answers. "
+                "To import data, pass it to all initial voters as state="
             )
         return found

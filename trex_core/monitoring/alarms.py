@@ -12,43 +12,44 @@ from trex_paxos.core.wire.messages import Divergence, Overload
 
 _PAGE: Final = "See docs/troubleshooting.md, Replicas differ."
 LISTENER_ADVICE: Final = (
-    "First save both sides: the voters' with `trex snapshot save FILE`, and the listener's by a "
-    "copy of its folder or, for a read replica, by its queries before its program ends. If the "
-    "voters were restarted or restored since it began, it may hold the only right copy. Otherwise "
-    "it runs other code, its program has changed the state, or its memory or store is damaged. "
-    f"Only if the voters are right, correct that, and start it with an empty folder. {_PAGE}"
+    "First save both sides. Save the voters' state with `trex snapshot save FILE`. Save the "
+    "listener's by copying its directory or, for a read replica, by querying it before its program "
+    "exits. If the voters were restarted or restored after the listener started, it may hold the "
+    "only correct copy. Otherwise it is running different code, its program has changed the state, "
+    "or its memory or store is damaged. Only if the voters are right, fix that cause, and start "
+    f"the listener with an empty directory. {_PAGE}"
 )
 UNCOMPARED_WORDS: Final = "cannot compare its state with that of the voters"
 UNCOMPARED_ADVICE: Final = (
-    "A difference may stay unseen. Run it with the voters' versions of the class, of TRex, of "
-    "Python and of the libraries in its state. "
-    "See docs/add-ons/operating-services.md, What is compared."
+    "A difference could go unnoticed. Run it with the same versions as the voters of the class, "
+    "TRex, Python and the libraries that its state uses. See docs/add-ons/operating-services.md, "
+    "What is compared."
 )
 SNAPSHOT_ADVICE: Final = (
-    "Nothing is lost: its journal stays, and grows until a snapshot succeeds. Never delete it, for "
-    "it may be the only copy. If the state is the cause, repair it with a command, which you may "
-    "add to the class. Until a snapshot succeeds, do not change what the other commands do: each "
-    "start runs their calls again. Then try again: `trex snapshot --voter {}`. See "
-    "docs/troubleshooting.md, A snapshot cannot be written."
+    "Nothing is lost: its journal is kept, and grows until a snapshot succeeds. Never delete the "
+    "journal, because it may be the only copy. If the state is the cause, repair it with a "
+    "command, which you may add to the class. Until a snapshot succeeds, do not change what the "
+    "other commands do, because each restart replays their calls. Then try again: `trex snapshot "
+    "--voter {}`. See docs/troubleshooting.md, A snapshot cannot be written."
 )
 STOP_ADVICE: Final = (
-    "Nothing is lost, but the next start runs the calls since the last snapshot again, so do not "
+    "Nothing is lost, but the next start replays the calls since the last snapshot, so do not "
     "change what its commands do yet. For a backup, run `trex-voter salvage --id {0} --out FILE` "
     "now. Then start the voter, and run `trex snapshot --voter {0}`. If that fails too, `trex "
     "status` says what to repair"
 )
 DISK_STALL_ADVICE: Final = (
-    "The disk is stuck or very slow. Check it, what else writes to it, and the kernel's "
-    "log. The voter continues by itself when the sync ends."
+    "The disk is stuck or very slow. Check the disk, other programs that write to it, and the "
+    "kernel's log. The voter continues automatically when the sync finishes."
 )
 LATE_LEASE_WORDS: Final = (
-    "has let leases last more than 1.5 times their time plus a second, so a dead holder keeps its "
+    "has let leases last more than 1.5 times their TTL plus a second, so a dead client keeps its "
     "lock for longer"
 )
 LATE_LEASE_ADVICE: Final = (
-    "As the leader it was paused, overloaded or without a majority, and holders may have been "
-    "unable to renew. Check the load of its machine, and whether a client floods it. See "
-    "docs/internals/protocol.md, Leases."
+    "While it was the leader, it was paused, overloaded or without a majority, so clients may have "
+    "been unable to renew their leases. Check the load on its machine, and whether a client is "
+    "flooding it. See docs/internals/protocol.md, Leases."
 )
 OVERLOAD_S: Final = 60.0
 """For how many seconds a voter reports an overload."""
@@ -76,8 +77,8 @@ def overload_words(found: Overload) -> str:
     """The text which says that a voter is overloaded, and by whom."""
     source = one_line(found.source, _NAME_BYTES_MAX)
     return (
-        f"is overloaded by too many {one_line(found.kind, _NAME_BYTES_MAX)}, most of them of the "
-        f"certificate '{source}'. Requests refused or put off in the last minute: {found.count:,}"
+        f"is overloaded by too many {one_line(found.kind, _NAME_BYTES_MAX)}, most of them from the "
+        f"certificate '{source}'. Requests refused or delayed in the last minute: {found.count:,}"
     )
 
 
@@ -85,13 +86,13 @@ def overload_advice(found: Overload) -> str:
     """What still works at an overloaded voter, and what to do."""
     if found.kind == "connections":
         return (
-            "Clients that are connected go on working, and an admin still gets in. Stop the "
-            "programs that hold connections without need, or let the voter open more files. See "
+            "Connected clients keep working, and an admin can still connect. Stop the programs "
+            "that hold unnecessary connections, or raise the voter's limit on open files. See "
             "docs/limits.md, Connections."
         )
     return (
-        "Renewals of leases go first, and other clients get their turns. Slow down or stop the "
-        "programs that use this certificate. See docs/limits.md, Overload."
+        "Lease renewals have priority, and other clients still get their turns. Slow down or stop "
+        "the programs that use this certificate. See docs/limits.md, Overload."
     )
 
 
@@ -100,7 +101,7 @@ def divergence_words(found: Divergence) -> str:
     *others, last = map(str, found.voters)
     voters = f"voters {', '.join(others)} and {last}" if others else f"voter {last}"
     if found.only_bytes:
-        return f"writes other snapshots than {voters}, first seen at slot {found.since:,}"
+        return f"writes different snapshots than {voters}, first seen at slot {found.since:,}"
     words = f"has diverged from {voters}: results or states differ since slot {found.since:,}"
     return words + (", and a majority agrees against it" if found.outvoted else "")
 
@@ -123,20 +124,26 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
     """
     if found.only_bytes and machine.startswith(SERVICE_PREFIX):
         return (
-            "The states may be equal: TRex could not compare what these bytes mean. The class's "
-            "own `snapshot` method may write equal states as different bytes, as pickle and sets "
-            "do: make it write one form, or remove it and `restore`. Versions of SQLite may have "
-            f"written different pages. Otherwise the code is not deterministic. {_PAGE}"
+            "The states may be equal: TRex could compare only their bytes. The class's own "
+            "`snapshot` method may write equal states as different bytes, as pickle and sets do. "
+            "If so, make its output canonical, or remove it and `restore`. Different versions of "
+            "SQLite may also have written different pages. Otherwise the code is not "
+            f"deterministic. {_PAGE}"
         )
     if found.only_bytes:
         return (
             "This is harmless if `snapshot` can give different bytes for equal states, as pickle "
-            "and sets do: make it write one form. Otherwise the states differ, because `apply` is "
-            f"not deterministic, or because the voters' machines began with different data. {_PAGE}"
+            "and sets do. If so, make its output canonical. Otherwise the states differ, because "
+            "`apply` is not deterministic, or because the voters' machines began with different "
+            f"data. {_PAGE}"
         )
     causes = "Likely causes are damaged memory or a defect in TRex."
     if machine != METADATA:
-        check = " `check_deterministic` finds most." if machine.startswith(SERVICE_PREFIX) else ""
+        check = (
+            " `check_deterministic` finds most of these."
+            if machine.startswith(SERVICE_PREFIX)
+            else ""
+        )
         causes = (
             "Likely causes: a restore has lost a part of the state, the code is not deterministic "
             "(a clock, random numbers, the order of a set, a query that writes), or the voters run "
@@ -144,14 +151,15 @@ def divergence_advice(found: Divergence, voter: int, machine: str) -> str:
         )
     if found.outvoted:
         remedy = (
-            "No restore of the majority explains the difference. If its data is right, give voter "
-            f"{voter} an empty disk, and run `trex voters replace {voter}`."
+            "The difference cannot be explained by a restore at the voters in the majority. If the "
+            f"majority's data is right, give voter {voter} an empty disk, and run `trex voters "
+            f"replace {voter}`."
         )
     else:
         remedy = (
             "A majority may be wrong: the voter that has run longest without a restore may hold "
-            "the only right copy. Check the data of each side, and go on from the right one: `trex "
-            "init DIR --seed FILE`."
+            "the only correct copy. Check the data of each side, and create a new cluster from the "
+            "correct one: `trex init DIR --seed FILE`."
         )
     return f"{_BACKUP} {_restores(found, voter)} {causes} {remedy} {_PAGE}"
 

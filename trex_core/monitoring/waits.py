@@ -16,5 +16,5 @@ def with_holdup(error: str, waits: Waits) -> str:
         error += ". Its disk has stalled"
     if waits.votes:
         names = " or ".join(f"voter {each.voter}" for each in waits.votes)
-        error += f". No vote comes from {names}: a disk has stalled, or a link is broken"
+        error += f". No vote is arriving from {names}: a disk has stalled, or a link is broken"
     return error

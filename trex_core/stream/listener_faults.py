@@ -14,12 +14,13 @@ from trex_paxos.core.stream.freshness import NEVER, OLD_MS
 from trex_paxos.core.wire.messages import ListenerReport, Problem, Seat
 
 OVERRIDE_WORDS: Final = (
-    "has a --client-ca that may cover the holders of a rule, and no --users. At its ports they "
-    "then have all rights of its write credentials, whatever the rule allows"
+    "has no --users, and a --client-ca that may also cover the certificates of a trust rule. At "
+    "its ports, those certificates then have all the permissions of its write credentials, "
+    "whatever the rule allows"
 )
 OVERRIDE_ADVICE: Final = (
-    "Restart the listener without --client-ca: the rule admits its holders anyway. If other "
-    "callers need that option, add --users, so that only the listed users get in."
+    "Restart the listener without --client-ca, since the rule accepts those certificates anyway. "
+    "If other callers need that option, add --users, so that only the listed users get in."
 )
 
 

@@ -52,11 +52,11 @@ class ContradictionError(BaseTrexError):
     def __init__(self, slot: int, chains: tuple[bytes, bytes], tips: tuple[SignedTip, ...]) -> None:
         signed = ", ".join(f"voter {tip.voter} for slot {tip.slot}" for tip in tips)
         super().__init__(
-            f"The cluster contradicts itself, or the store of this listener. At slot {slot} the "
-            f"chain here is {chains[0].hex()}, but by what was signed ({signed}) it is "
-            f"{chains[1].hex()}. One of the two histories is wrong, so the listener has stopped. "
-            "Find out which voter was restored from a backup or formatted again, or whose disk is "
-            "damaged, before you start it again."
+            f"The cluster contradicts itself, or the store of this listener. At slot {slot}, this "
+            f"listener's hash chain is {chains[0].hex()}, but according to the signatures "
+            f"({signed}) it is {chains[1].hex()}. One of the two histories is wrong, so the "
+            "listener has stopped. Before you restart it, find out which voter was restored from a "
+            "backup or reformatted, or has a damaged disk."
         )
         self.slot = slot
         self.chains = chains

@@ -39,9 +39,9 @@ class KeyRing(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         epochs = [key.epoch for key in self.keys]
         if not 1 <= len(epochs) <= KEYS_MAX:
-            raise ValueError(f"a key ring holds 1 to {KEYS_MAX} keys, not {len(epochs)}")
+            raise ValueError(f"a key ring must hold 1 to {KEYS_MAX} keys, not {len(epochs)}")
         if len(set(epochs)) != len(epochs):
-            raise ValueError("a key ring holds each epoch once only")
+            raise ValueError("the keys in a key ring must have distinct epochs")
 
     @property
     def first(self) -> Key:

@@ -43,7 +43,10 @@ def check_agent(file: Path, held_port: str | None) -> Settings:
     anyio.run(anyio.sleep, 0, backend_options=loop_options())  # loads the event loop's libraries
     for name, member in settings.members.items():
         if member.options.ttl_ms > LEASE_TTL_MS_MAX:
-            raise ConfigError(f"{place(f'members.{name}')}: ttl: it is over a day. Shorten it")
+            raise ConfigError(
+                f"{place(f'members.{name}')}: ttl: the value is longer than the limit of one day. "
+                "Shorten it"
+            )
         _, result, _ = apply(EMPTY, 1, encode_command(member.options.join))
         if isinstance(refusal := decode_result(result), RejectedResult):
             raise ConfigError(f"{place(f'members.{name}')}: {refusal.detail}")
@@ -79,8 +82,9 @@ def warnings_of(path: Path, settings: Settings) -> Iterator[Finding]:
     for name, member in settings.members.items():
         if settings.dns and settings.dns.ttl and settings.dns.ttl >= member.options.linger_s:
             yield Finding(
-                f"the ttl of [dns] is not below the linger of members.{name}, so a cached answer "
-                "can name a server that has stopped. Lower ttl, or raise linger"
+                f"the ttl in [dns] is not shorter than the linger time of members.{name}, so a "
+                "cached DNS response can point to a server that has stopped. Lower ttl, or raise "
+                "linger"
             )
     if path.is_dir() and not settings.has_tables():
         yield Finding(

@@ -41,8 +41,8 @@ def check_name(name: str) -> None:
     """Raise :class:`ConfigError` unless ``name`` can be part of a marker's file name."""
     if not re.fullmatch(r"[\w@.-]{1,60}", name):
         raise ConfigError(
-            f"{name!r} cannot be the NAME of [members.NAME], which has up to 60 letters, digits, "
-            "and any of _ - . @"
+            f"{name!r} is not a valid NAME for [members.NAME]. Use up to 60 letters, digits, and "
+            "any of _ - . @"
         )
 
 
@@ -51,8 +51,8 @@ def make_private(folder: Path) -> None:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if folder.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise ConfigError(
-            f"other users can write to {folder}, and so could unlist members. Give --run-dir a "
-            "folder of its own, with the mode 700"
+            f"other users can write to {folder}, and so could unlist members. Set --run-dir to a "
+            "dedicated directory with mode 700"
         )
 
 

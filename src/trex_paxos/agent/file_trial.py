@@ -57,7 +57,7 @@ class FileTrial:
                     for name, new in files.items():
                         tasks.start_soon(self._try_file, new, before[name])
         except TimeoutError:
-            self._reasons.append(f"the dry run of the files has taken over {TRY_S:g} s")
+            self._reasons.append(f"the dry run of the files did not finish within {TRY_S:g} s")
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         if self._reasons:
@@ -94,12 +94,13 @@ class FileTrial:
             return
         if isinstance(failure, IdleRingError):
             self._results.warnings[str(new.to)] = (
-                f"its ring is idle, so its `check` was not tried: {failure}"
+                "its `check` was not run, because no member of its ring is meant to be serving: "
+                f"{failure}"
             )
             return
         old_failure = await self._failure_of(old.options, old.source, facts) if old else None
         if old_failure and _cause(old_failure) == _cause(failure):
-            self._results.warnings[str(new.to)] = f"its old settings fail too: {failure}"
+            self._results.warnings[str(new.to)] = f"it also fails with its old settings: {failure}"
         else:
             self._reasons.append(f"{new.to} would not be updated, because {failure}")
 
@@ -143,7 +144,7 @@ class _Draft:
     def __init__(self, to: Path) -> None:
         self._file = Path(os.path.realpath(to))
         if self._file.exists() and not self._file.is_file():
-            raise OSError("it is no regular file")
+            raise OSError("it is not a regular file")
         self.path: Final = self._file.with_name(f".{self._file.name}.try")
         self._writing = threading.Lock()
         """So that the removal also follows a write that has hung."""

@@ -80,8 +80,8 @@ def _why_it_polls(listener: Listener) -> str:
     if not network.only_polls:
         return ""
     return (
-        f"{network.way}. So changes arrive late, and the voters get no report of this agent. "
-        "Run `trex doctor` on this machine"
+        f"{network.way}. As a result, changes arrive late, and the voters receive no reports from "
+        "this agent. Run `trex doctor` on this machine"
     )
 
 
@@ -314,7 +314,7 @@ class ListenerThread:
             yield Undone(Fault.RELOAD_REFUSED, "")
 
     def _why_not_ready(self) -> str:
-        return self._part.error or "the agent waits for the voters"
+        return self._part.error or "the agent is waiting for the voters"
 
     async def _run(self) -> None:
         load_modules(self._settings)

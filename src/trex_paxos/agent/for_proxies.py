@@ -30,8 +30,8 @@ def check_limits(settings: Settings, path: Path) -> None:
     for key, place in settings.places.items():
         if key in ("http", "store", "dns") or key.startswith("members."):
             raise ConfigError(
-                f"{place}: {key}: the agent for proxies only keeps files, because it runs as root. "
-                "Move this to /etc/trex/agent.d, for trex-agent"
+                f"{place}: {key}: the proxy agent may only render files, because it runs as root. "
+                "Move this setting to /etc/trex/agent.d, which trex-agent reads"
             )
     templates = [each.template for each in settings.files.values()]
     # The folder also holds the scripts of `check` and `then`.

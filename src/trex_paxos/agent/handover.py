@@ -87,14 +87,14 @@ def check_installed(file: Path, http: str, dns_sockets: list[str], store: Path |
             env={**os.environ, **held},
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise ConfigError(f"the installed TRex does not run: {error}. Install it again") from error
+        raise ConfigError(f"the installed TRex cannot be run: {error}. Reinstall it") from error
     if ran.returncode:
         message = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         if message.startswith("trex: "):
             raise ConfigError(message.removeprefix("trex: "))
         raise ConfigError(
-            f"the installed TRex is damaged, or has no agent. `trex agent check` ended with "
-            f"{ran.returncode}: {message}"
+            "the installed TRex is broken, or does not include the agent. `trex agent check` "
+            f"exited with code {ran.returncode}: {message}"
         )
 
 

@@ -65,5 +65,5 @@ def check_no_table_is_ignored(path: Path, old: Settings) -> None:
     for file, tables in ignored_files(path, new):
         if names := ", ".join(sorted(tables & lost)):
             raise ConfigError(
-                f"it would remove {names}, because the agent ignores {file}. {ADVICE}"
+                f"the reload would remove {names}, because the agent ignores {file}. {ADVICE}"
             )

@@ -67,7 +67,7 @@ def run_agent(file: Path, folder: Path, find: FindCluster) -> None:
         if handover.lost_lines:
             fields: dict[str, object] = {
                 "lines": handover.lost_lines,
-                "why": "a reload could not wait",
+                "why": "the agent reloaded before they could be written",
             }
             log_event(LOG, logging.WARNING, "process.log.dropped", fields)
         with suppress(ConfigError):
@@ -94,7 +94,9 @@ def _listen(
     """The agent's listening sockets, by address."""
     make_private(folder)
     if not handover.sockets and ask(folder, "status", None, CONFIRM_S):
-        raise ConfigError(f"another agent runs in {folder}. Stop it, or use another --run-dir")
+        raise ConfigError(
+            f"another agent is already running in {folder}. Stop it, or use another --run-dir"
+        )
     inherited, sockets = dict(handover.sockets), {}
     wanted = [("--run-dir", _address_in(folder)), ("http", settings.http)]
     wanted += [("dns", each) for each in settings.dns_sockets()]
@@ -218,7 +220,10 @@ class Agent:
                     "tries_files": True,
                 }
             case _:
-                raise ConfigError(f"the agent still runs {VERSION}. Run `trex agent reload` first")
+                raise ConfigError(
+                    f"the running agent is still version {VERSION}, which does not support this "
+                    "command. Run `trex agent reload` first"
+                )
 
     async def _rings_opened(self, name: str | None, before: MetadataState) -> list[str]:
         """The rings that fail open since the member ``name``, or each member, was unlisted."""
@@ -290,9 +295,9 @@ class Agent:
                 )
         if (self._http or self._settings.dns) and self._listener.is_cut_off():
             raise ConfigError(
-                "the agent cannot reach the voters, so it could not answer lookups after a reload. "
-                "Reload when the voters are back. A restart loses the ring too, unless the agent "
-                "has a store"
+                "the agent cannot reach the voters, so it would be unable to answer lookups after "
+                "a reload. Reload when the voters are back. A restart would also lose the agent's "
+                "copy of the ring, unless the agent has a store"
             )
 
     async def _hand_over(self) -> None:

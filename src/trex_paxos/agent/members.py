@@ -139,8 +139,8 @@ class Members:
             await self._holders[name].check_ring()
         except Rejected as error:
             raise ConfigError(
-                f"its id is not in the ring {self._wanted[name].ring!r}, so it cannot join again "
-                "after a restart. Correct `ring` or `id`, and reload. See `trex ring list`"
+                f"its id does not belong to the ring {self._wanted[name].ring!r}, so it could not "
+                "rejoin after a restart. Correct `ring` or `id`, and reload. See `trex ring list`"
             ) from error
         self._parts[name].error = ""
 
@@ -150,7 +150,9 @@ class Members:
             self._apply_marker(each)
         if name is not None and name not in self._wanted:
             names = ", ".join(self._wanted) or "none"
-            raise ConfigError(f"the agent has no [members.{name}]. It has: {names}")
+            raise ConfigError(
+                f"the agent's configuration has no [members.{name}]. Its members are: {names}"
+            )
 
     def _apply_marker(self, name: str) -> None:
         self._holders[name].set_listed(*self._marker(name))

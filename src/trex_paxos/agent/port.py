@@ -43,7 +43,8 @@ def _reads(listener: Listener, metrics: Reports) -> ASGIApp:
             await health(scope, receive, send)
         elif scope["path"] == SQL_PATH:  # any user's query could exhaust the agent's memory
             message = (
-                "The agent's port answers no SQL. Use `trex sql`, or the port of trex-listener"
+                "The agent's port does not serve SQL. Use `trex sql`, or the HTTP port of "
+                "trex-listener"
             )
             await RefusedError(403, "forbidden", message).response()(scope, receive, send)
         else:

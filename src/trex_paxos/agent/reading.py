@@ -39,14 +39,14 @@ from trex_paxos.voters.client.holding.probes import parse_url
 
 _Table = TypeVar("_Table", bound=msgspec.Struct)
 _FORMS: Final[dict[object, str]] = {
-    str: "text in quotes",
+    str: "a quoted string",
     int: "a whole number",
     bool: "true or false",
-    float: 'a time, such as "5s"',
-    UnionType: "a whole number, or text in quotes",
-    dict: 'a table of texts, such as { name = "value" }',
+    float: 'a duration, such as "5s"',
+    UnionType: "a whole number or a quoted string",
+    dict: 'a table of strings, such as { name = "value" }',
     tuple: "a list of whole numbers",
-    tuple[str, ...]: 'a list of texts, such as ["a", "b"]',
+    tuple[str, ...]: 'a list of strings, such as ["a", "b"]',
 }
 
 
@@ -62,7 +62,9 @@ def read_settings(path: Path) -> Settings:
         for_proxies.check_limits(settings, path)
     if settings.dns and split_port(settings.http) in map(split_port, settings.dns.listen):
         place = f"{settings.places['dns']}: dns: listen"
-        raise ConfigError(f"{place}: {settings.http} is the address of http. Choose another port")
+        raise ConfigError(
+            f"{place}: {settings.http} is already used by the `http` setting. Choose another port"
+        )
     return settings
 
 
@@ -109,15 +111,17 @@ def _parsed(file: Path) -> dict[str, Any]:
     if "\N{REPLACEMENT CHARACTER}" in text or "\0" in text:
         raise ValueError("it is not UTF-8 text. Save it again as UTF-8")
     if not text.strip():  # a failed copy must not deregister all members
-        raise ValueError("it is empty. If that is meant, write a comment into it")
+        raise ValueError("the file is empty. If that is intended, add a comment to it")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        message = f"it is not TOML: {error}"
+        message = f"the file is not valid TOML: {error}"
         if number := re.search(r"line (\d+)", message):  # escapes show curly quotes and odd spaces
             line = text.split("\n")[int(number[1]) - 1]
             message += f": {line!a:.120}"
-        advice = 'Write each key once, and put text and times in quotes, as in: grace = "2m"'
+        advice = (
+            'Write each key only once, and put strings and durations in quotes, as in: grace = "2m"'
+        )
         raise ValueError(f"{message}. {advice}") from error
 
 
@@ -134,7 +138,7 @@ def _add(settings: Settings, file: Path) -> None:
         claim("dns")
         with errors_at("dns"):
             if not isinstance(keys["dns"], dict):
-                raise ConfigError("it must be one table. Begin it with [dns]")
+                raise ConfigError("it must be a single table that begins with [dns]")
             settings.dns = _table(DnsTable, keys.pop("dns"))
     top = _table(TopTable, keys)
     for key in keys:
@@ -147,7 +151,9 @@ def _add(settings: Settings, file: Path) -> None:
         settings.history = top.history
     if "name" in keys:
         if len(top.name.encode()) > NAME_BYTES_MAX:
-            raise ValueError(f"name: it has over {NAME_BYTES_MAX} bytes. Choose a shorter one")
+            raise ValueError(
+                f"name: the value is longer than {NAME_BYTES_MAX} bytes. Choose a shorter name"
+            )
         settings.name = top.name
     for name, given in members.items():
         claim(f"members.{name}")
@@ -169,7 +175,7 @@ def _add(settings: Settings, file: Path) -> None:
 def _take_tables(keys: dict[str, Any], kind: str) -> dict[str, dict[str, Any]]:
     tables = keys.pop(kind, {})
     if not isinstance(tables, dict) or not all(isinstance(each, dict) for each in tables.values()):
-        raise ValueError(f"{kind}: each needs a table with a name. Begin it with [{kind}.NAME]")
+        raise ValueError(f"{kind}: each entry must be a named table that begins with [{kind}.NAME]")
     return tables
 
 
@@ -181,7 +187,7 @@ def _local_address(address: str, folder: Path) -> str:
         return f"127.0.0.1:{port}"
     if not is_loopback(host):
         raise ValueError(
-            f"http: {address!r} is no loopback address with a port. Write 127.0.0.1:8270 or "
+            f"http: {address!r} is not a loopback address with a port. Use 127.0.0.1:8270 or "
             "unix:PATH. To serve other machines, use trex-listener"
         )
     return address
@@ -215,7 +221,7 @@ def _advice(key: str, kind: type[msgspec.Struct]) -> str:
 def _value(value: object, hint: object) -> object:
     kind, *extras = get_args(hint) if hasattr(hint, "__metadata__") else [get_origin(hint) or hint]
     if isinstance(value, str) and not value.strip():
-        raise ValueError("it is empty. Give a value, or omit the key")
+        raise ValueError("the value is empty. Set a value, or omit the key")
     if isinstance(value, dict):
         value = {key: _expanded(v) if isinstance(v, str) else v for key, v in value.items()}
     elif isinstance(value, list) and hint == tuple[str, ...]:
@@ -223,7 +229,10 @@ def _value(value: object, hint: object) -> object:
     elif isinstance(value, str) and "shell" not in extras:
         value = _expanded(value)
         if value != value.strip() or not value.isprintable():
-            raise ValueError(f"{value!a} has a space at an end, or a hidden character. Remove that")
+            raise ValueError(
+                f"{value!a} has a leading or trailing space, or a non-printable character. Remove "
+                "it"
+            )
     if "url" in extras:
         parse_url(str(value))
     if kind is float:
@@ -233,7 +242,7 @@ def _value(value: object, hint: object) -> object:
     except msgspec.ValidationError as error:
         limit = re.search(r"[<>]=? \d+", str(error))
         form = f"a value {limit[0]}" if limit else _FORMS.get(hint, _FORMS[kind])
-        raise ValueError(f"{value!r:.100} does not fit. Give {form}") from error
+        raise ValueError(f"{value!r:.100} is not valid here. Use {form}") from error
 
 
 def _expanded(text: str) -> str:
@@ -241,7 +250,10 @@ def _expanded(text: str) -> str:
         if found[0] == "$$":
             return "$"
         if not (name := found[1]):
-            raise ValueError(f"{text!r} has an unclear $. Write ${{NAME}}, or $$ for the sign")
+            raise ValueError(
+                f"{text!r} contains an ambiguous $. Write ${{NAME}} for a variable, or $$ for a "
+                "dollar sign"
+            )
         default = socket.gethostname().partition(".")[0] if name == "HOSTNAME" else ""
         if value := os.environ.get(name) or default:
             return value

@@ -79,32 +79,40 @@ class DnsTable(Struct, frozen=True):
     def __post_init__(self) -> None:
         for key in ("listen", "domains"):
             if not getattr(self, key):
-                raise ValueError(f"{key}: it is empty. Give a value, or omit the key")
+                raise ValueError(f"{key}: the list is empty. Set a value, or omit the key")
         if self.ttl % 1 or self.ttl > DAY_S:
-            raise ValueError('ttl: it does not fit. Give whole seconds up to a day, such as "2s"')
+            raise ValueError(
+                'ttl: the value must be a whole number of seconds, up to one day, such as "2s"'
+            )
         for network in self.allow:
             try:
                 ip_network(network)
             except ValueError as error:
-                raise ValueError(f"allow: {error}. Give networks such as 10.1.0.0/16") from error
+                raise ValueError(f"allow: {error}. List networks such as 10.1.0.0/16") from error
         for address in self.listen:
             if fault := self._why_not_listen(address):
                 raise ValueError(f"listen: {address!r} {fault}")
         for domain in self.domains:
             if why_no_host(domain) or is_address(domain) or len(domain) > DOMAIN_CHARS_MAX:
                 raise ValueError(
-                    f"domains: {domain!r} is no usable domain. Give a name such as trex.internal, "
+                    f"domains: {domain!r} is not a valid domain. Use a name such as trex.internal, "
                     f"with at most {DOMAIN_CHARS_MAX} characters"
                 )
 
     def _why_not_listen(self, address: str) -> str:
         host, _ = split_port(address) or ("", 0)
         if not is_address(host) or why_no_host(host) or ip_address(host).is_multicast:
-            return "is no usable IP address with a port. Write 127.0.0.1:8600 or [::1]:8600"
+            return (
+                "is not a usable IP address with a port. Use a value such as 127.0.0.1:8600 or "
+                "[::1]:8600"
+            )
         if ip_address(host).is_unspecified:
-            return "is a wildcard, so replies could leave from another address. List each address"
+            return (
+                "is a wildcard address, so replies could be sent from a different address than the "
+                "one queried. List each address separately"
+            )
         if not (is_loopback(host) or self.allow):
-            return "is beyond loopback. List the networks that may ask in the key allow"
+            return "is not a loopback address. Set `allow` to the networks that may send queries"
         return ""
 
     def addresses(self) -> list[str]:
@@ -151,13 +159,20 @@ class MemberTable(Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.check and self.check_command:
-            raise ValueError("a member has one check. Omit check or check_command")
+            raise ValueError(
+                "a member can have only one health check. Remove either check or check_command"
+            )
         if self.strict and self.grace:
-            raise ValueError("a strict member has no grace period. Omit strict or grace")
+            raise ValueError(
+                "a strict member cannot have a grace period. Remove either strict or grace"
+            )
         rules = self.check_interval, self.check_timeout, self.check_failures, self.strict
         has_rules = rules != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S, CHECK_FAILURES, False)
         if has_rules and not (self.check or self.check_command):
-            raise ValueError("strict and the settings of a check need check or check_command")
+            raise ValueError(
+                "strict, check_interval, check_timeout and check_failures require check or "
+                "check_command"
+            )
 
     def options(self, folder: Path) -> Options:
         """The options of the member's holder. A command runs in ``folder``."""

@@ -13,7 +13,7 @@ from trex_paxos.agent.control import Answer
 
 INTENDED_STATES: Final = ("standby", "drained", "set down")
 """A member in one of these is out of service because its server or an operator wants that."""
-PENDING: Final = "a change waits for `pause`, `check` or `then`"
+PENDING: Final = "a change is waiting for `pause`, `check` or `then` to finish"
 
 
 class Finding(NamedTuple):
@@ -48,21 +48,24 @@ def dns_notes(dns: Answer) -> Iterator[str]:
     if not dns.get("has_ring", True):
         yield "every lookup gets SERVFAIL, because the agent has no ring yet"
     if dns.get("is_from_store"):
-        yield "lookups are answered from the store, which may be old, until the voters answer"
+        yield (
+            "lookups are answered from the on-disk store, which may be out of date, until the "
+            "voters respond"
+        )
     if zone := dns.get("unknown_zone"):
         yield (
-            f"no member has the zone {zone!r}, so `near` gives the members of all zones. Check the "
-            "spelling of zone in [dns], including its case"
+            f"no member is in the zone {zone!r}, so `near` returns the members of all zones. Check "
+            "the spelling of zone in [dns], including its case"
         )
     for name in dns["rings_without_label"]:
         yield (
-            f"the ring {name} has no label, so no lookup finds it. Its name is too long, "
-            "or gives the same label as another ring's. Create it under another name"
+            f"the ring {name} has no DNS label, so no lookup can find it. Its name is too long, or "
+            "maps to the same label as another ring's. Create it under another name"
         )
     for name in dns["rings_with_host_names"]:
         yield (
-            f"members of the ring {name} have host names, which most programs do not "
-            "find by A or AAAA. Give them IP addresses, or ask for SRV"
+            f"members of the ring {name} have host names as their addresses, which most programs "
+            "cannot resolve through A or AAAA queries. Give them IP addresses, or query SRV records"
         )
     for name in dns.get("rings_with_both_families", ()):
         yield (
@@ -94,10 +97,10 @@ def removals(before: Answer, after: Answer) -> Iterator[str]:
             yield f"Removed the member {member['id']}, because it is no longer in the settings"
     for file in before["files"]:
         if file["to"] not in files:
-            yield f"No longer updates {file['to']}, because it is no longer in the settings"
+            yield f"Stopped updating {file['to']}, because it is no longer in the settings"
     for address in _dns_addresses(before):
         if address not in _dns_addresses(after):
-            yield f"No longer answers DNS at {address}, because it is no longer in the settings"
+            yield f"Stopped serving DNS at {address}, because it is no longer in the settings"
 
 
 def _dns_addresses(status: Answer) -> list[str]:
@@ -110,7 +113,7 @@ def member_warnings(before: Answer, after: Answer, changed: list[str]) -> Iterat
     for member in after["members"]:
         if member["name"] not in changed or (member["state"] == "up" and not member["error"]):
             continue
-        reason = member["error"] or "its first check has not ended"
+        reason = member["error"] or "its first health check has not finished"
         text = f"member {member['name']} ({member['id']}) is {member['state']}"
         if is_out_on_purpose(member):
             yield Finding(text + (" (unlisted)" if member["unlisted"] else ""), is_new=False)

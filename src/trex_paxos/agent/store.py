@@ -72,7 +72,7 @@ class AgentStore:
                 raise
             except (StoreError, OSError) as error:
                 listener = Listener(name, None, await stack.enter_async_context(opening()))
-                _give_up(listener, error, "the agent follows in memory")
+                _give_up(listener, error, "the agent keeps its copy of the state only in memory")
             await stack.enter_async_context(listener.running())
             self._listener = listener
             async with anyio.create_task_group() as tasks:
@@ -80,7 +80,7 @@ class AgentStore:
                     if listener.directory:
                         await tasks.start(listener.serve_sql)
                 except (SqlUnavailableError, PermissionError) as error:
-                    _give_up(listener, error, "the agent answers no SQL")
+                    _give_up(listener, error, "the agent does not serve SQL")
                 yield listener
                 tasks.cancel_scope.cancel()
 

@@ -95,7 +95,7 @@ async def _check(checker: Checker) -> str:
         with anyio.fail_after(FIRST_CHECK_S_MAX):
             result = await checker.result()
     except TimeoutError:
-        return f"it has not ended within {FIRST_CHECK_S_MAX:g} s"
+        return f"it did not finish within {FIRST_CHECK_S_MAX:g} s"
     finally:
         with anyio.CancelScope(shield=True):
             await checker.close()

@@ -17,7 +17,7 @@ from trex_paxos.runtime.aio.loop_thread import Closable, LoopStuckError, LoopThr
 
 STUCK_S: Final = 2.0
 """A call ends this long after its deadline even if the engine's thread hangs."""
-_HANGS: Final = "The engine's thread hangs, in a call of the storage or of the machine"
+_HANGS: Final = "The engine's thread is stuck in a call to the storage or the state machine"
 
 _T = TypeVar("_T")
 
@@ -89,7 +89,7 @@ class BlockingEngineVoter(Closable):
         """Stop the voter, and store a last snapshot. The caller closes the storage."""
         self._thread.close()
         if self._thread.running:
-            raise EngineFailedError(f"{_HANGS}. End this process before the storage is used again")
+            raise EngineFailedError(f"{_HANGS}. Exit this process before the storage is used again")
 
     def _call(self, work: Callable[[], Awaitable[_T]], deadline_s: float) -> _T:
         check_deadline(deadline_s)

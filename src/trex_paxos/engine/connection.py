@@ -183,9 +183,9 @@ class Connection(asyncio.Protocol):
         with suppress(struct.error):
             magic, sender, receiver = _GREETING.unpack_from(frame)
         if magic != _MAGIC or not sender:
-            raise ConnectionError("its version of the protocol is unknown. Upgrade this voter")
+            raise ConnectionError("it uses an unknown protocol version. Upgrade this voter")
         if self.peer not in (0, sender) or receiver not in (0, self._me) or sender == self._me:
-            raise ConnectionError(f"voter {sender} has this address. Correct the addresses")
+            raise ConnectionError(f"voter {sender} is at this address. Correct the addresses")
         self.peer, self.is_ready, self.is_writable = sender, True, True
         self._timer.cancel()
         self.settled.set()
@@ -194,9 +194,12 @@ class Connection(asyncio.Protocol):
 
 def _cause(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "it has another key, or is no voter. Give all voters the same key"
+        return "it has a different key, or is not a voter. Give all voters the same key"
     if not isinstance(error, ssl.SSLError):
         return str(error)
     if "UNKNOWN_CA" in str(error.reason):
-        return "it does not know this voter's first key. Add a key everywhere before it goes first"
+        return (
+            "it does not know this voter's first key. Add a new key to all voters before moving it "
+            "to the front of the list"
+        )
     return f"it does not speak the voters' TLS ({error.reason}). Check the address"

@@ -70,7 +70,9 @@ class FileStorage:
         except ValueError as error:
             raise EngineStorageError(f"Cannot use {self._path}. {error}") from None
         if content.damage or lost:
-            reason = content.damage or f"lacks its last {lost:,} writes. It was damaged or restored"
+            reason = content.damage or (
+                f"is missing its last {lost:,} writes. It was damaged, or restored from a backup"
+            )
             raise shortened_error(f"{self._path} {reason}", content.records)
         self._id, self._writes = content.storage_id, content.writes
         return content.records

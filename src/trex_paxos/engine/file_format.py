@@ -69,7 +69,9 @@ def read(data: bytes) -> Content:
         raise ValueError(f"The path is wrong, or the file is damaged. {REPLACE_IT}")
     _, version, storage_id, writes, size = _HEAD.unpack(head)
     if version != VERSION:
-        raise ValueError(f"Its format is {version}. Install the newer TRex that has written it")
+        raise ValueError(
+            f"Its format version is {version}. Install the newer version of TRex that wrote it"
+        )
     records: list[bytes] = []
     at, appends_at = HEAD_BYTES, HEAD_BYTES + size
     while True:

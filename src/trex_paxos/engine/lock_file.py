@@ -23,7 +23,9 @@ from trex_paxos.core.engine.values import EngineStorageError
 from trex_paxos.engine.storage import ShortenedError
 from trex_paxos.runtime.aio.forks import keep_from_children, why_not_here
 
-IN_USE: Final = "A storage serves one engine at a time. Stop the other one, or close its storage"
+IN_USE: Final = (
+    "Only one engine can use a storage at a time. Stop the other engine, or close its storage"
+)
 FULL: Final = "The disk is probably full. Free some space, and start again"
 _COPY: Final = struct.Struct(">qQ")
 
@@ -50,7 +52,7 @@ class LockFile:
     def check_process(self) -> None:
         """Raise :class:`EngineStorageError` in a forked process, where two engines would write."""
         if reason := why_not_here("storage", self._process):
-            raise EngineStorageError(f"{reason} A storage serves one engine at a time")
+            raise EngineStorageError(f"{reason} Only one engine can use a storage at a time")
 
     def note(self, storage_id: int, writes: int) -> None:
         """Record the number of writes that the storage has synced."""

@@ -21,8 +21,8 @@ def optional_method(owner: object, name: str, *parameters: str) -> Callable[...,
     if method is None or _fits(method, parameters):
         return method
     reason = (
-        f"The engine calls only a plain `def {name}({', '.join(('self', *parameters))})`. "
-        "If yours is meant for the engine, change it. Otherwise rename it"
+        f"The engine can only call a plain `def {name}({', '.join(('self', *parameters))})`. If "
+        "your method is meant for the engine, change it to match. Otherwise rename it"
     )
     fields: dict[str, object] = {"method": f"{type(owner).__name__}.{name}", "why": reason}
     log_event(LOG, logging.WARNING, "engine.method.ignored", fields)

@@ -71,8 +71,8 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
         )
     if not merged.is_whole:
         _warn(
-            "The intact storages are not a majority of the voters. Answered commands may be "
-            "missing, and unanswered ones included. All old voters must stay stopped for good"
+            "The intact storages are not a majority of the voters. Acknowledged commands may be "
+            "missing, and unacknowledged ones may be included. Never restart any of the old voters"
         )
     return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
 
@@ -106,7 +106,7 @@ def _seed(
         raise TypeError("Each storage must be an open storage, or a list of its records")
     records = list(map(bytes, records))
     if 0 < (count := count_readable(records)) < len(records):
-        records, doubt = records[:count], f"is damaged from record {count} on"
+        records, doubt = records[:count], f"is damaged from record {count} onwards"
     stored = read_records(records)
     voter, fixed = stored.writer.sender, list[bytes]()
     if not stored.snapshot:
@@ -129,7 +129,7 @@ def _seed(
     if stored.halted:
         doubt = "has halted"
     if doubt:
-        _warn(f"The storage of voter {voter} {doubt}. What it still holds is used")
+        _warn(f"The storage of voter {voter} {doubt}. Its remaining records are used")
     tail = SeedTail(
         cluster_id=stored.writer.cluster_id,
         voter=voter,

@@ -32,7 +32,7 @@ KEY_BYTES_MIN: Final = 32
 def contexts(keys: Sequence[str | bytes]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """The contexts for dialling and for accepting. They use the first key, and trust all."""
     if not keys:
-        raise ValueError("Give at least one key")
+        raise ValueError("At least one key is required")
     derived = [_derived(form) for key in keys for form in _forms(key)]
     private, certificate = derived[0]
     password = secrets.token_hex().encode()  # ssl reads only files, so the file is encrypted

@@ -74,7 +74,7 @@ class SqliteStorage:
         records = [data for (data,) in rows]
         if self._lost_writes:
             reason = (
-                f"{self._path} lacks its last {self._lost_writes:,} writes. Its -wal file was "
+                f"{self._path} is missing its last {self._lost_writes:,} writes. Its -wal file was "
                 "damaged or deleted, or the file was restored from a backup"
             )
             raise shortened_error(reason, records)
@@ -118,7 +118,7 @@ class SqliteStorage:
         would then lose all that was appended to it."""
         is_blocked, _, _ = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if is_blocked:
-            raise BlockingIOError("another program reads it")
+            raise BlockingIOError("another program is reading it")
 
     def _check_wal(self) -> None:
         """SQLite goes on writing to a deleted file, which no later start would find."""

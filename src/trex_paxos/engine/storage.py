@@ -90,17 +90,18 @@ def _first_state(cluster_id: bytes, state: object) -> Capture:
     data, last_slot = bytes(state), 0
     if not data:
         raise ValueError(
-            "The state is empty, as after a failed backup. To begin empty, leave it out"
+            "The state is empty, which may mean that a backup failed. To start with no data, omit "
+            "`state`"
         )
     if data.startswith(MAGIC):
         try:
             saved = decode_snapshot(data)
         except SnapshotError as error:
-            raise ValueError(f"The saved state is damaged ({error}). Use another") from None
+            raise ValueError(f"The saved state is damaged ({error}). Use another backup") from None
         if saved.chain == chain_start(cluster_id):
             raise ValueError(
-                "The state was saved by the cluster with this id. Make a new cluster_id, so that "
-                "no old voter can take part in the new cluster"
+                "The state was saved by a cluster with this same id. Create a new cluster_id, so "
+                "that no old voter can take part in the new cluster"
             )
         data, last_slot = saved.machine, saved.slot
     slot = first_slot_after(last_slot)

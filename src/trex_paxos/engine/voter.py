@@ -57,16 +57,17 @@ QUICK_APPEND_S: Final = 0.005
 """After a slower append, the next one runs in the storage's thread even with ``append_in_loop``."""
 _STOPPED: Final = "The voter has stopped. Open it again"
 _UNDECIDED: Final = (
-    "Slots from before this start are undecided, and may hold answered commands. Before you change "
-    "`apply`, run this code while a majority of the voters runs"
+    "Some slots from before this start are still undecided, and may hold acknowledged commands. "
+    "Before you change `apply`, run the current code while a majority of the voters is running"
 )
 _INTERRUPTED: Final = (
-    "The close was interrupted, so it may have stored no snapshot. The next start then replays the "
-    "log. Before you change `apply`, start this code once more, and let its close finish"
+    "Closing was interrupted, so the final snapshot may not have been stored. The next start would "
+    "then replay the log. Before you change `apply`, start the current code once more, and let it "
+    "close completely"
 )
 _DIVERGED: Final = (
     "The voters have given different results. Follow 'Repair voters that differ' in the engine's "
-    "guide, docs/guides/engine.md. A storage replaced in another way may copy a wrong state"
+    "guide, docs/guides/engine.md. Replacing a storage in any other way may copy a wrong state"
 )
 
 _in_use: Final[dict[int, object]] = {}
@@ -219,7 +220,7 @@ class _Runner:
         except Exception as error:  # noqa: BLE001 - whatever a user's storage raises
             why = f"The storage raised {error!r}"
         if why:
-            advice = "The next start replays the log. Mend the cause, but keep `apply` as it is"
+            advice = "The next start will replay the log. Fix the cause, but do not change `apply`"
             fields = {"voter": self._reported.voter, "why": why, "advice": advice}
             log_event(LOG, logging.ERROR, "engine.snapshot.failed", fields)
 
@@ -497,11 +498,14 @@ async def open_engine(
     if not tick_s > 0:
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
     if not (hasattr(network, "send") and hasattr(network, "receive")):
-        raise TypeError("The network needs send and receive. Of a MemoryNetwork, pass endpoint(ID)")
+        raise TypeError(
+            "The network must have send and receive methods. For a MemoryNetwork, pass its "
+            "endpoint(ID)"
+        )
     async with _thread_for(storage) as (thread, last_calls), AsyncExitStack() as opened:
         if isinstance(network, ManagedNetwork):
             if voter not in (None, network.voter):
-                raise ValueError(f"The network is that of voter {network.voter}, not {voter}")
+                raise ValueError(f"The network belongs to voter {network.voter}, not {voter}")
             voter = network.voter
         records = await thread.run(_load, storage, abandon_on_cancel=True)
         engine = Engine(machine, records, voter=voter, strict_replay=strict_replay)
@@ -551,8 +555,8 @@ async def _thread_for(storage: EngineStorage) -> AsyncIterator[tuple[Workers, As
                 await last_calls.aclose()
         except TimeoutError:
             why = (
-                f"A call of the storage has not returned {LAST_WRITE_S:g} s after the voter "
-                "stopped. End this process before the storage is used again"
+                f"A call to the storage has still not returned {LAST_WRITE_S:g} s after the voter "
+                "stopped. Exit this process before the storage is used again"
             )
             # A block that was cancelled, as by SIGTERM, raises only its cancellation.
             log_event(LOG, logging.ERROR, "engine.close.failed", {"why": why})

@@ -44,7 +44,7 @@ async def run_command(options: FileOptions, key: Literal["check", "then"], file:
         await output.close()
     if code == 0:
         return
-    why = f"--{key} ended with {code}. Its output is in the log (standard error)"
+    why = f"--{key} exited with code {code}. Its output is in the log (standard error)"
     if code is None:
         why = f"--{key} was killed after {options.deadline_s:g} s. For more time, raise --deadline"
     end = output.end()

@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import Final, Literal
 
 BLIND_CHECK: Final = (
-    "--check does not name $TREX_FILE, which is the new file. A check of the old file lets bad "
-    'text in, and then refuses the correction. Pass "$TREX_FILE" to the command. If it cannot take '
-    "a file, move it to the beginning of --then, as in `nginx -t && nginx -s reload`"
+    "--check does not mention $TREX_FILE, which is the path of the new file. Checking the old file "
+    'instead would let invalid text in, and then reject the correction. Pass "$TREX_FILE" to the '
+    "command. If the command cannot take a file, move it to the beginning of --then, as in `nginx "
+    "-t && nginx -s reload`"
 )
 RESTORED: Final = (
     "The cluster was restored from a backup, and no member is back yet. Start their agents or "
-    "holders, or remove them with `trex members leave`"
+    "other lease holders, or remove the members with `trex members leave`"
 )
 
 
@@ -32,7 +33,10 @@ class RestoredRingsError(RenderError):
     after a restore. ``is_current`` says that it lacks no other change."""
 
     def __init__(self, *, is_current: bool) -> None:
-        super().__init__(f"the file stays as it is, because no ring of it serves. {RESTORED}")
+        super().__init__(
+            "the file was left unchanged, because none of its rings has a member in service. "
+            f"{RESTORED}"
+        )
         self.is_current = is_current
 
 
@@ -63,9 +67,9 @@ class FileOptions:
         """What is wrong with these options; empty if nothing is. Raises ``OSError``."""
         for flag, command in (("--check", self.check), ("--then", self.then)):
             if command is not None and not command.strip():
-                return self.spell(f"{flag} is empty. Give a command, or omit {flag}")
+                return self.spell(f"{flag} is empty. Specify a command, or omit {flag}")
         if self.to.exists() and self.template.exists() and self.to.samefile(self.template):
-            return self.spell("--to names the template itself. Give another file")
+            return self.spell("--to is the template itself. Choose a different output file")
         return ""
 
     @property

@@ -140,7 +140,10 @@ def _printed(value: object) -> object:
     # In `parsed.items`, Jinja2 prefers Python's method to a field of the JSON.
     if isinstance(value, BuiltinMethodType | MethodType):
         name = value.__name__
-        origin_of(value.__self__).refuse(f"has a method .{name}. For a field, write [{name!r}]")
+        origin_of(value.__self__).refuse(
+            f"has a method .{name}, which Jinja2 prefers to a field of that name. To read the "
+            f"field, write [{name!r}]"
+        )
     return with_origin(_Printed(value), value._origin) if isinstance(value, Traced) else value
 
 

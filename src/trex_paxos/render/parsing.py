@@ -67,7 +67,7 @@ def _text_of(value: object) -> str:
 def _to_bool(value: object) -> bool:
     word = _text_of(value).strip().lower()
     if word not in TRUE + FALSE and not isinstance(value, Absent):
-        origin_of(value).refuse(f"is no boolean. Set it to one of: {', '.join(TRUE + FALSE)}")
+        origin_of(value).refuse(f"is not a boolean. Set it to one of: {', '.join(TRUE + FALSE)}")
     return word in TRUE
 
 

@@ -43,14 +43,14 @@ RETRY_S_MIN: Final = 1.0
 RETRY_S_MAX: Final = 30.0
 LOOK_S: Final = 5.0
 """A deleted or edited file, or a switched link, is noticed within this time."""
-NOT_YET: Final = "it waits for the voters, or for the first commands or a pause to end"
+NOT_YET: Final = "it is waiting for the voters, or for the first commands or a pause to finish"
 EDITED: Final = (
     "another program has changed it. Move that change into the template. To write the file again, "
     "reload the agent, or send SIGHUP to `trex render`"
 )
 MISTAKEN: Final = (
-    "the template takes the key {key!r} for true, although its value means false. Values are text, "
-    "and only empty text is false. Write `config[{key!r}] | bool`"
+    "the template treats the key {key!r} as true, although its value means false. Values are "
+    "strings, and only an empty string is false. Write `config[{key!r}] | bool`"
 )
 
 
@@ -217,7 +217,9 @@ class Renderer:
             kept = self._written if self._is_taken else kept
             if self._template.differs_only_in_idle_rings(facts, kept, rings):
                 raise
-            raise RenderError(f"{error}. Until then, the rest of it is not up to date") from None
+            raise RenderError(
+                f"{error}. Until then, the rest of the file is also out of date"
+            ) from None
         if self._template.has_only_restored_rings:
             kept = self._written if self._is_taken else self._target.read()
             if kept:  # an empty file lists no server, and may only have been made to set its mode
@@ -345,7 +347,9 @@ def why_unwritten(path: Path, error: OSError) -> str:
     """The message for an error of the file system."""
     why = f"{path} cannot be written: {error.strerror or error}"
     if error.errno in (errno.EACCES, errno.EPERM):
-        why += ". Run as a user who has the file's owner and group, and may write to its folder"
+        why += ". Run as a user who has the file's owner and group, and can write to its directory"
     elif error.errno == errno.EBUSY:
-        why += ". A file that is mounted alone cannot be replaced. Mount its folder instead"
+        why += (
+            ". A file that is itself a mount point cannot be replaced. Mount its directory instead"
+        )
     return why

@@ -214,8 +214,9 @@ class PortSource:
                     raise ConfigError(f"{_listed(failures)}--via needs a listener's HTTP port")
                 await anyio.sleep(PAUSE_S)
         raise Unavailable(
-            f"no listener has given a confirmed state for {deadline_s:g} s. {_listed(failures)}"
-            "Check that a listener runs there with --http, and that it hears the voters"
+            f"no listener returned a state confirmed by the voters within {deadline_s:g} s. "
+            f"{_listed(failures)}Check that a listener is running there with --http, and that it "
+            "can reach the voters"
         )
 
     async def _ask_rings(self, address: PortAddress, read: str, answer_s: float) -> RingSpecs:

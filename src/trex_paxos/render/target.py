@@ -89,7 +89,7 @@ class TargetFile:
 
     def _find_file(self) -> Path:
         if self.path.exists() and not self.path.is_file():
-            raise FileExistsError(errno.EEXIST, "it is no regular file")
+            raise FileExistsError(errno.EEXIST, "it is not a regular file")
         return Path(os.path.realpath(self.path))  # so a symbolic link stays a link
 
     def _open_note(self) -> int:
@@ -99,7 +99,8 @@ class TargetFile:
         """Take or keep the lock. ``then`` is owed if the note says so, or if it was owed before."""
         if not try_lock(self._note):
             raise RenderError(
-                f"another `trex render` or an agent writes {self._options.to}. Stop that one first"
+                f"another `trex render` or an agent is already writing {self._options.to}. Stop it "
+                "first"
             )
         if not self._is_tidy:
             self._set_owed(is_owed=self._is_owed or os.fstat(self._note).st_size == len(_OWED))

@@ -73,7 +73,9 @@ class _Keys(Mapping[str, object]):
     def __getitem__(self, name: str) -> object:
         key = f"{self._prefix}{name}"
         if name not in self:
-            return StrictUndefined(f"there is no key {key!r}. Put the key, or give a default")
+            return StrictUndefined(
+                f"there is no key {key!r}. Create the key, or give it a default in the template"
+            )
         entry = self._entries[key]
         if isinstance(entry, BytesEntry):
             return StrictUndefined(f"the value of {key!r} is not text in UTF-8")
@@ -103,7 +105,7 @@ class _Variables(dict[str, object]):
         self._flag = flag
 
     def __missing__(self, name: str) -> Undefined:
-        return StrictUndefined(f"there is no variable {name!r}. Give it with {self._flag}")
+        return StrictUndefined(f"there is no variable {name!r}. Set it with {self._flag}")
 
     def get(self, name: str, default: object = Undefined) -> object:
         return self[name] if name in self or default is Undefined else default
@@ -163,7 +165,7 @@ def _compiled(source: str, name: str) -> Template:
         return sandbox.from_string(source)
     except TemplateSyntaxError as error:
         why = f"{name}, line {error.lineno}: {error.message}".removesuffix(".")
-        raise RenderError(f"{why}. A template is written in Jinja2") from error
+        raise RenderError(f"{why}. Templates use Jinja2 syntax") from error
     except (SyntaxError, RecursionError) as error:  # Python's own limits
         raise RenderError(f"{name} cannot be compiled: {error}") from error
 
@@ -270,7 +272,7 @@ class FileTemplate:
             return
         for kind, origin in self._roster.last_parsed.items():
             if kind in error:
-                origin.refuse("has JSON of another type than the template needs")
+                origin.refuse("has JSON of a different type than the template needs")
                 return
 
     def differs_only_in_idle_rings(
@@ -298,7 +300,7 @@ class FileTemplate:
             with suppress(Exception):  # a template that fails without members has used them
                 without = self._run(facts, emptied_ring=ring)
             if without == text:
-                self._refuse_empty(f"what the template takes from serving({ring!r})")
+                self._refuse_empty(f"the template's output for serving({ring!r})")
 
     def _run(self, facts: Facts, emptied_ring: str | None = None) -> bytes:
         def members(ring: str = "") -> list[TemplateMember]:
@@ -331,8 +333,8 @@ class FileTemplate:
         name, rings = "" if ring == "default" else ring, facts.rings
         if facts.is_limited and name not in rings:
             raise RenderError(
-                f"the ring {name or 'default'!r} does not exist, or you may not read all of it. "
-                "Check the name, and the --read-prefix of your certificate"
+                f"the ring {name or 'default'!r} does not exist, or you are not allowed to read "
+                "all of it. Check the name, and the --read-prefix of your certificate"
             )
         if name != "" and name not in rings:
             raise RenderError(no_ring(name))
@@ -371,7 +373,7 @@ class FileTemplate:
                 member, cause = min(self.left_out.items())
                 why += f". Members were left out, such as {member!r}: {cause}"
                 why += ". Correct the members or the template"
-            raise kind(why + self._spell(". To write the file anyway, give --allow-empty"))
+            raise kind(why + self._spell(". To write the file anyway, use --allow-empty"))
 
     def _place_of(self, error: Exception) -> str:
         frames = traceback.extract_tb(error.__traceback__)

@@ -41,14 +41,14 @@ def _what_ends(credentials: Credentials, until_s: int) -> tuple[str, str]:
     file, issuer = credentials.files.certificate, credentials.due_issuer
     if credentials.still_shown:
         advice = (
-            f"Check that {file} has all intermediates, and that a rule has its authority and fits "
-            "its name (`trex cert rules`)"
+            f"Check that {file} includes all intermediate certificates, and that a trust rule "
+            "covers its CA and matches its name (`trex cert rules`)"
         )
         return "the leader does not accept the renewed certificate, and the old one", advice
     if issuer and issuer.not_after_s == until_s:
         return f"the authority {issuer.subject!r} in {file}", credentials.how_to_renew
     if until_s > credentials.until_s:
-        advice = f"Copy the authority's newest {AUTHORITY_FILE} to {credentials.folder}"
+        advice = f"Copy the CA's newest {AUTHORITY_FILE} to {credentials.folder}"
         return f"the cluster's {AUTHORITY_FILE}", advice
     return credentials.first_to_end, credentials.how_to_renew
 
@@ -77,7 +77,10 @@ class Expiry:
         if found != self._logged or time.monotonic() >= self._again_s:
             self._logged, self._again_s = found, time.monotonic() + AGAIN_S
             if why:
-                advice = "Until then, this process can neither open nor accept a connection."
+                advice = (
+                    "This process can neither open nor accept a connection until its certificate "
+                    "is valid."
+                )
                 self._log(logging.ERROR, "invalid", why, advice)
             else:
                 what, advice = _what_ends(credentials, standing.until_s)

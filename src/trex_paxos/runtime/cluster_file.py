@@ -48,7 +48,7 @@ def read_cluster(
         text = re.sub("\r\n?", "\n", read_file(file, SETTINGS_BYTES_MAX).decode("utf-8-sig"))
         check_depth(text)
     except OSError as error:
-        advice = "Name it with --config or TREX_CONFIG, or make one with `trex init`"
+        advice = "Specify it with --config or TREX_CONFIG, or create one with `trex init`"
         if isinstance(error, PermissionError):
             advice = how_to_read(file)
         raise ConfigError(

@@ -154,7 +154,7 @@ class Credentials:
             if self._awaits_agent():
                 raise NotIssuedError(
                     f"{self.folder} has no {self.files.certificate} and {self.files.key} yet, or "
-                    "not whole ones. Check the program that writes them, and its issuer"
+                    "they are incomplete. Check the program that writes them, and its issuer"
                 ) from error
             raise
         self.keys = self._folder_keys
@@ -261,8 +261,8 @@ class Credentials:
         """Advice for a certificate that ends, without a full stop."""
         if issuer := self.due_issuer:
             return (
-                f"Renew or replace the authority {issuer.subject!r} at the issuer, and check the "
-                f"program that brings the new chain to {self.folder}"
+                f"Renew or replace the CA {issuer.subject!r} at the issuer, and check the program "
+                f"that delivers the new chain to {self.folder}"
             )
         if self.holder.is_outside and self.until_s == self.holder.not_after_s:
             return (
@@ -270,10 +270,11 @@ class Credentials:
                 "files are used without a restart"
             )
         if self.holder.is_outside:
-            return f"Bring the cluster's new {AUTHORITY_FILE} to {self.folder}"
+            return f"Copy the cluster's new {AUTHORITY_FILE} to {self.folder}"
         return (
-            f"Run `trex cert renew {quoted(self.grant.name)}` where the authority is, and copy all "
-            f"new files to {self.folder}. They are used without a restart"
+            f"Run `trex cert renew {quoted(self.grant.name)}` on the machine that has the "
+            f"cluster's CA, and copy all new files to {self.folder}. They are used without a "
+            "restart"
         )
 
     @property
@@ -290,8 +291,8 @@ class Credentials:
         return (
             "it closed the connection when it saw the certificate. Either no rule trusts the "
             f"authority {self.holder.certificate.issuer!r} (`trex cert trust`), an intermediate "
-            f"in {self.files.certificate} is missing or has expired, or it runs TRex 0.5.0 or "
-            f"older{expired}. A voter logs the cause as voter.client.refused"
+            f"certificate in {self.files.certificate} is missing or has expired, or the server "
+            f"runs TRex 0.5.0 or older{expired}. A voter logs the cause as voter.client.refused"
         )
 
     def why_invalid(self) -> str:
@@ -347,8 +348,8 @@ class Credentials:
         holder, keys = self._read()
         if holder.is_outside != self.holder.is_outside:
             raise ConfigError(
-                f"{self.folder}: {self.files.certificate} is now of another authority than at the "
-                "start of this process. Restart the process, or restore the files"
+                f"{self.folder}: {self.files.certificate} now comes from a different CA than when "
+                "this process started. Restart the process, or restore the files"
             )
         self._check_dates(holder)
         if holder.is_outside:
@@ -499,7 +500,7 @@ class Credentials:
             # With a password, OpenSSL never asks at the terminal.
             context.load_cert_chain(self.folder / certificate, self.folder / key, password="")
         except (ssl.SSLError, OSError) as error:
-            why = f"{self.folder}: {key} is not the key of {certificate}, or one of them is damaged"
+            why = f"{self.folder}: {key} does not match {certificate}, or one of them is damaged"
             if self.holder.is_outside:
                 advice = (
                     "Check the program that writes them. The key must have no password, and each "
@@ -560,11 +561,13 @@ def other_end(session: ssl.SSLObject | ssl.SSLSocket | None, own: Credentials) -
 class TlsFault(Enum):
     """Why a TLS connection failed. The value explains the fault, and says what to do."""
 
-    EXPIRED = "{} has expired. Renew it with `trex cert renew` where the authority is"
+    EXPIRED = (
+        "{} has expired. Renew it with `trex cert renew` on the machine that has the cluster's CA"
+    )
     NOT_YET_VALID = "{} is not valid yet. Check the clocks of both machines"
     UNTRUSTED = (
-        "the certificates come from different clusters. Check its address, and the folder of "
-        "your credentials"
+        "the certificates come from different clusters. Check the address that you are connecting "
+        "to, and your credentials directory"
     )
     NO_TLS = "it does not speak TLS. Check that it is a voter of this cluster"
 

@@ -81,7 +81,7 @@ class CompactedError(LookupError, BaseTrexError):
     def __init__(self, since: int, first_slot: int) -> None:
         super().__init__(
             f"changes since slot {since} are not kept; the first slot available is {first_slot}. "
-            f"Take listener.state and subscribe since its slot, or subscribe with since=0"
+            "Read listener.state and subscribe from its slot, or subscribe with since=0"
         )
         self.first_slot = first_slot
         self._since = since
@@ -99,6 +99,7 @@ def check_kind(kind: str | None) -> None:
 def why_ahead(since: int, newest: int) -> str:
     """The warning for a watch that begins after ``since``, which is beyond the ``newest`` slot."""
     return (
-        f"Slot {since} is beyond the newest known one, {newest}. Nothing is shown until the "
-        "cluster has passed it. If it is a slot of another cluster, begin again from slot 0"
+        f"Slot {since} is beyond the newest known slot, {newest}. Nothing will be shown until the "
+        "cluster has passed it. If the slot number comes from another cluster, start again from "
+        "slot 0"
     )

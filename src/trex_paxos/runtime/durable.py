@@ -97,7 +97,7 @@ def write_whole(
     regular file.
     """
     if path.exists() and not path.is_file():
-        raise FileExistsError(errno.EEXIST, "there is something that is no file", str(path))
+        raise FileExistsError(errno.EEXIST, "it exists, but is not a regular file", str(path))
     draft = only_writers_draft(path) if only_writer else _draft(path, f".{os.urandom(4).hex()}")
     try:
         if only_writer:

@@ -146,7 +146,7 @@ def _pieces(path: Path, bytes_max: int) -> Iterator[bytes]:
         if not standard and os.fstat(file.fileno()).st_size > bytes_max:
             raise _too_large(bytes_max)
         if file.isatty():
-            sys.stderr.write("Type the text. End it with Ctrl-D at the beginning of a line.\n")
+            sys.stderr.write("Type the text, and finish with Ctrl-D at the beginning of a line.\n")
         yield from _limited(file, bytes_max)
 
 
@@ -166,7 +166,7 @@ def _standard_input() -> BinaryIO:
     if sys.stdin is None:
         raise OSError(errno.EBADF, "standard input is closed")
     if sys.stdin is _used_input:
-        raise OSError(errno.EBADF, "it was read already. Give `-` for one file only")
+        raise OSError(errno.EBADF, "it was read already. Use `-` for only one file")
     _used_input = sys.stdin
     with suppress(OSError):  # standard input may have no descriptor
         os.set_blocking(sys.stdin.fileno(), True)  # else a pause would look like the end
@@ -228,9 +228,9 @@ def open_stream(path: Path) -> int | None:
     found = os.fstat(stream)
     why = ""
     if os.isatty(stream):
-        why = "it is a terminal, and the data is not text. Redirect it, or name a file"
+        why = "it is a terminal, and the data is not text. Redirect the output, or specify a file"
     elif stat.S_ISBLK(found.st_mode):
-        why = "it is a disk. Name a file"
+        why = "it is a block device. Specify a file"
     elif number is not None and _is_read_only(stream):
         why = "it is not open for writing"
     if why:
@@ -314,7 +314,10 @@ def how_to_own(folder: Path, *, private: bool = True) -> str:
     folder = Path(os.path.realpath(folder))
     user, quoted = _name_of(os.geteuid()), shlex.quote(str(folder))
     if re.fullmatch(_SYSTEM_FOLDER, str(folder)):
-        return f"{folder} is not meant for user {user}. Name a folder of that user"
+        return (
+            f"{folder} is a system directory, which user {user} should not own. Choose a directory "
+            "that belongs to that user"
+        )
     steps = [] if os.path.lexists(folder) else [f"mkdir -p {quoted}"]
     steps += _opening_parents(folder)
     if private:
@@ -326,7 +329,7 @@ def how_to_own(folder: Path, *, private: bool = True) -> str:
         return advice
     # Taking the folder from a service would break that service, and root has no need to.
     if os.geteuid() == 0 and private:
-        return f"{other}. Or give root a copy of its own, with `cp -r`"
+        return f"{other}. Or make a separate copy for root with `cp -r`"
     return f"{other}. {advice}"
 
 
@@ -338,7 +341,8 @@ def how_to_act_as_owner(folder: Path) -> str:
         if owner.pw_uid not in (0, os.geteuid()):
             return (
                 f"{folder} belongs to user {owner.pw_name}, not to {_name_of(os.geteuid())}. To "
-                f"act as the owner, run your command as root behind `runuser -u {owner.pw_name} --`"
+                "act as the owner, run your command as root with the prefix `runuser -u "
+                f"{owner.pw_name} --`"
             )
     return ""
 

@@ -32,8 +32,8 @@ async def found_on_disk(
         # A short deadline is meant for the voters, and must not fail on a busy machine.
         if deadline_s is not None and call.age_s > max(disk_calls.STALL_S, deadline_s):
             raise ConfigError(
-                "the disk of the cluster file or of the credentials does not answer. Check that "
-                "disk, or its mount"
+                "the disk that holds the cluster file or the credentials does not answer. Check "
+                "that disk, or its mount"
             )
         await asyncio.sleep(disk_calls.BRIEF_S)
     return call.result()

@@ -38,9 +38,9 @@ class OptionalPart:
 
     def log_failure(self, error: Exception) -> None:
         """Log that the part has failed with ``error``."""
-        advice = "The process goes on without this part, and tries the part again"
+        advice = "The process continues without this component, and will retry it"
         if isinstance(error, ImportError | SyntaxError):
-            advice += ". The installation is damaged: install TRex again"
+            advice += ". The installation is damaged: reinstall TRex"
         is_explained = isinstance(error, ConfigError)
         why = str(error) if is_explained else f"{type(error).__name__}: {error}"
         self._logger.error(

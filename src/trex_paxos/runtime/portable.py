@@ -128,7 +128,9 @@ def peer_uid(sock: socket.socket) -> int:
         return int(_UCRED.unpack(found)[1])
     found = sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size)
     if len(found) != _XUCRED.size or any(found[:4]):  # only version 0 is known
-        raise OSError(errno.ENOPROTOOPT, "this system does not name the user of a socket")
+        raise OSError(
+            errno.ENOPROTOOPT, "this system does not report which user is connected to a socket"
+        )
     return int(_XUCRED.unpack(found)[1])
 
 

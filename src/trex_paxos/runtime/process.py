@@ -86,18 +86,20 @@ class Missing(NamedTuple):
 
 
 _CLOCK: Final = Missing(True, "the clock is about to be set")
-_CERTIFICATE: Final = Missing(False, "the clock is about to be set, or a new certificate copied")
-_ISSUER: Final = Missing(True, "the issuer's agent is about to write a certificate")
+_CERTIFICATE: Final = Missing(
+    False, "the clock is about to be set, or a new certificate is about to be copied"
+)
+_ISSUER: Final = Missing(True, "the CA's renewal program is about to write a certificate")
 _NETWORK: Final = Missing(True, "the network or the name server is still starting")
 _SPACE: Final = Missing(True, "space on the disk is about to be freed")
 _BUSY: Final = Missing(True, "other programs are about to free memory or files")
-_PORT: Final = Missing(False, "the program that uses the port is about to end")
+_PORT: Final = Missing(False, "the program that is using the port is about to exit")
 _FILE: Final = Missing(False, "the disk with this file is about to be mounted")
 _WRITABLE: Final = _FILE._replace(
     otherwise=". If the disk is writable and systemd runs this process, add the folder to "
     "ReadWritePaths= with `systemctl edit`: the unit allows only /var/lib/trex"
 )
-_LOCK: Final = Missing(False, "the other process is about to end")
+_LOCK: Final = Missing(False, "the other process is about to exit")
 _BY_NUMBER: Final[Mapping[int, Missing]] = {
     errno.ENOSPC: _SPACE,
     errno.EDQUOT: _SPACE,
@@ -208,11 +210,11 @@ async def _serve(
                 logged, next_log_s = why, now_s + 4 * pause_s
                 details = {
                     "why": why,
-                    "advice": f"Nothing to do if {wanted.unless}: the start is tried again",
+                    "advice": f"No action is needed if {wanted.unless}: startup will be retried",
                     "ends_s": round(left_s),
                 }
                 log_event(logger, logging.WARNING, f"{part}.start.waits", {**fields, **details})
-                notify(f"STATUS=waits to start: {' '.join(why.split())}")
+                notify(f"STATUS=waiting to start: {' '.join(why.split())}")
             await asyncio.sleep(min(pause_s, left_s))
             pause_s = min(AGAIN_S_MAX, 2 * pause_s)
 
@@ -270,7 +272,7 @@ def run_program(program: str, main: Callable[..., object]) -> NoReturn:
     # systemd's watchdog ends a hung process with SIGABRT. Print where each thread then is.
     faulthandler.enable(STDERR_FD)
     if sys.flags.optimize:
-        _print_error(f"{program} does not run under python -O: its assertions are part of it")
+        _print_error(f"{program} cannot run under python -O, because it relies on its assertions")
         sys.exit(REFUSED)
     try:
         main(prog_name=program)

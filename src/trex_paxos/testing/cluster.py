@@ -161,8 +161,8 @@ class InProcessCluster:
         """The class of the service. Raises ``ValueError`` if the cluster runs none."""
         if self._service is None:
             raise ValueError(
-                "This cluster runs no service. Open it with service=YourClass, or mark the test: "
-                "@pytest.mark.trex(service=YourClass)"
+                "This cluster is not running a service. Open it with service=YourClass, or mark "
+                "the test: @pytest.mark.trex(service=YourClass)"
             )
         return self._service
 
@@ -476,11 +476,13 @@ async def open_cluster(
         )
     if service is not None:
         if machine is not None:
-            raise ValueError("A cluster runs a service or a machine. Give only one of the two")
+            raise ValueError(
+                "A cluster can run a service or a machine, but not both. Pass only one of the two"
+            )
         level = _services().checked_level(service, level)
         machine = functools.partial(service_machine_for, service)
     elif level is not None:
-        raise ValueError("level is the level of a service. Give service= too")
+        raise ValueError("level applies only to a service. Pass service= too")
     with closing(PortBlock()) as block, tempfile.TemporaryDirectory(prefix="trex-test-") as folder:
         path = Path(folder) / "cluster.toml"
         hosts = ["127.0.0.1"] * voters
@@ -493,8 +495,8 @@ async def open_cluster(
         make_timeless_authority(base, config)
         if isinstance(loop, asyncio.BaseEventLoop) and loop.time() == before_s:
             raise RuntimeError(
-                "The clock of this event loop stands still, so no voter could be elected. Give "
-                "freeze_time the argument real_asyncio=True, or use open_cluster_blocking"
+                "The clock of this event loop is frozen, so no leader could be elected. Pass "
+                "real_asyncio=True to freeze_time, or use open_cluster_blocking"
             )
         format_voters(path, config)
         cluster = InProcessCluster(

@@ -17,17 +17,17 @@ STARTS_MAX: Final = 32
 """About this many copies run all commands that follow one snapshot."""
 SHOWN_BYTES: Final = 80
 PASSED: Final = (
-    "The machine has passed, as far as these commands and queries show. The check runs in one "
-    "process, within moments. So it cannot find what depends on the host, on the date, or on the "
-    "order of a set."
+    "The machine has passed, as far as these commands and queries show. The check runs briefly and "
+    "in one process, so it cannot detect behaviour that depends on the host, the date or the order "
+    "of a set."
 )
 _NOT_DETERMINISTIC: Final = (
-    "The usual causes are a clock, random numbers, a state that all machines of the class share, "
-    "and results from pickle, whose bytes differ between equal values"
+    "The usual causes are a clock, random numbers, state that is shared between instances of the "
+    "class, and results from pickle, which can encode equal values as different bytes"
 )
 _NOT_RESTORED: Final = (
-    "The usual causes are a stub for snapshot or restore, a field that they forget, and results "
-    "from pickle, whose bytes differ between equal values"
+    "The usual causes are a snapshot or restore method that is only a stub or omits a field, and "
+    "results from pickle, which can encode equal values as different bytes"
 )
 _NOT_REPLACED: Final = "The usual cause is a restore that keeps a part of the earlier state"
 _QUERY_WRITES: Final = (
@@ -85,7 +85,7 @@ class _Trial:
         self, factory: Callable[[], Machine], commands: list[bytes], queries: list[bytes]
     ) -> None:
         if not commands:
-            raise ValueError("Give at least one command, and best some of each kind")
+            raise ValueError("Pass at least one command, and ideally several of each kind")
         self._factory = factory
         self._commands = dict(enumerate(commands, 1))
         self._queries = queries
@@ -100,13 +100,13 @@ class _Trial:
             self._expected[slot] = [self._apply(machine, slot), *self._ask(machine, queries)]
         if all(isinstance(outcomes[0], str) for outcomes in self._expected.values()):
             raise WrongMachine(
-                f"Each command has failed, the first with {self._expected[1][0]!s}. So nothing was "
+                f"Every command failed, the first with {self._expected[1][0]!s}. Nothing could be "
                 "checked. apply must take the slot and the command, and return bytes"
             )
         answers = [each for outcomes in self._expected.values() for each in outcomes[1:]]
         if answers and all(isinstance(each, str) for each in answers):
             raise WrongMachine(
-                f"Each query has failed, the first with {answers[0]!s}. So no state was compared. "
+                f"Every query failed, the first with {answers[0]!s}. No state could be compared. "
                 "query must take the query, and return bytes"
             )
 
@@ -228,8 +228,8 @@ def _must_work(method: str) -> Iterator[None]:
         yield
     except Exception as error:
         raise WrongMachine(
-            f"{method} has failed with {error!r}. snapshot must return chunks of bytes, such as "
-            "[data], and restore must take them joined"
+            f"{method} failed with {error!r}. snapshot must return chunks of bytes, such as "
+            "[data], and restore must accept those chunks joined together"
         ) from error
 
 

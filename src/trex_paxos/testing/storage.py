@@ -16,7 +16,7 @@ from trex_paxos.engine.storage import write_to
 RECORDS_MANY: Final = 1100
 """More than one page of a listing, which often has 1,000 items."""
 PASSED: Final = (
-    "The storage has passed. No such test can show that the records have reached the disk when "
+    "The storage has passed. This test cannot show that the records have reached the disk when "
     "append or replace returns, or what a crash in the middle of a write leaves behind. Check that "
     "each write is one transaction, and that it is synced."
 )
@@ -118,7 +118,9 @@ def _check_start(trial: _Trial) -> None:
         for name in ("load", "append", "replace"):
             method = getattr(trial.storage, name)
             if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
-                raise WrongStorage(f"{name} is async. Write it with def: it may block")
+                raise WrongStorage(
+                    f"{name} is async. Define it with a plain def, since it is allowed to block"
+                )
     with _rule("load gives an empty list for a new storage"):
         found = list(trial.storage.load())
     if found:
@@ -131,12 +133,12 @@ def _check_start(trial: _Trial) -> None:
 
 
 def _check_append(trial: _Trial) -> None:
-    with _rule("load gives all that was appended, as bytes"):
+    with _rule("load returns everything that was appended, as bytes"):
         trial.append([b"a"])
         trial.append([b"b", b"c"])
     with _rule("appended records are there after reopening"):
         trial.reopen()
-    with _rule("append goes on at the end after reopening"):
+    with _rule("append continues at the end after reopening"):
         trial.append([b"d"])
     with _rule("records keep their order"):
         for number in range(12):  # as text, 10 sorts before 2
@@ -144,7 +146,7 @@ def _check_append(trial: _Trial) -> None:
     with _rule("equal records are all kept"):
         trial.append([b"equal", b"equal"])
         trial.append([b"equal"])
-    with _rule("a record may have any bytes"):
+    with _rule("a record may contain any bytes"):
         trial.append([bytes(range(256)), b"\0 zeros \0", b" \r\n", b"007"])
         trial.reopen()
     with _rule("a storage may have many records"):
@@ -163,9 +165,9 @@ def _largest(seed: bytes) -> bytes:
 def _check_replace(trial: _Trial) -> None:
     with _rule("replace replaces all records"):
         trial.replace_all([b"new", b"new", _largest(b"c"), b"last"])
-    with _rule("a replacement is there after reopening"):
+    with _rule("the records from replace are there after reopening"):
         trial.reopen()
-    with _rule("append goes on at the end after replace"):
+    with _rule("append continues at the end after replace"):
         trial.replace_all([b"again %d" % number for number in range(12)])
         trial.append([b"after"])
         trial.reopen()
@@ -180,7 +182,7 @@ class _Unwritable:
 
 def _check_failed_replace(trial: _Trial) -> None:
     records = [b"half", cast("bytes", _Unwritable()), b"done"]
-    with _rule("replace is all or nothing, also if it fails midway"):
+    with _rule("replace is all or nothing, even if it fails midway"):
         if trial.thread.submit(trial.storage.replace, records).exception() is None:
             trial.replace_all(trial.expected)  # a storage in memory takes any object
         trial.reopen()
@@ -191,7 +193,7 @@ def _check_second_engine(trial: _Trial) -> None:
         if _can_load(trial.opener):
             raise WrongStorage(
                 "It was opened and loaded twice at the same time. Take a lock when it is opened. "
-                "If something else ensures that only one engine runs, give exclusive=False"
+                "If something else ensures that only one engine runs, pass exclusive=False"
             )
     with _rule("a refused second engine does not disturb the first"):
         trial.append([b"still the first"])

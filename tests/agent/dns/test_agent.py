@@ -66,7 +66,7 @@ def test_status_and_metrics_and_no_late_import(machine, port, trex_client):
     assert 'trex_dns_answers_total{code="NXDOMAIN"} 1.0' in metrics
     assert "trex_dns_cut_answers_total 0.0" in metrics
     shown = machine.do("status", "--fail-on-warning").out
-    assert f"dns: 127.0.0.1:{port}" in shown and "ring Web has no label" in shown
+    assert f"dns: 127.0.0.1:{port}" in shown and "ring Web has no DNS label" in shown
     assert "ring default have host names" in shown and "ring web" not in shown
     with connected(port, socket.SOCK_DGRAM) as sock:
         for seed in range(60):
@@ -101,7 +101,7 @@ def test_a_reload_loses_no_query(machine, port):
         assert lookup(port + 1, "web.service") == FOUND
     machine.write("dns", "# nothing")
     assert "has no tables" in Ran("agent", "reload", "--fail-on-warning").err
-    assert f"No longer answers DNS at 127.0.0.1:{port}" in machine.do("reload").err
+    assert f"Stopped serving DNS at 127.0.0.1:{port}" in machine.do("reload").err
     with socket.socket(type=socket.SOCK_DGRAM) as free:
         free.bind(("127.0.0.1", port))
     assert "Traceback" not in machine.log()
@@ -121,7 +121,7 @@ def test_without_voters(machine, port, trex_cluster, has_store):
     machine.start()
     assert lookup(port, "key.web.pick") == (FOUND if has_store else "SERVFAIL")
     assert lookup(port, "no.service") == "SERVFAIL"
-    assert ("answered from the store" in Ran("agent", "status").out) == has_store
+    assert ("answered from the on-disk store" in Ran("agent", "status").out) == has_store
     if has_store:
         assert "cannot reach the voters" in Ran("agent", "reload").err
     trex_cluster.start()

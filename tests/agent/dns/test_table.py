@@ -26,25 +26,25 @@ def test_lists_take_variables_and_an_address_counts_once(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("dns = true", "dns: it must be one table"),
+        ("dns = true", "dns: it must be a single table"),
         ("[DNS]", "Did you mean dns?"),
         ('dns.domain = "a"', "Did you mean domains?"),
         ('dns.store = "a"', "above the first table"),
-        ('dns.listen = "127.0.0.1:53"', "a list of texts"),
-        ("dns.listen = [53]", "text in quotes"),
-        ("dns.listen = []", "listen: it is empty"),
+        ('dns.listen = "127.0.0.1:53"', "a list of strings"),
+        ("dns.listen = [53]", "a quoted string"),
+        ("dns.listen = []", "listen: the list is empty"),
         ('dns.listen = ["127.0.0.1"]', "IP address with a port"),
         ('dns.listen = ["[::ffff:0.0.0.0]:53"]', "IP address with a port"),
         ('dns.listen = ["0.0.0.0:53"]', "wildcard"),
         ('dns.listen = ["[::]:53"]', "wildcard"),
-        ('dns.listen = ["10.1.0.1:53"]', "the key allow"),
+        ('dns.listen = ["10.1.0.1:53"]', "Set `allow`"),
         ('dns.allow = ["10.1.0.1/16"]', "allow: 10.1.0.1/16 has host bits"),
-        ("dns.domains = []", "domains: it is empty"),
-        ('dns.domains = [".consul"]', "no usable domain"),
-        ('dns.ttl = "500ms"', "whole seconds"),
+        ("dns.domains = []", "domains: the list is empty"),
+        ('dns.domains = [".consul"]', "not a valid domain"),
+        ('dns.ttl = "500ms"', "whole number of seconds"),
         ("dns.ttl = -1", "no usable time"),
-        ('dns.ttl = 3\nmembers.web.id = "a"', "not below the linger of members.web"),
-        ('http = "localhost:8600"\n[dns]', "the address of http"),
+        ('dns.ttl = 3\nmembers.web.id = "a"', "not shorter than the linger time of members.web"),
+        ('http = "localhost:8600"\n[dns]', "used by the `http` setting"),
     ],
 )
 def test_a_mistake_is_named(tmp_path, text, why):
@@ -54,7 +54,7 @@ def test_a_mistake_is_named(tmp_path, text, why):
 
 def test_the_agent_for_proxies_refuses_it(tmp_path, monkeypatch):
     monkeypatch.setenv("TREX_PROXY_AGENT", "1")
-    assert "dns: the agent for proxies only keeps files" in check(tmp_path, "[dns]").err
+    assert "dns: the proxy agent may only render files" in check(tmp_path, "[dns]").err
 
 
 @pytest.mark.parametrize("name", ["dns.tml", "names.conf"])
@@ -74,6 +74,6 @@ def test_creating_a_ring_warns_if_another_loses_its_label():
         return ran.err
 
     assert create("a.b") == ""
-    assert "a-b meant the ring a.b, and now means no ring" in create("A.b")
+    assert "a-b used to refer to the ring a.b, but now refers to no ring" in create("A.b")
     assert Ran("ring", "delete", "A.b").code == 0
-    assert "a-b meant the ring a.b, and now means the ring a-b" in create("a-b")
+    assert "a-b used to refer to the ring a.b, but now refers to the ring a-b" in create("a-b")

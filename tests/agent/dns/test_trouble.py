@@ -263,7 +263,7 @@ def test_status_notes_an_unknown_zone_and_mixed_families(machine, port, trex_cli
     start(machine, port)
     machine.until(lambda: Ran("agent", "status", "--fail-on-warning").code == 0)
     shown = machine.do("status").out
-    assert "no member has the zone 'A'" in shown
+    assert "no member is in the zone 'A'" in shown
     assert "ring web has both IPv4 and IPv6" in shown and "ring default" not in shown
     trex_client.leave("web/6")
     trex_client.join("web/2", address="127.1.0.2:80", zone="A")

@@ -40,7 +40,7 @@ CLUSTER = bytes(range(16))
 COMPANY, OTHER = authority("company"), authority("other")
 WEB, WEB_1 = "*.web.example.com", "web-1.web.example.com"
 FLEET = rule_for(CLUSTER, WEB, COMPANY, prefixes=("web/{name}/",), follows=True)
-FROM_RULE = "These rights come from the rule 'fleet', which `trex cert trust` can change"
+FROM_RULE = "These permissions come from the trust rule 'fleet', which `trex cert trust` can change"
 
 
 def rules_of(*shut_out: str, **rules: Rule) -> OutsideRules:
@@ -82,7 +82,7 @@ def test_damaged_certificates_and_bundles_are_refused():
     damaged = [OTHER.der.replace(b"\x0c\x05other", each) for each in subjects]
     pems = [COMPANY.pem + ssl.DER_cert_to_PEM_cert(each).encode() for each in damaged]
     for pem in (b"", COMPANY.pem + OTHER.pem.replace(b"MII", b"AAA", 1), *pems):
-        with pytest.raises(ConfigError, match="no certificate in PEM, or a damaged one"):
+        with pytest.raises(ConfigError, match="no PEM certificate, or a damaged one"):
             certificates_of(pem)
 
 
@@ -92,13 +92,16 @@ BAD_RULES = {
     "admin": ({"role": "admin"}, "never admin"),
     "voter": ({"role": "voter"}, "never voter"),
     "pattern": ({"match": "web-*.example.com"}, "one whole part"),
-    "uri-as-common-name": ({"match": "spiffe://d/*", "by_common_name": True}, "no common name"),
+    "uri-as-common-name": (
+        {"match": "spiffe://d/*", "by_common_name": True},
+        "cannot be matched as a common name",
+    ),
     "no-slash": ({"prefixes": ["web/{name}"]}, "web-1 could write the keys of web-10"),
     "no-slash-to-read": ({"role": "reader", "read_prefixes": ["{name}"]}, "braces only"),
     "other-braces": ({"prefixes": ["web/{host}/"]}, "braces only"),
-    "no-star": ({"match": WEB_1, "prefixes": ["{name}/"]}, "which has none"),
+    "no-star": ({"match": WEB_1, "prefixes": ["{name}/"]}, "the pattern has no"),
     "senseless": ({"role": "reader", "follows": True}, "only for the role writer"),
-    "no-bundle": ({"ca": "none"}, "no certificate in PEM"),
+    "no-bundle": ({"ca": "none"}, "no PEM certificate"),
     "unknown-field": ({"until": 5}, "unknown field"),
 }
 
@@ -117,7 +120,7 @@ def test_a_key_that_is_no_rule_admits_nobody_and_harms_no_other_rule():
     rules = OutsideRules(RuleKeys(texts), CLUSTER)
     assert (rules.rules, rules.authorities) == ({"fleet": FLEET}, {COMPANY.der})
     assert list(rules.unreadable) == ["a/b", "x"]
-    assert "a rule's name has 1 to 32 small letters" in rules.unreadable["a/b"]
+    assert "a rule's name must have 1 to 32 lower-case letters" in rules.unreadable["a/b"]
 
 
 def test_only_keys_below_the_two_prefixes_count():
@@ -150,7 +153,7 @@ def test_a_rule_looks_only_at_its_kind_of_name():
     assert holder(made, a=by_uri).grant == Grant(f"a/{uri}", "reader", (), ("Cart/",), rule="a")
     assert holder(made, a=by_name).grant.name == "a/web-2.web.example.com"
     assert holder(COMPANY.issue(WEB_1, uri), a=by_uri, b=by_name).refusal == (
-        f"no rule fits the certificate, which has the DNS name '{WEB_1}', the DNS name '{uri}', "
+        f"no rule matches the certificate, which has the DNS name '{WEB_1}', the DNS name '{uri}', "
         "the common name 'machine'. The rule 'a' "
         f"needs the URI spiffe://example.com/web/*, 'b' needs the common name {WEB}"
     )
@@ -174,27 +177,30 @@ def claiming(role: str) -> list[str]:
     return [uri_of(Grant("voter-1", role), CLUSTER)]
 
 
-ONLY_LETTERS = "a * stands for letters, digits, - and _ only"
+ONLY_LETTERS = "a * matches only letters, digits, - and _"
 REFUSED = {
     "unknown": (OTHER.issue(WEB_1), "no rule trusts the authority 'CN=other'"),
     "namesake": (authority("company").issue(WEB_1), "no rule trusts the authority 'CN=company'"),
-    "voter": (COMPANY.issue(WEB_1, uris=claiming("voter")), "names a role of a cluster"),
-    "admin": (COMPANY.issue(WEB_1, uris=claiming("admin")), "names a role of a cluster"),
-    "capitals": (COMPANY.issue(WEB_1, uris=["TREX://a/admin/a"]), "names a role of a cluster"),
-    "authority": (COMPANY.issue(WEB_1, is_authority=True), "is that of an authority"),
+    "voter": (COMPANY.issue(WEB_1, uris=claiming("voter")), "claims a role in a cluster"),
+    "admin": (COMPANY.issue(WEB_1, uris=claiming("admin")), "claims a role in a cluster"),
+    "capitals": (COMPANY.issue(WEB_1, uris=["TREX://a/admin/a"]), "claims a role in a cluster"),
+    "authority": (COMPANY.issue(WEB_1, is_authority=True), "is a CA certificate"),
     "expired": (COMPANY.issue(WEB_1, left_s=-1), "the certificate has expired"),
     "other-name": (COMPANY.issue("db.example.com"), f"'fleet' needs the DNS name {WEB}"),
-    "common-name": (COMPANY.issue(common_name=WEB_1), "no rule fits"),
+    "common-name": (COMPANY.issue(common_name=WEB_1), "no rule matches"),
     "no-name": (Made(x509.Name([]), COMPANY), "which has no name"),
-    "two-labels": (COMPANY.issue(f"a.{WEB_1}"), "no rule fits"),
-    "two-names": (COMPANY.issue(WEB_1, "b.web.example.com"), "exactly one name must fit"),
+    "two-labels": (COMPANY.issue(f"a.{WEB_1}"), "no rule matches"),
+    "two-names": (
+        COMPANY.issue(WEB_1, "b.web.example.com"),
+        "exactly one of the certificate's names",
+    ),
     "wildcard": (COMPANY.issue(WEB), ONLY_LETTERS),
-    "wildcard-too": (COMPANY.issue(WEB_1, WEB), "exactly one name must fit"),
+    "wildcard-too": (COMPANY.issue(WEB_1, WEB), "exactly one of the certificate's names"),
     "slash": (COMPANY.issue(f"a/{WEB_1}"), ONLY_LETTERS),
     "line-break": (COMPANY.issue("a\n.web.example.com"), ONLY_LETTERS),
     "nul": (COMPANY.issue(f"a\0{WEB_1}"), ONLY_LETTERS),
-    "nul-at-the-end": (COMPANY.issue(f"{WEB_1}\0.example.org"), "no rule fits"),
-    "long": (COMPANY.issue(*(f"{number}" * 5000 for number in range(9))), "no rule fits"),
+    "nul-at-the-end": (COMPANY.issue(f"{WEB_1}\0.example.org"), "no rule matches"),
+    "long": (COMPANY.issue(*(f"{number}" * 5000 for number in range(9))), "no rule matches"),
 }
 
 
@@ -223,14 +229,14 @@ def test_the_limits_of_a_rule_outlast_the_rights_that_it_gives():
         read = outside_certificate(own.der, (ChainLink(own.der, math.inf), *above))
         assert rules.holder_for(read, now_s).refusal
         assert rules.limit_for(read, now_s) == granted
-    with pytest.raises(ConfigError, match="no rule fits"):
+    with pytest.raises(ConfigError, match="no rule matches"):
         rules.limit_for(COMPANY.issue("db.example.com").read, now_s)
 
 
 def test_a_rule_of_another_cluster_is_off_and_no_later_rule_steps_in():
     restored = rule_for(bytes(16), WEB, COMPANY)
     refusal = holder(COMPANY.issue(WEB_1), a=restored, b=FLEET).refusal
-    assert "the rule 'a' is off since the cluster was restored" in refusal
+    assert "the rule 'a' has been disabled since the cluster was restored" in refusal
     assert rules_of(a=restored).authorities == {COMPANY.der}
 
 
@@ -238,7 +244,7 @@ def test_a_rule_of_another_cluster_is_off_and_no_later_rule_steps_in():
 def test_no_name_makes_a_prefix_of_the_cluster(name):
     made = COMPANY.issue(f"{name}.web.example.com")
     own = rule_for(CLUSTER, WEB, COMPANY, prefixes=("{name}/",))
-    assert f"the prefix '{name}/', which is the cluster's" in holder(made, a=own).refusal
+    assert f"the prefix '{name}/', which is reserved" in holder(made, a=own).refusal
     meant = rule_for(CLUSTER, WEB, COMPANY, prefixes=("ring/{name}/",))
     assert holder(made, a=meant).grant.prefixes == (f"ring/{name}/",)
 
@@ -282,4 +288,4 @@ def test_advice_for_too_few_rights_names_the_rule():
     assert why_no_stream(reader).endswith(f"a writer with --follow. {FROM_RULE}")
     assert why_unreadable(reader, "the key 'b'").endswith(f"not the key 'b'. {FROM_RULE}")
     assert denied(reader, Submit(1, Kind.COMMAND, 1, 1, 1, b"")).endswith(FROM_RULE)
-    assert denied(reader, HandOverRequest(1, 0)).endswith("of the cluster can be an admin's")
+    assert denied(reader, HandOverRequest(1, 0)).endswith("only the cluster's own CA can grant")

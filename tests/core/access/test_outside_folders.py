@@ -23,7 +23,7 @@ from trex_paxos.core.credentials import (
 CLUSTER, ME = bytes(range(16)), 1000
 OWN, COMPANY = authority("trex test"), authority("company")
 MACHINE = COMPANY.issue("web-1.example.com")
-ONLY_OWN = "must have only the cluster's own authority"
+ONLY_OWN = "must contain only the cluster's own CA"
 
 
 def opened(pem: bytes, ca=OWN.pem, files=NODE_FILES, mode=0o600, missing=errno.ENOENT):

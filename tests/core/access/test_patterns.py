@@ -90,7 +90,7 @@ def test_lengths_are_limited():
     assert not fits("spiffe://d/*", "spiffe://d/" + "x" * 201)
     longest = "a." * (PATTERN_CHARS_MAX // 2 - 1) + "aa"
     assert why_no_pattern(longest) == ""
-    assert why_no_pattern(longest + "a") == "a pattern has at most 512 characters"
+    assert why_no_pattern(longest + "a") == "a pattern may have at most 512 characters"
 
 
 def test_a_bad_pattern_gets_advice():

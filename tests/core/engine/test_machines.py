@@ -105,7 +105,7 @@ def test_too_old_in_restore_stops_a_voter_that_catches_up_by_a_snapshot():
     group.snapshot()
     group.start(3, OldFormat())
     group.paused.clear()
-    with pytest.raises(EngineFailedError, match=r"newer format.*upgrade it here"):
+    with pytest.raises(EngineFailedError, match=r"newer format.*upgrade it on this machine"):
         group.read(3)
     group.start(3)
     assert group.read(3) == b"n"
@@ -121,7 +121,7 @@ def test_a_machine_with_levels_starts_with_a_warning():
 
     group = serving(1, Leveled)
     (warning,) = group[1].status().warnings
-    assert "an engine never raises them" in warning
+    assert "An engine never raises the level" in warning
     assert "LevelNotReached" in str(group.answer(1, group[1].submit(b"n")).error)
 
 

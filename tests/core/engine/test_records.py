@@ -106,12 +106,12 @@ def test_records_with_a_right_checksum_must_still_make_sense(records):
     [
         (0, [1], True, "from 1 to 65535"),
         (1, [1, 65536], False, "from 1 to 65535"),
-        (True, [1], False, "is an int"),
-        (1, "1", False, "is an int"),
+        (True, [1], False, "must be an int"),
+        (1, "1", False, "must be an int"),
         (1, [1, 1], False, "only once"),
         (1, [], False, "1 to 7 voters"),
         (1, range(1, 9), False, "1 to 7 voters"),
-        (1, [1], True, "Name them in `voters`"),
+        (1, [1], True, "List them in `voters`"),
         (2, [1], False, "pass joining=True"),
     ],
 )

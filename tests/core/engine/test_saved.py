@@ -58,7 +58,7 @@ def test_a_state_that_cannot_found_a_cluster_is_refused():
     def records(cluster=NEW_CLUSTER, **options):
         return first_records(cluster, voter=1, voters=(1, 2), **options)
 
-    with pytest.raises(ValueError, match="Make a new cluster_id"):
+    with pytest.raises(ValueError, match="Create a new cluster_id"):
         records(CLUSTER, state=state)
     with pytest.raises(ValueError, match="Leave out `state`"):
         records(state=state, joining=True)
@@ -80,7 +80,7 @@ def test_one_survivor_gives_what_it_had_only_accepted(caplog):
     new = founded_from(state)
     assert new.read(1) == b"ab"
     assert new[1].status().applied > 1 << 32
-    with pytest.raises(ValueError, match="Make a new cluster_id"):
+    with pytest.raises(ValueError, match="Create a new cluster_id"):
         founded_from(state, CLUSTER)
     group.start(3)
     assert group.machines[3].data == b"a", "a start alone lacks the last command"

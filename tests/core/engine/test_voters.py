@@ -181,7 +181,7 @@ def test_of_two_changes_at_once_one_is_told_of_the_other():
     group.until(lambda: group.held)
     group.change(1, add=[4])
     error = group.answer(2, request).error
-    assert "Another request has changed the voters meanwhile, to (1, 2, 3, 4)" in str(error)
+    assert "Another request has meanwhile changed the voters to (1, 2, 3, 4)" in str(error)
     group.submit(2, b"a")
     _, leader, forward = group.sent[Forward][-1]
     late = AskChange(forward.ballot, group.sent[AskChange][0][2].change)
@@ -242,7 +242,7 @@ def test_a_hand_over_to_a_dead_voter_ends_and_pauses_no_commit():
     request = group[2].hand_over(3)
     group.until(lambda: group.sent[AskHandOver])
     assert group.answer(1, group[1].submit(b"a"), 1).result == b"1"
-    assert "It must run, and have the log" in str(group.answer(2, request, 170).error)
+    assert "The successor must be running" in str(group.answer(2, request, 170).error)
     group.paused.clear()
     group.result(2, group[2].hand_over(3))
 

@@ -41,7 +41,7 @@ def test_a_start_replaces_all_records_and_is_silent_until_then():
     group.tick(60)
     assert [write.replaces for write in group.writes[2]] == [True]
     assert {sender for sent in group.sent.values() for sender, _, _ in sent} == {1, 3}
-    assert "waits for its storage" in group[2].status().why_no_leader
+    assert "is waiting for its storage" in group[2].status().why_no_leader
     group.slow.clear()
     assert group.result(2, request) == b"1"
 
@@ -74,7 +74,7 @@ def test_only_a_write_that_was_given_out_can_be_stored():
     engine = Group()[1]
     (write,) = engine.take_work().writes
     for number in (0, write.number + 1):
-        with pytest.raises(ValueError, match="no write with the number"):
+        with pytest.raises(ValueError, match="not issued a write with the number"):
             engine.stored(number)
     engine.stored(write.number)
     engine.stored(write.number)
@@ -85,7 +85,7 @@ def test_a_report_for_an_earlier_start_is_refused():
     (early,) = Group()[1].take_work().writes
     engine = Engine(Tape(), early.records)
     engine.take_work()
-    with pytest.raises(ValueError, match="no write with the number"):
+    with pytest.raises(ValueError, match="not issued a write with the number"):
         engine.stored(early.number)
 
 
@@ -98,7 +98,7 @@ def test_a_voter_with_a_hanging_disk_collects_no_more(monkeypatch, limit, value)
         group.submit(1, b"a".ljust(MIB // 8))
         group.tick(4)  # the answer to a heartbeat opens the window
     assert len(group.machines[3].data) <= 8
-    assert "waits for its storage" in group[3].status().why_no_leader
+    assert "is waiting for its storage" in group[3].status().why_no_leader
     group.slow.clear()
     assert group.read(3) == b"a" * 12
 
@@ -167,7 +167,7 @@ def test_a_machine_that_calls_its_engine_gets_no_result_of_its_own():
     with pytest.raises(EngineFailedError):
         group.settle()
     assert request not in group.answers[1]
-    assert_every_call_raises(group[1], "never from its machine")
+    assert_every_call_raises(group[1], "never from its state machine")
 
 
 def test_a_wrong_argument_is_not_fatal():

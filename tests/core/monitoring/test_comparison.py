@@ -411,7 +411,7 @@ def test_the_alarm_names_voters_slot_causes_and_remedy():
     assert "check_deterministic" in alarms.divergence_advice(tied, 3, "service:S")
     assert "check_deterministic" not in alarms.divergence_advice(tied, 3, "machine")
     warning = replace(tied, only_bytes=True)
-    assert "other snapshots than voter 2" in alarms.divergence_words(warning)
+    assert "different snapshots than voter 2" in alarms.divergence_words(warning)
     assert "harmless" in alarms.divergence_advice(warning, 3, "machine")
     assert "own `snapshot` method" in alarms.divergence_advice(warning, 3, "service:S")
     assert "slot 1,024" in alarms.listener_words(1024)

@@ -11,5 +11,5 @@ def test_a_sick_part_is_blamed_only_while_nothing_commits():
     assert with_holdup("late", Waits(3000)) == stuck
     assert with_holdup("late", Waits(3000, 3000)) == f"{stuck}. Its disk has stalled"
     assert with_holdup("late", Waits(3000, 0, votes)).startswith(
-        f"{stuck}. No vote comes from voter 2 or voter 3:"
+        f"{stuck}. No vote is arriving from voter 2 or voter 3:"
     )

@@ -37,7 +37,7 @@ UNWRITABLE = {5: {"snapshot_error": "Shop.stock is not a dict[str, int]"}}
         (OUTVOTED, "voter_diverged", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
         (OLDER, "voters_differ", "replicas", "bad", "diverged from voters 1, 2, 3 and 4"),
         (UNDECIDED, "voters_differ", "replicas", "bad", "differ since slot 2,048"),
-        (ONLY_BYTES, "snapshots_differ", "replicas", "warn", "other snapshots than voter 1"),
+        (ONLY_BYTES, "snapshots_differ", "replicas", "warn", "different snapshots than voter 1"),
         (UNWRITABLE, "snapshot_failed", "snapshots", "warn", "Shop.stock is not a dict[str, int]"),
     ],
 )
@@ -99,7 +99,7 @@ def test_the_doctor_and_the_status_name_an_overload_and_its_source():
     lines, _ = said(evidence(replies=replies(**overload)), "load")
     assert (lines[0].level, lines[0].code) == ("warn", "voter_overloaded")
     for text in (lines[0].words, Cluster(changes={5: overload}).said):
-        assert "too many reads, most of them of the certificate 'reports\\x1b'" in text
+        assert "too many reads, most of them from the certificate 'reports\\x1b'" in text
 
 
 def test_the_doctor_warns_of_late_leases():

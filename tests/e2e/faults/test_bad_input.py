@@ -72,7 +72,7 @@ def test_a_journal_of_another_cluster(idle):
     idle.config_path.write_text(text.replace(ours, other))
     code, words = run_voter(idle, 1)
     assert code == REFUSED
-    assert "certificate is of another cluster" in words
+    assert "certificate belongs to another cluster" in words
     for made in (idle.credentials().parent, idle.authority.folder):
         shutil.rmtree(made)
     make_authority(idle.directory, config_of(idle))

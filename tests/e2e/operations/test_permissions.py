@@ -142,7 +142,11 @@ def test_root_is_told_to_act_as_the_owner_of_credentials(place):
 
 def test_no_advice_gives_away_a_folder_of_the_system(place):
     works, output = attempt("trex deploy-files /usr", place)
-    assert not works and f"/usr is not meant for user {USER}" in output and "chown" not in output
+    assert (
+        not works
+        and f"/usr is a system directory, which user {USER}" in output
+        and "chown" not in output
+    )
 
 
 def test_root_formats_for_the_user_of_the_voter(place):

@@ -61,7 +61,7 @@ def test_rings_are_missed_until_their_members_are_back_or_removed(tmp_path, monk
             assert said("status").count("restored from a backup") == 2
             ran = trex(*RENDER)
             assert (ran.returncode, Path("out").read_text()) == (0, "servers: web/1 web/2")
-            assert "Warning: the file stays" in ran.stderr
+            assert "Warning: the file was left unchanged" in ran.stderr
 
             said("members", "leave", "api/1")
             holder = start(f"{HOLD} web/1 --ttl 60 --linger 0s")

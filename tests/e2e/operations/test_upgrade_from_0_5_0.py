@@ -75,7 +75,7 @@ def tell_the_story(site):
     take_a_member_back(site, "checked")
     assert_refused(site, revoked, "was revoked")
     # Voters of 0.5.0 know neither rules nor grace times.
-    assert_refused(site, machine, "it runs TRex 0.5.0 or older")
+    assert_refused(site, machine, "the server runs TRex 0.5.0 or older")
     lease = holding_lease(site.admin.member("crashing"))
     site.cluster.children["crashing"].kill()
     until(lambda: site.admin.lease_info(lease) is None, DEADLINE_S)

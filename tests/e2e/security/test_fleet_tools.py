@@ -80,7 +80,7 @@ async def test_the_tools_work_with_another_authority_and_name_its_refusal(tmp_pa
         assert "no rule trusts the authority" in trex(cluster, "status", *web, code=1).stderr
         trex(cluster, "cert", "trust", "fleet", "--ca", ca, *WEB)
         trex(cluster, "config", "list", *web)  # retries until the voter has loaded the authority
-        assert "no rule fits the certificate" in doctor(cluster, *reader)
+        assert "no rule matches the certificate" in doctor(cluster, *reader)
         trex(cluster, "cert", "trust", "r", "--ca", ca, "--match", "*.example.com", "--role=reader")
         found = doctor(cluster, *reader)
         assert "may not receive the stream" in found and "firewall" not in found

@@ -123,9 +123,9 @@ def test_the_command_says_what_is_missing_and_exits_1(three):
         (lambda place: (place / "node.key").unlink(), "cannot be read"),
         (
             lambda place: (place / "node.pem").write_text("junk"),
-            "cannot be read, or names no holder",
+            "cannot be read, or has no subject alternative name",
         ),
-        (lambda place: (place / "node.key").write_text("junk"), "is not the key of"),
+        (lambda place: (place / "node.key").write_text("junk"), "does not match"),
         (lambda place: (place / "keys.toml").write_text("signing = 'ab"), "keys.toml: it is not"),
         (lambda place: (place / "keys.toml").write_text("[voters]\n1 = 'ab'\n"), "hexadecimal"),
     ],
@@ -163,7 +163,7 @@ async def test_credentials_of_another_cluster_are_refused_on_both_sides(three, t
     with LocalCluster(tmp_path, 3) as other:
         pass
     foreign = other.credentials()
-    with pytest.raises(ValueError, match="is of another cluster"):
+    with pytest.raises(ValueError, match="belongs to another cluster"):
         async with open_driver(config_of(three), foreign, deadline_s=1):
             pass
     # The same cluster id under another authority: TLS itself refuses.

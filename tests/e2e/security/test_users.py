@@ -87,7 +87,10 @@ def test_a_password_from_the_login_to_the_removal(cluster, file, ports):  # noqa
         listed = web.get("/v1/config?read=linearizable").text
         assert ("shared/a" in listed, "other/a" in listed) == (True, False)
 
-        for edit, why in (("add root --role reader", "rights have"), ("remove root", "auth token")):
+        for edit, why in (
+            ("add root --role reader", "permissions have"),
+            ("remove root", "auth token"),
+        ):
             watch = {"create_request": {"key": "YXBwL2E="}}
             with (
                 etcd.stream("POST", "/v3/watch", json=watch) as watching,

@@ -98,7 +98,7 @@ async def test_a_hand_over_avoids_a_stalled_disk(here):
 @pytest.mark.full
 async def test_without_the_disks_of_a_majority_each_command_names_the_cause(here, monkeypatch):
     client, ballot = here.client, here.first.state.role.ballot
-    cause = f"Its disk has stalled. No vote comes from voter {here.second.config.voter}"
+    cause = f"Its disk has stalled. No vote is arriving from voter {here.second.config.voter}"
     with stalled(here.first, here.second), Hang(monkeypatch, Snapshots, "save"):
         with pytest.raises(Rejected, match=r"still leads\. No test write .* stalled"):
             await client.hand_over(here.third.config.voter)

@@ -421,8 +421,8 @@ def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=(),
             leads(),
             {"add": (replace(seat(4), host="a:b"),)},
             (
-                'Voter 4 has the address "a:b", which contains a colon. Write the name or address '
-                "alone: ports have keys of their own. Nothing was changed"
+                'Voter 4 has the address "a:b", which contains a colon. Write only the name or '
+                "address, because ports are set separately. Nothing was changed"
             ),
         ),
         (

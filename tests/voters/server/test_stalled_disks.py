@@ -138,7 +138,9 @@ async def test_a_linearizable_read_at_a_listener_names_the_stalled_disks(here, m
         with Hang(monkeypatch, Disk, "fdatasync"):
             write = asyncio.create_task(client.put("key", "after"))
             await until_async(lambda: replica_of(listener).news.waits.votes)
-            with pytest.raises(DeadlineError, match=r"Its disk has stalled\. No vote comes from"):
+            with pytest.raises(
+                DeadlineError, match=r"Its disk has stalled\. No vote is arriving from"
+            ):
                 await listener.barrier(0.5)
         await write
         await listener.barrier(SOON_S)

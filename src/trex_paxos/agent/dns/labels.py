@@ -38,7 +38,7 @@ def label_warnings(new: str, others: Collection[str]) -> Iterator[str]:
         if after.get(label) != ring:
             meaning = f"the ring {new}" if label in after else "no ring"
             yield (
-                f"the DNS label {label} meant the ring {ring}, and now means {meaning}, because "
-                f"both names give that label. If programs look it up, run `trex ring delete {new}` "
-                "and choose another name"
+                f"the DNS label {label} used to refer to the ring {ring}, but now refers to "
+                f"{meaning}, because both ring names map to that label. If programs look it up, "
+                f"run `trex ring delete {new}` and choose another name"
             )

@@ -24,7 +24,7 @@ METRICS: Final = (
     Metric(
         "trex_dns_cut_answers_total",
         "counter",
-        "DNS answers that lack members, because not all of them fit",
+        "DNS responses that left out some members because they did not all fit",
         lambda answers, _: answers.cut,
     ),
 )

@@ -22,9 +22,10 @@ UDP_BUFFER_BYTES: Final = 2 << 20
 TCP_BUFFER_BYTES: Final = 64 << 10
 """The kernel would keep megabytes of answers for each asker that does not read."""
 _ADVICE: Final[dict[int | None, str]] = {
-    errno.EADDRINUSE: "Stop the program that has this port, or choose another port",
-    errno.EACCES: "The agent may not use a port below 1024. Listen at 8600, and let a forwarder "
-    "such as dnsmasq or systemd-resolved answer at 53: see docs/guides/dns.md",
+    errno.EADDRINUSE: "Stop the program that is using this port, or choose another port",
+    errno.EACCES: "The agent is not allowed to use a port below 1024. Listen on port 8600, and "
+    "let a forwarder such as dnsmasq or systemd-resolved serve port 53: see "
+    "docs/guides/dns.md",
 }
 
 

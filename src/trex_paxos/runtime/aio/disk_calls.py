@@ -48,7 +48,7 @@ class StalledError(OSError, ConfigError):
 
 def why_stalled(path: Path) -> str:
     """The message for a ``path`` whose disk does not answer."""
-    return f"the disk of {path} does not answer. Check that disk, or its mount"
+    return f"the disk that holds {path} does not answer. Check that disk, or its mount"
 
 
 class DiskCall(Generic[T]):

@@ -114,7 +114,7 @@ class EndNotice:
         if not poll.poll(None if timeout_s is None else min(max(0, timeout_s) * 1000, 2**31 - 1)):
             return None
         why = self._receiver.recv(_NOTICE_BYTES_MAX, socket.MSG_PEEK).decode(errors="replace")
-        return why.strip("\0") if why else f"its process {self._process} has ended"
+        return why.strip("\0") if why else f"its process {self._process} has exited"
 
 
 def _file(descriptor: int) -> tuple[int, int]:

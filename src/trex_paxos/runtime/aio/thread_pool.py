@@ -49,7 +49,7 @@ class Workers:
         """Queue ``job``, which must not raise, for the next free thread. Any thread may call this.
         Raises ``RuntimeError`` after :meth:`close`."""
         if self._closed:
-            raise RuntimeError("these threads were told to end")
+            raise RuntimeError("this thread pool is closed")
         self._jobs.put(job)
 
     async def run(

@@ -171,10 +171,12 @@ class Guarded:
         client or in all. The client is the caller ``name`` at ``address``. A caller without a name
         has no limit of its own."""
         if name and self._asking[kind, name, address] >= CLIENT_REQUESTS_MAX:
-            why = f"{CLIENT_REQUESTS_MAX} {kind} of yours are being answered"
+            why = f"you already have {CLIENT_REQUESTS_MAX} {kind} in progress, which is the limit"
             raise RefusedError(429, "too_many_requests", why)
         if not self._shares[kind].has_room(name, REQUESTS_MAX):
-            raise RefusedError(503, "busy", f"{REQUESTS_MAX} {kind} are being answered")
+            raise RefusedError(
+                503, "busy", f"the server has reached its limit of {REQUESTS_MAX} concurrent {kind}"
+            )
 
     def _count(self, kind: str, name: str, address: str, places: int) -> None:
         self._shares[kind].add(name, places)

@@ -99,7 +99,7 @@ def read_bundle(file: Path, option: str = "--client-ca") -> frozenset[bytes]:
             trial.load_verify_locations(cadata=each)
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"{option} {file}: {getattr(error, 'strerror', None) or error}. It must hold the "
-            "certificates of one or more authorities, as PEM"
+            f"{option} {file}: {getattr(error, 'strerror', None) or error}. The file must contain "
+            "one or more CA certificates in PEM format"
         ) from error
     return frozenset(found)

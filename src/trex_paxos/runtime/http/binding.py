@@ -111,7 +111,10 @@ def proofs(
     if certificate is None and (is_local(sock) or site.callers.is_insecure):
         return tokens, None
     if sock.family == socket.AF_UNIX:
-        raise ConfigError("--http-certificate is for a port that other machines or users reach")
+        raise ConfigError(
+            "--http-certificate cannot be used with a Unix socket. It is for a port that other "
+            "machines or users connect to"
+        )
     client_ca = site.callers.client_ca
     if certificate is not None and certificate.is_dir():
         try:
@@ -144,7 +147,9 @@ def allowed_host(option: str, text: str) -> str:
     is one name or address."""
     found = re.fullmatch(_HOST_AND_PORT, text.lower())
     if found is None:
-        raise ConfigError(f"{option} {text}: write one name or address, such as trex.example.com")
+        raise ConfigError(
+            f"{option} {text}: expected one host name or address, such as trex.example.com"
+        )
     return found["host"].strip("[]")
 
 
@@ -155,8 +160,8 @@ def _allowed_origin(text: str) -> str:
     found = re.fullmatch(rf"(?P<scheme>https?)://{_HOST_AND_PORT}/?", text.lower())
     if found is None:
         raise ConfigError(
-            f"--http-allow-origin {text}: write the scheme and host of one site, without a path, "
-            "such as https://trex.example.com"
+            f"--http-allow-origin {text}: expected the scheme and host of one site, without a "
+            "path, such as https://trex.example.com"
         )
     usual_port = ":443" if found["scheme"] == "https" else ":80"
     return found[0].removesuffix("/").removesuffix(usual_port)
@@ -168,7 +173,7 @@ def _parsed(option: str, address: str) -> Path | tuple[str, int]:
     found = split_port(address)
     if found is None:
         raise ConfigError(
-            f"{option} {address}: write HOST:PORT, such as 127.0.0.1:8270 or [::1]:8270, or "
+            f"{option} {address}: expected HOST:PORT, such as 127.0.0.1:8270 or [::1]:8270, or "
             "unix:PATH"
         )
     return found
@@ -187,7 +192,7 @@ def listening(option: str, address: str) -> Iterator[tuple[socket.socket, str]]:
             sock = server_socket(address_of(where[0]), where[1], BACKLOG)
     except OSError as error:
         raise ConfigError(
-            f"{option} {address}: it is not possible to listen there: {error.strerror or error}"
+            f"{option} {address}: cannot listen on this address: {error.strerror or error}"
         ) from error
     try:
         yield sock, "" if isinstance(where, Path) else where[0]

@@ -21,5 +21,7 @@ async def body_of(request: Request, bytes_max: int, wait_s: float) -> bytes:
                     raise RefusedError(413, "too_large", f"the body is over {bytes_max} bytes")
             return bytes(body)
     except ClientDisconnect as error:
-        raise RefusedError(400, "invalid", "the client went in the middle of the body") from error
-    raise RefusedError(408, "too_slow", f"the body did not come within {wait_s:g} s")
+        raise RefusedError(
+            400, "invalid", "the client disconnected while sending the body"
+        ) from error
+    raise RefusedError(408, "too_slow", f"the body did not arrive within {wait_s:g} s")

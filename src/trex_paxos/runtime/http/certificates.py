@@ -64,7 +64,7 @@ def foreigner_of(certificate: bytes, authority: bytes, cluster_id: bytes) -> For
         name = str(names[0].value) if len(names) == 1 else ""
         is_usable = name.isprintable() and len(name) <= NAME_CHARS_MAX
         return Foreigner(name if is_usable else "", read.not_valid_after_utc.timestamp())
-    raise ConfigError("the certificate names a role of the cluster, but is of another authority")
+    raise ConfigError("the certificate claims a cluster role, but comes from another authority")
 
 
 class Ceiling:
@@ -116,8 +116,9 @@ class Ceiling:
                 self._grant = self._grant_by(self._rules())
             except ConfigError as error:
                 why = (
-                    "this port serves nobody, because it does not know what its write credentials "
-                    f"may read: {error}. Use another port until an admin has fixed that"
+                    "this port is rejecting all requests, because it cannot determine what its "
+                    f"write credentials may read: {error}. Use another port until an admin has "
+                    "fixed that"
                 )
                 raise RefusedError(503, "unavailable", why) from error
             self._sources = sources

@@ -105,8 +105,8 @@ class Connection(H11Protocol):
             return
         if self._speaks_tls:
             why = (
-                "it speaks TLS, and this port plain text. Use http://, or turn TLS on with "
-                "--etcd-certificate or --http-certificate"
+                "the client is using TLS, but this port serves plain text. Use http://, or turn "
+                "TLS on with --etcd-certificate or --http-certificate"
             )
             port, (address, _) = str(self.server and self.server[1]), self.client or ("", 0)
             _REFUSALS.add(port, "tls", address, why)

@@ -57,8 +57,8 @@ class Tokens:
         tokens = [line.strip() for line in data.splitlines() if line.strip()]
         if not tokens or min(map(len, tokens)) < TOKEN_CHARS_MIN:
             raise ConfigError(
-                f"--http-token {file}: write a token of {TOKEN_CHARS_MIN} characters or more on "
-                "each line, such as `openssl rand -hex 32` makes"
+                f"--http-token {file}: each line must hold a token of {TOKEN_CHARS_MIN} characters "
+                "or more. You can generate one with `openssl rand -hex 32`"
             )
         return tokens
 
@@ -163,9 +163,9 @@ class Tls:
         except (OSError, ValueError) as error:
             why = getattr(error, "strerror", None) or error
             raise ConfigError(
-                f"{self.option}-certificate {file}: {why}. It must hold a "
-                "certificate, those that lead to its authority, and its private key without a "
-                "password, as PEM"
+                f"{self.option}-certificate {file}: {why}. The file must contain a certificate, "
+                "any intermediate certificates, and its private key without a password, in PEM "
+                "format"
             ) from error
         self._trust(context)
         return context, validity

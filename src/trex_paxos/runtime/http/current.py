@@ -40,7 +40,8 @@ def read_current(file: Path) -> tuple[bytes, os.stat_result]:
     if status.st_nlink == 0 and os.path.samestat(status, file.stat()):
         raise OSError(
             errno.ESTALE,
-            "it is mounted as a single file, and was replaced or deleted outside, so this process "
-            "sees only its old content. Restart the container, and mount the file's folder instead",
+            "it is mounted as a single file, and was replaced or deleted outside the container, "
+            "so this process sees only its old content. Restart the container, and mount the "
+            "file's directory instead",
         )
     return data, status

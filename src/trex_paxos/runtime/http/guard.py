@@ -48,7 +48,7 @@ from trex_paxos.runtime.http.ruled_callers import RuledCallers, names_by_tls
 
 AGAIN_S: Final = 0.5
 """Seconds between two checks of a request that is open."""
-NEW_RIGHTS: Final = "your rights have changed. Send the request again"
+NEW_RIGHTS: Final = "your permissions have changed. Send the request again"
 HOLDERS_KEPT: Final = 4096
 """Number of certificates that are kept in parsed form."""
 PRIVATE_DOMAINS: Final = (".internal", ".local", ".localhost", ".home.arpa", ".svc")
@@ -89,7 +89,10 @@ def _check_unreadable(session: ssl.SSLObject, rules: OutsideRules) -> None:
     try:
         why = rules.why_shut_out(names_by_tls(session)) if rules.shut_out else ""
     except ConfigError as error:
-        why = f"{error}, so one of them may be shut out. Connect with a new certificate"
+        why = (
+            f"{error}, so it cannot be checked against the names that are shut out. Connect with a "
+            "new certificate"
+        )
     if why:
         raise RefusedError(403, "forbidden", why, {"connection": "close"})
 
@@ -172,7 +175,7 @@ class Guard:
         why = str(refusal)
         lacks_certificate = not (self.is_local or self.is_plain or self.needs_certificate)
         if refusal.reason == "unauthorized" and lacks_certificate:
-            why += f". {BY_RULE}, and --users admits passwords"
+            why += f". {BY_RULE}, and --users enables passwords"
         if refusal.reason != "not_ready":
             self.refusals.add(self.option, refusal.reason, shown.address, why)
 
@@ -187,7 +190,10 @@ class Guard:
         requires a certificate and there is none."""
         if shown.session and (certificate := shown.session.getpeercert(binary_form=True)):
             if self.is_of_cluster is not None and not self.is_of_cluster(shown.session):
-                why = "your certificate is of another authority. Use one from `trex cert issue`"
+                why = (
+                    "your certificate was issued by another authority. Use one from `trex cert "
+                    "issue`"
+                )
                 raise RefusedError(403, "forbidden", why, {"connection": "close"})
             holder = (
                 self._by_rule(shown.session)
@@ -198,7 +204,10 @@ class Guard:
                 raise not_caught_up()
             return holder
         if self.needs_certificate:
-            why = "this port has --client-cert-auth. Connect with a certificate of its --client-ca"
+            why = (
+                "this port requires a client certificate (--client-cert-auth). Connect with one "
+                "that was issued by a CA in its --client-ca"
+            )
             raise RefusedError(403, "forbidden", why)
         return None
 
@@ -221,11 +230,15 @@ class Guard:
             return Admitted("", None, None)
         if self._is_open:
             return Admitted("", None, None)
-        ways = [] if self.is_local or self.is_plain else ["show a certificate of the cluster"]
+        ways = (
+            []
+            if self.is_local or self.is_plain
+            else [("present a certificate issued by the cluster")]
+        )
         if self.tokens is not None:
-            ways.append("send a good token (Authorization: Bearer TOKEN)")
+            ways.append("send a valid token (Authorization: Bearer TOKEN)")
         if self.users is not None:
-            ways.append("send the name and password of a user, which `trex user add` makes")
+            ways.append("send the name and password of a user created with `trex user add`")
         challenge = CHALLENGE if self.users else {"www-authenticate": "Bearer"}
         raise RefusedError(401, "unauthorized", " or ".join(ways), challenge)
 
@@ -244,15 +257,18 @@ class Guard:
             return None
         if self.needs_certificate and self.users.has_password(foreigner.name):
             why = (
-                f"the user {foreigner.name!r} has a password, and this port has "
+                f"the user {foreigner.name!r} has a password, which this port requires because of "
                 "--client-cert-auth. Send the name and password too"
             )
             raise RefusedError(401, "unauthorized", why, CHALLENGE)
         if grant := self.users.named(foreigner.name):
             return grant
-        why = f"your certificate's common name {foreigner.name!r} is no user. See `trex user add`"
+        why = (
+            f"your certificate's common name {foreigner.name!r} is not a known user. See `trex "
+            "user add`"
+        )
         if not foreigner.name:
-            why = "your certificate needs exactly one common name, which is that of a user"
+            why = "your certificate must have exactly one common name, which must be a user's name"
         raise RefusedError(403, "forbidden", why)
 
     def _by_rule(self, session: ssl.SSLObject) -> Grant | None:
@@ -303,10 +319,13 @@ class Guard:
         if time.time() < until_s:
             return foreigner
         if not self.authorities.trusted():
-            why = "this listener cannot use its file of authorities. Its log says why. Try another"
+            why = (
+                "this listener cannot use its --client-ca file. Its log says why. Try another "
+                "listener"
+            )
             raise RefusedError(503, "unavailable", why)
         fate = "has expired" if until_s else "is no longer in --client-ca"
-        why = f"the authority of your certificate {fate}. Connect with a new certificate"
+        why = f"the CA that issued your certificate {fate}. Connect with a new certificate"
         raise RefusedError(403, "forbidden", why, {"connection": "close"})
 
     def check_page(self, shown: Presented) -> None:
@@ -323,24 +342,27 @@ class Guard:
         # DNS rebinding. Only a read needs this check: a browser sends Origin with all else.
         if self._is_open and shown.only_reads and host and not self._is_private(host):
             why = (
-                f"the host {host[:100]!r} could be the name of a web site. If it is a name of this "
-                f"machine, allow it with {self.option}-allow-host"
+                f"the host {host[:100]!r} was rejected because it could be the name of a web site. "
+                f"If it is a name of this machine, allow it with {self.option}-allow-host"
             )
             raise RefusedError(403, "foreign_host", why)
         if self.is_local and self.host and host and not self._is_own(host):
             why = (
-                f"the host {host[:100]!r} is not this machine. Ask localhost or {self.host}, or "
-                f"allow the name of a proxy with {self.option}-allow-host"
+                f"the host {host[:100]!r} is not this machine. Connect to localhost or "
+                f"{self.host}, or allow a proxy's name with {self.option}-allow-host"
             )
             raise RefusedError(403, "foreign_host", why)
         if (origin is not None or shown.is_page) and not shown.only_reads:
-            why = "a web page may not send this. Use a program, which sends no header Origin"
+            why = (
+                "a web page may not send this request. Send it from a program that does not set "
+                "the Origin header"
+            )
             raise RefusedError(403, "foreign_origin", why)
         own = f"{'http' if self.is_local or self.is_plain else 'https'}://{host}"
         if origin is not None and origin not in (own, *self.origins):
             why = (
-                f"pages of {origin[:100]!r} may not send requests. {self.option}-allow-origin "
-                "allows a site"
+                f"web pages from {origin[:100]!r} may not send requests. To allow a site, use "
+                f"{self.option}-allow-origin"
             )
             raise RefusedError(403, "foreign_origin", why)
 

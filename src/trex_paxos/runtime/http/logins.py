@@ -95,7 +95,7 @@ class Logins:
             async with time_limit(LOGIN_S):
                 token = await self._in_turn(name, password, address)
         except TimeoutError:
-            why = "too many passwords wait to be checked, or were wrong. Try again"
+            why = "too many passwords are waiting to be checked, or were wrong. Try again"
             self._refusals.add(self._option, "too_many_passwords", address, why)
             raise RefusedError(429, "too_many_requests", why) from None
         if not token:
@@ -166,7 +166,9 @@ class Logins:
 
     def _refresh(self) -> None:
         if not self.is_usable():
-            why = "this listener cannot use its file of users, and its log says why. Try another"
+            why = (
+                "this listener cannot use its --users file. Its log says why. Try another listener"
+            )
             raise RefusedError(503, "unavailable", why)
 
     def _read(self) -> None:

@@ -75,7 +75,9 @@ class Monitor:
         """Liveness: 503 if the node needs a restart."""
         if is_alive(self.vitals, time.monotonic()):
             return PlainTextResponse("ok\n", 200, PLAIN)
-        return PlainTextResponse("it has not reported for too long\n", 503, PLAIN)
+        return PlainTextResponse(
+            "the process has not reported its health for too long\n", 503, PLAIN
+        )
 
     async def readyz(self, request: Request) -> Response:
         """Readiness: 503 with the failed checks if the node is not ready."""
@@ -104,7 +106,9 @@ class Monitor:
     async def status(self, _request: Request) -> Response:
         """The whole report."""
         if self.vitals is None:
-            return RefusedError(503, "not_ready", "it has not reported yet").response()
+            return RefusedError(
+                503, "not_ready", "the process has not reported its health yet"
+            ).response()
         return Response(msgspec.json.encode(_plain(self.vitals)), 200, PLAIN, JSON)
 
     def application(self, *, status: bool) -> Starlette:

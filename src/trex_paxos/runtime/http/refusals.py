@@ -14,7 +14,10 @@ from trex_paxos.runtime.logs import log_event
 
 QUIET_S: Final = 10.0
 """Seconds after a line in which refusals with the same cause are only counted."""
-BY_RULE: Final = "At a listener that is ready, a rule of `trex cert trust` admits another authority"
+BY_RULE: Final = (
+    "Once the listener is ready, it accepts certificates from another CA if a rule from `trex cert "
+    "trust` allows them"
+)
 LOG: Final = logging.getLogger("trex.http")
 
 
@@ -51,13 +54,20 @@ def why_no_handshake(error: ssl.SSLError, option: str, *, has_tls12: bool) -> tu
             return "client_authority", f"{why}. {BY_RULE}"
         return "client_dates", f"{why}. Check the clocks, or renew it"
     if fault is TlsFault.NO_TLS or "http request" in name:
-        why = f"it speaks plain text, and this port TLS. Use https://, or {option}-insecure"
+        why = (
+            "the client is using plain text, but this port requires TLS. Use https://, or "
+            f"{option}-insecure"
+        )
         return "plain_text", f"{why} on a private network"
     if "unsupported protocol" in name:
         if has_tls12:
-            return "tls_version", "its TLS is older than 1.2. Upgrade the client"
-        return "tls_version", f"its TLS is older than 1.3. With {option}-certificate, 1.2 is enough"
+            return "tls_version", "the client's TLS version is older than 1.2. Upgrade the client"
+        return "tls_version", (
+            "the client's TLS version is older than 1.3. To accept TLS 1.2, use "
+            f"{option}-certificate"
+        )
     return "server_certificate", (
-        f"TLS has failed ({name}). If the client does not accept this port's certificate, give it "
-        f"the authority's, or name another with {option}-certificate"
+        f"the TLS handshake failed ({name}). If the client does not accept this port's "
+        "certificate, give the client the CA's certificate, or set a different certificate with "
+        f"{option}-certificate"
     )

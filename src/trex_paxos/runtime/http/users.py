@@ -83,7 +83,9 @@ def _user(name: str, entry: dict[str, object]) -> User:
     except (ValueError, ConfigError) as error:
         raise ValueError(f"the user {name!r}: {error}") from error
     if [] in entry.values():
-        raise ValueError(f"the user {name!r} has an empty list. For no limit, delete its key")
+        raise ValueError(
+            f"the user {name!r} has an empty list. To set no limit, remove that list's key"
+        )
     return user
 
 
@@ -95,7 +97,7 @@ def read_users(file: Path) -> dict[str, User]:
     except OSError as error:
         why = f"--users {file} cannot be read: {error.strerror}"
         if isinstance(error, FileNotFoundError):
-            why += ". `trex user add` makes such a file"
+            why += ". Create it with `trex user add`"
         raise ConfigError(why) from error
     if why := why_exposed(status.st_mode, status.st_uid, os.getuid() or status.st_uid):
         raise ConfigError(f"--users {file} must be secret, but {why}")
@@ -103,12 +105,13 @@ def read_users(file: Path) -> dict[str, User]:
         entries = msgspec.convert(json.loads(data, object_pairs_hook=_unique), _UsersFile).users
         users = {name: _user(name, entry) for name, entry in entries.items()}
     except (ValueError, RecursionError) as error:
-        raise ConfigError(f"--users {file} is damaged: {error}. Mend or restore it") from error
+        raise ConfigError(f"--users {file} is damaged: {error}. Repair or restore it") from error
     passwords = [user.password.scrypt for user in users.values() if user.password]
     if len(set(passwords)) < len(passwords):
         raise ConfigError(
-            f"--users {file} has a password that was copied to another user, so both would have "
-            "one token. Delete the copy, and set it with `trex user add`"
+            f"--users {file} has a password hash that was copied to another user, so both would "
+            "have the same login token. Delete the copy, and set that user's password with `trex "
+            "user add`"
         )
     return users
 

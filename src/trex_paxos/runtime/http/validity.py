@@ -88,7 +88,7 @@ class Validity:
         if now_s < self.from_s:
             why = f"is not valid before {date(self.from_s)}, so clients refuse it. Check the clock"
         elif not self.is_valid():
-            why = f"has expired on {end}, so clients refuse it"
+            why = f"expired on {end}, so clients refuse it"
         elif self.standing().is_due:
             event, level, why = "port.certificate.ends", logging.WARNING, f"expires on {end}"
         else:

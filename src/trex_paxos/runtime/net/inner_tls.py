@@ -97,7 +97,7 @@ class InnerTls(asyncio.Transport, asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the end to the protocol, or as the result of the handshake."""
-        self._end_greeting(ConnectionResetError("the relay has ended"))
+        self._end_greeting(ConnectionResetError("the connection to the relay was closed"))
         # The replaced protocol must learn of the end too: a stream's `wait_closed` waits for it.
         self._below.connection_lost(None)
         if self._is_made:

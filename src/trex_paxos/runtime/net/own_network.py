@@ -51,12 +51,12 @@ def loopback_trouble(cluster: ClusterConfig, voter: int) -> str:
     remedy = (
         "Correct `host` in the cluster file"
         if means_loopback(entry.host)
-        else f"Give {entry.host} the address of its network in /etc/hosts on this machine"
+        else f"Map {entry.host} to this machine's network address in /etc/hosts on this machine"
     )
     return (
         f"Voter {voter} cannot be reached from other machines: its host {entry.host} is the "
-        f"loopback address {address} on this machine. {remedy}, or set listen_host of this voter "
-        "to the address to listen on (0.0.0.0: all; :: for IPv6, too), and restart it"
+        f"loopback address {address} on this machine. {remedy}, or set this voter's listen_host to "
+        "the address to listen on (0.0.0.0 for all, or :: to include IPv6). Then restart the voter"
     )
 
 
@@ -106,9 +106,8 @@ def _no_interface(cluster: ClusterConfig) -> AddressError:
         address = "IPv6 address for multicast, which the loopback interface does not have"
     return AddressError(
         f'This machine has no interface "{cluster.stream.interface}" with an {address}. It has: '
-        f"{here}. Write one of these names or addresses as `interface` in [stream], or "
-        f'"10.0.0.0/24" for the interface in that network, or "{AUTO}" for the one that leads to '
-        "the voters"
+        f"{here}. Set `interface` in [stream] to one of these names or addresses, to a network "
+        f'such as "10.0.0.0/24", or to "{AUTO}" for the interface that leads to the voters'
     )
 
 
@@ -132,7 +131,7 @@ def way_to_voters(cluster: ClusterConfig, wait_s: float | None = None) -> str:
         local = address
     if trouble or not local:
         raise AddressError(
-            f'[stream] interface = "{AUTO}" finds no way from this machine to a voter. {trouble}'
+            f'[stream] interface = "{AUTO}" found no route from this machine to a voter. {trouble}'
         )
     return local
 

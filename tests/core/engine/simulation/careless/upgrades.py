@@ -46,7 +46,7 @@ class OldMachineStops(EarlyCommand):
 
     def stopped(self, host: WatchedHost, error: Exception) -> None:
         super().stopped(host, error)
-        assert not self.is_upgraded and "upgrade it here" in str(error), error
+        assert not self.is_upgraded and "upgrade it on this machine" in str(error), error
         self.is_upgraded, host.is_stopped = True, False
         host.crash(self._any_time(), cuts_power=self.chance(0.5))
 

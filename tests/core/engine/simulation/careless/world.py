@@ -65,7 +65,7 @@ class WatchedHost(Host):
 
     def opened(self, data: bytes) -> tuple[Frame, ReadSlot | None] | None:
         """The header and the notice of ``data``, unless the engine is going to ignore them."""
-        if "waits for its storage" in self.engine.status().why_no_leader:
+        if "is waiting for its storage" in self.engine.status().why_no_leader:
             return None
         try:
             return open_envelope(data, Identity(CLUSTER.bytes, self.voter))[:2]
