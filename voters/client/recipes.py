@@ -30,7 +30,7 @@ class Barrier:
         read_lock: Callable[[], AbstractAsyncContextManager[HeldClaim]],
     ) -> None:
         self._client = client
-        self._name = name
+        self._name: str = as_sent(name)  # it is compared with the names that the voters report
         self._read_lock = read_lock
         self._closed: list[AbstractAsyncContextManager[HeldClaim]] = []
 
@@ -50,14 +50,14 @@ class Barrier:
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
         """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
-        name, grant = as_sent(self._name), await known_grant(self._client.driver)
+        grant = await known_grant(self._client.driver)
         # The list of locks is cut, so the barrier would seem open.
-        if not may_read(grant, name):
+        if not may_read(grant, self._name):
             raise Unauthorized(why_unreadable(grant, f"the barrier {self._name!r}"))
         ends = anyio.current_time() + (float("inf") if deadline_s is None else deadline_s)
         while True:
             claims = await self._client.locks(self._name)
-            holders = (each for each in claims if each.name == name and each.token)
+            holders = (each for each in claims if each.name == self._name and each.token)
             holder = next(holders, None)
             if holder is None:
                 return
