@@ -55,11 +55,17 @@ spec:
           # A volume without a journal is new, or it was lost. Only you know which: the file
           # format/POD permits formatting it. Otherwise voters that all lost their volumes would start
           # as an empty cluster, and the loss of the data would go unnoticed.
+          # While trex-recover works on the volumes, the ConfigMap trex-hold keeps the pod waiting here.
           command:
             - sh
             - -euc
             - |
               voter=$((${HOSTNAME##*-} + 1))
+              if [ -e /etc/trex/hold/hold ]; then
+                echo "$HOSTNAME waits for trex-recover to finish, because the ConfigMap trex-hold exists." >&2
+                trap 'exit 1' TERM
+                while :; do sleep 1; done
+              fi
               if ls "$TREX_DATA/voter-$voter/journal" 2>/dev/null | grep -q "journal$"; then exit 0; fi
               if [ ! -e "/etc/trex/format/$HOSTNAME" ]; then
                 echo "The volume of $HOSTNAME has no journal. docs/kubernetes.md says what to do." >&2
@@ -77,6 +83,7 @@ spec:
             - {name: data, mountPath: /var/lib/trex}
             - {name: cluster, mountPath: /etc/trex/cluster}
             - {name: format, mountPath: /etc/trex/format}
+            - {name: hold, mountPath: /etc/trex/hold}
             - {name: voter-1, mountPath: /etc/trex/credentials/voter-1}
             - {name: voter-2, mountPath: /etc/trex/credentials/voter-2}
             - {name: voter-3, mountPath: /etc/trex/credentials/voter-3}
@@ -118,6 +125,8 @@ spec:
           configMap: {name: trex-cluster}
         - name: format
           configMap: {name: trex-format, optional: true}
+        - name: hold
+          configMap: {name: trex-hold, optional: true}
         - name: voter-1
           secret: {secretName: trex-voter-1, defaultMode: 0440}
         - name: voter-2

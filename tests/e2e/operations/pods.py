@@ -23,6 +23,7 @@ BIN = ROOT / ".venv" / "bin"
 DEADLINE_S = 120
 PODS = ("trex-0", "trex-1", "trex-2")
 LISTENER, ADMIN = "trex-listener", "trex-admin"
+READER, READER_FILE = "trex-backup-reader", ROOT / "deploy" / "backup" / "reader.yaml"
 IN_ADMIN_POD = "kubectl -n trex exec deploy/trex-admin -- "
 GUIDE = ROOT / "docs" / "kubernetes.md"
 KUBECTL = """kubectl() {
@@ -52,6 +53,8 @@ def manifest(kind, name):
 
 
 def spec_of(pod):
+    if pod == READER:
+        return documents(READER_FILE)[0]["spec"]["template"]["spec"]
     if pod == ADMIN:
         return manifest("Deployment", ADMIN)["spec"]["template"]["spec"]
     owner = manifest("DaemonSet", pod) if pod == LISTENER else manifest("StatefulSet", "trex")
@@ -105,6 +108,11 @@ class Cluster:
             volumes["data"].mkdir(mode=0o755, parents=True, exist_ok=True)
             give_to_group(volumes["data"], group, 0o660)
         for volume in spec["volumes"]:
+            if claim := volume.get("persistentVolumeClaim"):
+                made = volumes[volume["name"]] = self.place / "claims" / claim["claimName"]
+                made.mkdir(mode=0o755, parents=True, exist_ok=True)
+                give_to_group(made, group, 0o660)
+                continue
             made = volumes[volume["name"]] = self.place / f"pod-{self._starts}" / volume["name"]
             made.mkdir(parents=True)
             made.chmod(0o777)
@@ -132,7 +140,8 @@ class Cluster:
         script += ["echo trex:x:10001:10001::/nonexistent:/bin/sh > etc/passwd"]
         script += ["cp /etc/ld.so.cache etc; mount --rbind /dev dev; mount --rbind /proc proc"]
         script += [f"mount --bind {self.hosts} etc/hosts"]
-        writable = {"data", *(each["name"] for each in spec["volumes"] if "emptyDir" in each)}
+        kinds = {"emptyDir", "persistentVolumeClaim"}
+        writable = {"data", *(each["name"] for each in spec["volumes"] if kinds & each.keys())}
         mounts = [
             (self._volumes[pod][each["name"]], each["mountPath"], each["name"] in writable)
             for each in container.get("volumeMounts", ())
@@ -144,7 +153,8 @@ class Cluster:
             script += [f"mkdir -p .{target}; mount --bind -o {mode} {source} .{target}"]
         script += [f"mount -o remount,ro {root}"]
         variables = {"HOSTNAME": pod, "HOME": "/nonexistent", "PATH": f"{BIN}:/usr/bin:/bin"}
-        variables |= {each["name"]: each.get("value", "node-1") for each in container["env"]}
+        for each in container.get("env", ()):
+            variables[each["name"]] = each.get("value", "node-1")
         for each in container.get("envFrom", ()):
             folder = self.place / "objects" / each["configMapRef"]["name"]
             variables |= {file.name: file.read_text() for file in folder.glob("TREX_*")}
