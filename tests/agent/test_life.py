@@ -219,7 +219,9 @@ def test_a_wrong_ring_and_an_old_file_are_reported(machine):
     machine.write("list", '[files.list]\ntemplate = "t"\nto = "out"\nthen = "false"')
     (machine.files / "t").write_text("{{ serving()[0].id }}")
     assert "out is not up to date" in machine.do("reload").err
-    machine.until(lambda: "`then` ended with 1. Its output is in" in machine.row("list")["error"])
+    machine.until(
+        lambda: "`then` exited with code 1. Its output is in" in machine.row("list")["error"]
+    )
     machine.until(lambda: "could not rejoin" in machine.row("a")["error"])
     machine.until(lambda: "could not rejoin" in machine.log())
     machine.wait(a="up")

@@ -321,6 +321,6 @@ def test_status_and_levels_hold_no_counts_and_no_other_names():
     in_use = m.Status(*[0] * 24, issuers_in_use=(("hr", "00"),))
     assert status_within(BILLING, in_use).issuers_in_use == ()
     failed = m.Status(*[0] * 24, snapshot_error="Shop.users['ann'] is a Guest")
-    assert "may not read" in status_within(BILLING, failed).snapshot_error
+    assert "not allowed to read" in status_within(BILLING, failed).snapshot_error
     old = Grant("w", "writer", ("billing/",))
     assert (status_within(old, status), levels_within(old, levels)) == (status, levels)

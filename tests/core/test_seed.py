@@ -119,7 +119,7 @@ def test_a_snapshot_that_arrives_damaged_gets_no_checksum():
 def test_a_seed_of_a_newer_version_and_one_whose_tail_is_no_tail_are_refused():
     data = b"".join(encode_seed([snapshot()], TAIL))
     version = len(data) - DIGEST_BYTES - 1
-    with pytest.raises(SnapshotError, match="version: seed 9"):
+    with pytest.raises(SnapshotError, match="version: seed format 9"):
         decode_seed("", data[:version] + b"\x09" + data[version + 1 :])
     with pytest.raises(SnapshotError, match="tail"):
         decode_seed("", b"".join(encode_seed([snapshot()], SeedTail("no id"))))

@@ -132,7 +132,7 @@ def test_a_second_signal_during_a_blocking_close_is_logged(caplog):
     finally:
         signal.signal(signal.SIGTERM, before)
     (line,) = interruptions(caplog)
-    assert "no snapshot" in line
+    assert "may not have been stored" in line
 
 
 def test_the_end_of_the_loop_during_a_close_is_logged(caplog):

@@ -39,7 +39,7 @@ def is_untouched(file):
 async def test_only_new_text_that_passes_the_check_is_written(file):
     with opened(file, 'grep -q good "$TREX_FILE"', "true") as target:
         assert not await target.write(b"old")
-        with pytest.raises(RenderError, match="--check ended with 1"):
+        with pytest.raises(RenderError, match="--check exited with code 1"):
             await target.write(b"bad")
         assert is_untouched(file) and not await target.reload()
         assert await target.write(b"good") and file.read_text() == "good"

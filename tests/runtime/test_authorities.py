@@ -180,8 +180,8 @@ def test_a_bundle_may_have_comments_keys_and_the_marks_of_windows(tmp_path):
     ("shown", "event", "words"),
     [
         (Issued("server", left_s=4 * DAY_S, from_s=-86 * DAY_S), "ends", "expires on"),
-        (Issued("server", left_s=-1), "invalid", "has expired"),
-        (Issued("server", Issued("old", ROOT, -1)), "invalid", "has expired"),
+        (Issued("server", left_s=-1), "invalid", "expired on"),
+        (Issued("server", Issued("old", ROOT, -1)), "invalid", "expired on"),
         (Issued("server", from_s=DAY_S), "invalid", "not valid before"),
     ],
 )

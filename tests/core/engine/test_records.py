@@ -88,9 +88,9 @@ def test_each_kind_of_foreign_record_is_refused(records):
 
     me = read_records(records).writer
     Engine(Tape(), followed_by(me))
-    refused(followed_by(me, generation=2), "foreign")
+    refused(followed_by(me, generation=2), "does not belong with record 0")
     for other in ({"cluster_id": bytes(16)}, {"sender": 2}, {"incarnation": 9}, {"boot": 9}):
-        refused(followed_by(replace(me, **other)), "foreign")
+        refused(followed_by(replace(me, **other)), "does not belong with record 0")
     refused([*records, envelope(1, 1)], r"damaged \(channel\)")
 
 
