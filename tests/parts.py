@@ -22,8 +22,9 @@ class Part(NamedTuple):
 CORE = ("trex_core/*",)
 RUNTIME = ("src/trex_paxos/runtime/*",)
 DEPENDENCIES = ("pyproject.toml", ".ci/constraints.txt")
+TABLE_OF_FORMATS = "docs/internals/formats.md"
 FORMATS = (
-    "docs/versions.md",  # a new format gets a row in its table
+    TABLE_OF_FORMATS,  # a new format gets a row there
     "voters/storage/*",
     "listeners/store/file.py",
     "listeners/store/schema.py",

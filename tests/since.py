@@ -21,7 +21,7 @@ import pytest
 
 from tests import add_ons
 from tests.changes import TIER_LISTS, Changes, UnknownChangesError
-from tests.parts import PARTS, UNDER_ALL_PARTS
+from tests.parts import PARTS, TABLE_OF_FORMATS, UNDER_ALL_PARTS
 from tests.releases import ROOT, VERSIONS
 
 Command = list[str]
@@ -64,9 +64,9 @@ def part_of(path: str) -> str | None:
 
 def substance(path: str, text: str) -> object:
     """What all parts rest on in such a file. So a better comment does not select them."""
-    if path == "docs/versions.md":
-        formats = text.partition("## Formats of files")[2].partition("\n## ")[0]
-        return formats.count("\n|")
+    if path == TABLE_OF_FORMATS:
+        # An older commit without this page has no rows, so it selects every part.
+        return text.count("\n|")
     if path == "pyproject.toml":
         settings = tomllib.loads(text)
         tools = settings.pop("tool", {})

@@ -9,7 +9,7 @@ import pytest
 from tests import since, soak
 from tests.changes import Changes
 from tests.mutants.changed import changed_mutants
-from tests.parts import PARTS, UNDER_ALL_PARTS
+from tests.parts import PARTS, TABLE_OF_FORMATS, UNDER_ALL_PARTS
 from tests.releases import ROOT, VERSIONS
 from tests.repository import Repository
 from tests.simulate.catalogue import SIMULATORS
@@ -26,7 +26,7 @@ FILES = {
     "trex_core/code.py": '"""A docstring."""\nLIMIT = 1\n',
     "voters/code.py": "LIMIT = 1\n",
     "pyproject.toml": '[project]\ndependencies = ["anyio"]\n[tool.ruff]\nline-length = 100\n',
-    "docs/versions.md": "## Formats of files\n\n| journals | 1 |\n",
+    TABLE_OF_FORMATS: "# Stored formats\n\n| journals | 1 |\n",
     "tests/deep.py": "",
     "tests/engine/helper.py": "import tests.deep\n",
     "tests/engine/test_a.py": "from tests.engine import helper\n",
@@ -98,7 +98,7 @@ def test_the_voters_bring_the_add_ons_also_from_where_a_file_has_moved(repositor
     [
         ("trex_core/code.py", "1", "2", "the core's code has changed"),
         ("voters/storage/new.py", "", "A = 1", "a format has changed"),
-        ("docs/versions.md", "| j", "| seeds | 1 |\n| j", "a format has changed"),
+        (TABLE_OF_FORMATS, "| j", "| seeds | 1 |\n| j", "a format has changed"),
         ("pyproject.toml", "anyio", "anyio>=5", "a dependency has changed"),
         (".ci/constraints.txt", "", "anyio==5", "a dependency has changed"),
         ("new place/ä.py", "", "", "does not know new place/ä.py"),
@@ -112,11 +112,26 @@ def test_what_selects_every_part(repository, path, old, new, reason):
     assert reason in chosen.reasons[0]
 
 
+@pytest.mark.parametrize("old_path", ["docs/internals/formats.md", "docs/versions.md"])
+def test_a_new_row_in_the_real_table_is_noticed_even_if_the_table_has_moved(repository, old_path):
+    page = (ROOT / TABLE_OF_FORMATS).read_text()
+    repository.git("rm", TABLE_OF_FORMATS)
+    repository.write(old_path, text=page)
+    repository.commit()
+    repository.git("rm", old_path)
+    new_page = page.replace("\n| seeds", "\n| a new file | 1 | | |\n| seeds", 1)
+    repository.write(TABLE_OF_FORMATS, text=new_page)
+    repository.commit()
+    chosen = choice(repository, "HEAD~")
+    assert chosen.commands[:-1] == since.EVERY_PART
+    assert f"Every part, because a format has changed ({TABLE_OF_FORMATS})." in chosen.reasons
+
+
 def test_words_in_the_core_and_settings_of_checkers_select_no_part(repository):
     edit(repository, "trex_core/code.py", 'A docstring."""', 'A better one."""  # and why')
     edit(repository, "pyproject.toml", "100", "99")
     edit(repository, "importlinter.toml")
-    edit(repository, "docs/versions.md", "journals", "the journals")
+    edit(repository, TABLE_OF_FORMATS, "journals", "the journals")
     assert choice(repository).commands == [UPGRADES, MUTANTS]
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.docs.manual import anchors, prose
+from tests.parts import TABLE_OF_FORMATS
 from tests.readme import README
 
 ROOT = README.parent
@@ -85,7 +86,8 @@ def test_the_index_lists_every_page():
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)
 def test_no_source_file_or_commit_is_cited(page):
-    text = page.read_text().split("## Formats of files")[0]
+    text = page.read_text()
     sources = r"(?<![\w/])(?:trex_core|voters|listeners|dashboard|src|tests)/[\w/]+\.py"
     commits = r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7}\b"
-    assert re.findall(f"{sources}|{commits}", text) == []
+    assert re.findall(sources, text) == []
+    assert page == ROOT / TABLE_OF_FORMATS or re.findall(commits, text) == []
