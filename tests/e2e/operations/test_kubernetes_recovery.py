@@ -156,7 +156,7 @@ def test_one_backup_is_restored_repeatedly_and_no_fencing_token_repeats(kubectl)
     pods.follow(f"{KUBECTL}kubectl -n trex create {secret}")
     admin(kubectl, "trex snapshot save saved")
     pods.create(READER)
-    shutil.copy(next(pods.place.glob("pod-*/home/saved")), claims / "trex-backup" / HOURLY)
+    shutil.copy(next(pods.place.glob("pod-*/*/saved")), claims / "trex-backup" / HOURLY)
     admin(kubectl, "trex config put colour red")
     tokens = [token(kubectl)]
     restore = f"{FETCH}\n{RESTORE}"
