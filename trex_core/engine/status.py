@@ -1,4 +1,5 @@
-"""What an engine knows about the other engines, and why it has no leader (P6)."""
+"""Tracks what an engine has heard from the other engines, so that its status can explain why there
+is no leader (guarantee P6 in ``__init__``)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The age of a copy of the log: one clock for voters, archives and listeners.
+"""Measures the *age* of a copy of the log, which bounds how stale it is. Voters, archives and
+listeners all measure it in the same way.
 
 An age of 2 s means that the copy has every slot that was committed more than 2 s ago. The leader
 measures its own age, and each node passes its age on with its newest slot:
