@@ -117,7 +117,7 @@ def test_ports_whose_write_credentials_get_no_rights_are_not_ready_and_say_why(
     def blamed():
         text = health.get("/readyz").text
         assert "client ports must be open" not in text
-        return text.count("or fit no rule") == 2 and "`trex cert trust`" in text
+        return text.count("or match no trust rule") == 2 and "`trex cert trust`" in text
 
     def shut_out(*words):
         ran = Ran("cert", "shut-out", "gate", *words, "--config", str(cluster.config_path))

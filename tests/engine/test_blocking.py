@@ -197,7 +197,7 @@ def test_a_call_from_the_machine_fails_and_does_not_wait_for_itself():
             return voter.submit(b"inner", SOON_S)
 
     with alone(Storage(), Calling()) as voter:
-        with pytest.raises(Failed, match="wait for itself"):
+        with pytest.raises(Failed, match="would deadlock"):
             voter.query(b"", SOON_S)
         assert voter.submit(b"a", SOON_S) == b"1"
 

@@ -73,7 +73,7 @@ async def test_a_name_for_loopback_is_reported_and_the_advice_works(site, monkey
             assert "debian.test is the loopback address 127.0.1.1" in warning
             assert 'listen="0.0.0.0:7001"' in warning
             await until_async(lambda: "is the loopback address" in caplog.text)
-            with pytest.raises(ConnectionError, match="nothing listens there"):
+            with pytest.raises(ConnectionError, match="nothing is listening there"):
                 await two.send(1, b"")
         async with TcpNetwork(1, addresses, KEY, listen="0.0.0.0:7001") as one:
             assert not one.warnings

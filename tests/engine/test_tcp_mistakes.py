@@ -68,7 +68,7 @@ def test_a_bad_address_is_refused(address):
 
 
 def test_a_bad_id_is_refused():
-    with pytest.raises(ValueError, match="lack that of voter 2"):
+    with pytest.raises(ValueError, match="has no entry for voter 2"):
         TcpNetwork(2, ADDRESSES, KEY)
     for voter in (0, 1 << 16, "2"):
         with pytest.raises((ValueError, TypeError), match="id"):
@@ -155,7 +155,9 @@ async def test_a_port_that_stays_silent_is_named(site, monkeypatch):
 async def test_an_unknown_name_is_named(site, monkeypatch):
     monkeypatch.setattr(resolver, "_ask", lambda *_: ([], "no such name"))
     site.addresses[2] = f"two.test:{site.ports[2]}"
-    with pytest.raises(ConnectionError, match=r"two\.test has no address here \(no such name\)"):
+    with pytest.raises(
+        ConnectionError, match=r"two\.test cannot be resolved on this machine \(no such name\)"
+    ):
         await (await site.network(1)).send(2, b"")
     with pytest.raises(OSError, match=r"^Voter 2 cannot listen at two\.test.*no such name"):
         await site.enter(TcpNetwork(2, site.addresses, KEY))

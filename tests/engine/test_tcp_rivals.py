@@ -83,7 +83,7 @@ async def test_a_replaced_machine_that_boots_is_named_and_stops_no_commit(
     await site.voters[stays].submit(b"c", SOON_S)
 
     await site.start(replaced)
-    named = f"A replaced machine still runs as voter {replaced}"
+    named = f"A replaced machine is still running as voter {replaced}"
     await until_async(lambda: named in caplog.text)
     assert named in " ".join(site.voters[stays].status().warnings)
     await site.voters[stays].change_voters(add=[replaced])  # a repeat keeps the successor

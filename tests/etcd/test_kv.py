@@ -365,7 +365,7 @@ async def test_a_cluster_of_an_own_machine_is_refused_and_gets_no_command() -> N
     async with open_cluster(machine=Tally) as cluster, endpoint_of(cluster) as here:
         for call in (here.put(b"a"), keys(here), keys(here, serializable=True)):
             code, text = await refusal(call)
-            assert (code, "runs a Machine of its user's" in text) == (9, True)
+            assert (code, "runs a custom Machine" in text) == (9, True)
 
 
 async def test_the_deletion_of_a_range_may_take_longer_the_more_keys_there_are(here, monkeypatch):

@@ -67,7 +67,7 @@ async def test_a_block_may_be_entered_again_but_not_while_it_is_open():
         work.ended = ""
         async with manager as opened:
             assert opened is work and not work.ended
-            with pytest.raises(RuntimeError, match=r"this open\(\) is in use"):
+            with pytest.raises(RuntimeError, match=r"this open\(\) is already in use"):
                 await manager.__aenter__()
         assert work.ended == "in order"
 
@@ -202,5 +202,5 @@ def test_a_block_ends_with_its_event_loop():
 async def test_a_block_cannot_end_in_another_event_loop():
     manager = Work().open()
     async with manager:
-        with pytest.raises(RuntimeError, match="began in another event loop"):
+        with pytest.raises(RuntimeError, match="entered in another event loop"):
             await anyio.to_thread.run_sync(anyio.run, manager.__aexit__, None, None, None)

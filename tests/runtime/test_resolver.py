@@ -70,7 +70,9 @@ async def test_a_name_server_that_hangs_and_then_fails_hides_no_known_host(serve
     assert addresses_of("db") == await resolved("db") == [OLD]
     server.finish()
     assert addresses_of("db") == [OLD]
-    with pytest.raises(AddressError, match=r"other has no address here .Temporary failure"):
+    with pytest.raises(
+        AddressError, match=r"other cannot be resolved on this machine .Temporary failure"
+    ):
         await resolved("other")
 
 

@@ -78,7 +78,7 @@ def test_a_name_with_addresses_of_both_kinds_means_its_ipv4_address_where_there_
     ]
     assert addresses_of("db1") == ["10.0.0.1"]
     assert addresses_of("db6") == ["2001:db8::1"]
-    with pytest.raises(AddressError, match=r"db2 has no address here.* /etc/hosts"):
+    with pytest.raises(AddressError, match=r"db2 cannot be resolved on this machine.* /etc/hosts"):
         address_of("db2")
     ip("route del default dev v0")
     assert addresses_of("db1") == ["10.0.0.1", "2001:db8::1"], "there is a way to neither"

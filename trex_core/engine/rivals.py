@@ -87,14 +87,15 @@ class Rivals:
                 continue
             if self._is_replaced(state, disk):
                 found.add(
-                    f"A replaced machine still runs as voter {voter}. It has no vote. Stop it, and "
-                    "keep it from starting again"
+                    f"A replaced machine is still running as voter {voter}. It has no vote. Stop "
+                    "it, and keep it from starting again"
                 )
             elif self._probe_ticks.get(voting, 0) >= since:
                 # Both answer. A successor that runs alone is an ordinary replacement in progress.
                 found.add(
-                    f"Two machines run as voter {voter}, and only one has a vote. Stop the one "
-                    f"that was replaced. To add a successor, call change_voters(add=[{voter}])"
+                    f"Two machines are running as voter {voter}, and only one has a vote. Stop the "
+                    "one that was replaced. To add its replacement, call "
+                    f"change_voters(add=[{voter}])"
                 )
         return sorted(found)
 

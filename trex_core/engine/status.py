@@ -15,10 +15,10 @@ SILENT_TICKS: Final = 150
 ELECTING_TICKS: Final = 250
 """Voters that hear each other elect a leader well within this time."""
 _STRAY: Final = {
-    "receiver": "Messages for another voter arrive here. Check the addresses of all voters, and "
-    "that this voter has its own storage",
-    "cluster": "Messages with another cluster id arrive here. Check the addresses, and that all "
-    "voters were formatted with the same id",
+    "receiver": "Messages for another voter are arriving here. Check the addresses of all voters, "
+    "and that this voter has its own storage",
+    "cluster": "Messages with another cluster id are arriving here. Check the addresses, and that "
+    "all voters were formatted with the same id",
 }
 _REPLACED: Final = (
     "This machine was replaced: another storage now votes as voter {}. Stop this machine, and keep "
@@ -108,9 +108,11 @@ class Peers:
             if state.tick - self._stray_ticks.get(reason, -SILENT_TICKS) < SILENT_TICKS:
                 return advice
         silent = self.silent(state)
-        unheard = f". No message has come lately from {name_voters(silent)}" if silent else ""
+        unheard = f". No message has arrived recently from {name_voters(silent)}" if silent else ""
         if state.eras is None and self._code == JOINING:
-            return f"This voter is joining, and waits for the log of a running cluster{unheard}"
+            return (
+                f"This voter is joining, and is waiting for the log of a running cluster{unheard}"
+            )
         if not self.is_voting(state):
             return "".join(self.warnings(state)) or (
                 "This voter's storage was not added to the cluster yet, or was removed. If it was "
@@ -127,9 +129,9 @@ class Peers:
             return f"A leader needs a majority of the voters{unheard}"
         if state.tick - self._electing_tick > ELECTING_TICKS:
             return (
-                "Enough voters are heard, but no election finishes. Check that each voter has the "
-                "right addresses of the others. If a round trip or a sync takes over 20 ticks, "
-                f"tick more slowly at all voters{unheard}"
+                "Enough voters are reachable, but no election finishes. Check that each voter has "
+                "the right addresses for the others. If a round trip or a sync takes over 20 "
+                f"ticks, use a longer tick interval at all voters{unheard}"
             )
         return f"An election is under way{unheard}"
 
@@ -137,14 +139,14 @@ class Peers:
         codes = {voter: self._codes.get(voter, FOUNDED) for voter in self.others(state)}
         if odd := [voter for voter, code in codes.items() if not self.may_vote_with(state, code)]:
             return (
-                "All founders must be formatted with the same voters, and without joining=True. "
-                f"This voter differs from {name_voters(odd)}"
+                "All initial voters must be formatted with the same list of voters, and without "
+                f"joining=True. This voter differs from {name_voters(odd)}"
             )
         if other_first_states:
             return (
-                "All founders must be formatted with the same state. This voter differs from "
-                f"{name_voters(other_first_states)}. Format the wrong storages again"
+                "All initial voters must be formatted with the same state. This voter differs from "
+                f"{name_voters(other_first_states)}. Reformat the storages that are wrong"
             )
         if self._lacks_voters(state):
-            return "The first start of a cluster waits for all voters"
+            return "A new cluster cannot start until all its voters are running"
         return ""

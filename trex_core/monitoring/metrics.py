@@ -92,19 +92,19 @@ _FIRST: Final = (
     Metric(
         "trex_report_age_seconds",
         "gauge",
-        "Age of these figures. They get old if the process is stopped or overloaded",
+        "Age of these metrics. It grows if the process is stopped or overloaded",
         lambda v, now_s: max(0.0, now_s - v.at_s),
     ),
     Metric(
         "trex_http_port_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the HTTP port's certificate ends, or one of its intermediate certificates",
+        "When the HTTP port's certificate, or one of its intermediate certificates, expires",
         lambda v, _: v.port_certificate_until_s or None,
     ),
     Metric(
         "trex_http_port_certificate_due",
         "gauge",
-        "1 if that certificate is due for renewal",
+        "1 if the HTTP port's certificate is due for renewal",
         lambda v, _: _due(v.port_certificate_until_s, v.is_port_certificate_due),
     ),
 )
@@ -119,7 +119,10 @@ VOTER: Final = (
         lambda v, _: v.status.leader > 0,
     ),
     Metric(
-        "trex_is_leader", "gauge", "1 if the voter leads", lambda v, _: v.status.role == "leader"
+        "trex_is_leader",
+        "gauge",
+        "1 if the voter is the leader",
+        lambda v, _: v.status.role == "leader",
     ),
     Metric(
         "trex_quorum_age_seconds",
@@ -130,7 +133,7 @@ VOTER: Final = (
     Metric(
         "trex_era",
         "gauge",
-        "Era of the voter's ballot: one more for each change of the voters",
+        "Era of the voter's ballot, which increases by one with each change of the voters",
         lambda v, _: v.status.ballot.era,
     ),
     Metric(
@@ -175,14 +178,14 @@ VOTER: Final = (
     Metric(
         "trex_commit_wait_seconds",
         "gauge",
-        "Time for which the voter has led with open proposals, and committed none",
+        "How long the voter, as leader, has had pending proposals without committing any",
         lambda v, _: v.status.waits.commit_ms / 1000,
     ),
     Metric(
         "trex_vote_wait_seconds",
         "gauge",
-        "At the leader: time for which a voter has answered heartbeats, but not a proposal; "
-        "missing up to 2 s",
+        "At the leader: how long a voter has been answering heartbeats but not a proposal. Absent "
+        "for waits of up to 2 s",
         lambda v, _: {str(each.voter): each.wait_ms / 1000 for each in v.status.waits.votes},
         "voter",
     ),
@@ -238,7 +241,7 @@ VOTER: Final = (
         "trex_diverged_slot",
         "gauge",
         "Slot since which results or state [differ](troubleshooting.md#replicas-differ) from "
-        "another voter's; 0: they do not",
+        "another voter's, or 0 if they do not",
         lambda v, _: _differs_since(v.status.divergence, only_bytes=False),
     ),
     Metric(
@@ -250,20 +253,22 @@ VOTER: Final = (
     Metric(
         "trex_snapshots_differ_slot",
         "gauge",
-        "Slot since which only the bytes of snapshots are known to differ; 0: they do not",
+        "Slot since which the voters' snapshots differ, if only their bytes are known to differ. "
+        "Otherwise 0",
         lambda v, _: _differs_since(v.status.divergence, only_bytes=True),
     ),
     Metric(
         "trex_listener_diverged_slot",
         "gauge",
-        "Slot since which a listener differs from the voters, for up to 16 that do",
+        "Slot since which a listener differs from the voters, for up to 16 such listeners",
         lambda v, _: dict(v.status.differing_listeners),
         "listener",
     ),
     Metric(
         "trex_agent_problem",
         "gauge",
-        "Tables of an agent that have a [problem](agent.md#status), for up to 16 agents with each",
+        "Number of an agent's configuration tables that have a [problem](agent.md#status), for up "
+        "to 16 agents per problem",
         lambda v, _: {
             (name, each.fault, ", ".join(problem.tables)): problem.total
             for each in v.status.listener_faults
@@ -274,7 +279,8 @@ VOTER: Final = (
     Metric(
         "trex_agent_silent",
         "gauge",
-        "1 for an agent or renderer whose [silence is a fault](agent.md#status), for up to 16",
+        "1 for an agent or renderer that has [stopped reporting](agent.md#status) although it "
+        "should report, for up to 16 of them",
         lambda v, _: {
             name: 1
             for each in v.status.listener_faults
@@ -299,7 +305,7 @@ VOTER: Final = (
     Metric(
         "trex_disk_free_min_bytes",
         "gauge",
-        "With less free space the voter accepts no writes",
+        "Minimum free disk space. Below it, the voter accepts no writes",
         lambda v, _: v.free_bytes_min,
     ),
     Metric(
@@ -313,7 +319,7 @@ VOTER: Final = (
     Metric(
         "trex_quota_limit",
         "gauge",
-        "The limit itself. A write that would exceed it is rejected",
+        "The value of each limit. A write that would exceed it is rejected",
         lambda v, _: {name: limit for name, (_used, limit) in v.quotas.items()},
         "quota",
     ),
@@ -330,11 +336,14 @@ VOTER: Final = (
         "Sessions of clients in the replicated state",
         lambda v, _: v.sessions,
     ),
-    Metric("trex_listeners", "gauge", "Listeners that report", lambda v, _: v.listeners),
+    Metric(
+        "trex_listeners", "gauge", "Listeners that are sending reports", lambda v, _: v.listeners
+    ),
     Metric(
         "trex_overflow_listeners",
         "gauge",
-        "Listeners that reach no relay, and follow in the overflow of this voter's archive",
+        "Listeners that cannot reach a relay, and use the overflow capacity of this voter's "
+        "archive",
         lambda v, _: v.status.overflow.followers,
     ),
     Metric(
@@ -346,13 +355,14 @@ VOTER: Final = (
     Metric(
         "trex_lease_uncounted_seconds_total",
         "counter",
-        "Time that the voter, as leader, did [not count](internals/protocol.md#leases) for a lease",
+        "Time that the voter, as leader, did [not count](internals/protocol.md#leases) towards "
+        "the expiry of leases",
         lambda v, _: v.status.counters.get("lease.uncounted_ms", 0) / 1000,
     ),
     Metric(
         "trex_leases_late_total",
         "counter",
-        "Leases that lasted more than 1.5 times their time plus a second without a renewal",
+        "Leases that lasted more than 1.5 times their TTL plus a second without a renewal",
         lambda v, _: v.status.counters.get("lease.late", 0),
     ),
     Metric(
@@ -365,14 +375,14 @@ VOTER: Final = (
     Metric(
         "trex_repair_total",
         "counter",
-        "Requests of listeners for missing slots, by what became of them",
+        "Listeners' requests for missing slots, by outcome",
         lambda v, _: _beginning(v.status.counters, "repair."),
         "outcome",
     ),
     Metric(
         "trex_peer_heard_age_seconds",
         "gauge",
-        "Time since this voter heard from another; if it never did, since its start",
+        "Time since this voter last heard from another voter, or since it started if it never has",
         lambda v, _: {
             str(peer.voter): peer.heard_ms / 1000 if peer.heard_ms >= 0 else v.status.uptime_s
             for peer in v.status.peers
@@ -394,7 +404,7 @@ VOTER: Final = (
     Metric(
         "trex_member_down_timestamp_seconds",
         "gauge",
-        "Since when a member does not serve; 0: unknown. At most 32 members",
+        "When a member stopped serving, or 0 if unknown. Reported for at most 32 members",
         lambda v, _: {
             (each.ring or "default", each.id, each.why): each.since_ms / 1000
             for each in v.members.absent
@@ -404,7 +414,8 @@ VOTER: Final = (
     Metric(
         "trex_members_in_trouble",
         "gauge",
-        "Members that a [trouble](troubleshooting.md#members-are-down) concerns, for the worst 16",
+        "Members affected by a ring's [problem](troubleshooting.md#members-are-down), for the 16 "
+        "worst problems",
         lambda v, _: {
             (each.ring or "default", each.kind): each.count for each in v.members.troubles
         },
@@ -420,19 +431,20 @@ VOTER: Final = (
     Metric(
         "trex_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the voter's certificate ends",
+        "When the voter's certificate expires",
         lambda v, _: v.status.certificate_until_s,
     ),
     Metric(
         "trex_certificate_due",
         "gauge",
-        "1 if that certificate is due for renewal",
+        "1 if the voter's certificate is due for renewal",
         lambda v, _: _due(v.status.certificate_until_s, v.status.is_certificate_due),
     ),
     Metric(
         "trex_used_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When a certificate of a client or a listener ends, for the first 8 that are due",
+        "When a client's or listener's certificate expires, for the first 8 that are due for "
+        "renewal",
         lambda v, _: {
             (each.kind, each.name): each.until_s for each in v.status.ending_certificates or ()
         },
@@ -491,7 +503,7 @@ LISTENER: Final = (
     Metric(
         "trex_stored_slot",
         "gauge",
-        "Newest slot in the listener's tables; -1: it keeps none",
+        "Newest slot in the listener's tables, or -1 if it has no tables",
         lambda v, _: v.stored,
     ),
     Metric(
@@ -509,19 +521,19 @@ LISTENER: Final = (
     Metric(
         "trex_listener_lag_seconds",
         "gauge",
-        "For how long the listener has lacked slots",
+        "How long the listener has been missing slots",
         lambda v, _: v.behind_ms / 1000,
     ),
     Metric(
         "trex_voter_heard_age_seconds",
         "gauge",
-        "Time since the listener heard from a voter; missing: never",
+        "Time since the listener last heard from a voter. Absent if it never has",
         lambda v, _: v.heard_ms / 1000 if v.heard_ms >= 0 else None,
     ),
     Metric(
         "trex_stream",
         "gauge",
-        "1 for the way by which the stream comes: `multicast`, `unicast` or `catch-up`",
+        "1 for the transport over which the stream arrives: `multicast`, `unicast` or `catch-up`",
         lambda v, _: {
             way: v.stream.startswith(way) for way in ("multicast", "unicast", "catch-up")
         },
@@ -548,7 +560,8 @@ LISTENER: Final = (
     Metric(
         "trex_store_reserve_bytes",
         "gauge",
-        "Free space that the listener leaves for a voter, by dropping history or by not storing",
+        "Disk space that the listener keeps free for a voter, by dropping history or by not "
+        "storing new slots",
         lambda v, _: v.store and v.store.reserve_bytes,
     ),
     Metric(
@@ -572,7 +585,7 @@ LISTENER: Final = (
     Metric(
         "trex_diverged_slot",
         "gauge",
-        "Slot since which the listener's results differ from the voters'; 0: they do not",
+        "Slot since which the listener's results differ from the voters', or 0 if they do not",
         lambda v, _: v.differs_since,
     ),
     Metric(
@@ -590,7 +603,7 @@ LISTENER: Final = (
     Metric(
         "trex_repair_total",
         "counter",
-        "Gaps that were closed, by what closed them",
+        "Gaps in the stream that were filled, by what filled them",
         lambda v, _: _beginning(v.counters, "gap_closed_by_"),
         "by",
     ),
@@ -604,13 +617,13 @@ LISTENER: Final = (
     Metric(
         "trex_certificate_expiry_timestamp_seconds",
         "gauge",
-        "When the listener's certificate ends",
+        "When the listener's certificate expires",
         lambda v, _: v.certificate_until_s,
     ),
     Metric(
         "trex_certificate_due",
         "gauge",
-        "1 if that certificate is due for renewal",
+        "1 if the listener's certificate is due for renewal",
         lambda v, _: _due(v.certificate_until_s, v.is_certificate_due),
     ),
     Metric(

@@ -59,8 +59,8 @@ another voter fails."""
 ETCD_SILENT_MS: Final = 3_000
 """An etcd endpoint that has not reported for longer than this is down or overloaded."""
 NO_METADATA: Final = (
-    "the cluster runs a Machine of its user's, which has no keys, members or locks, so a listener "
-    "can follow only its log. To read a state in other processes, write it as a service"
+    "the cluster runs a custom Machine, which has no keys, members or locks, so a listener can "
+    "follow only its log. To read the state in other processes, write the machine as a service"
 )
 DURATIONS_US: Final = (
     250,
@@ -184,41 +184,47 @@ class EtcdState(enum.IntEnum):
 
 
 ETCD_TROUBLES: Final[dict[int, tuple[str, str]]] = {
-    EtcdState.STARTS: ("has not caught up yet", "It does so by itself, as its listener does."),
+    EtcdState.STARTS: (
+        "has not caught up yet",
+        "It will catch up automatically, together with its listener.",
+    ),
     EtcdState.SILENT: (
         "is down or overloaded",
-        "The listener restarts it if it ends. Check the listener's log and the machine's load.",
+        "The listener restarts it if it exits. Check the listener's log and the machine's load.",
     ),
     EtcdState.LOW_LEVEL: (
         "refuses all calls, because it needs feature level 4",
         "Run `trex upgrade raise`.",
     ),
     EtcdState.BAD_CREDENTIALS: (
-        "cannot write, because its credentials are expired, revoked or damaged, or fit no rule",
         (
-            "Issue them again with `trex cert issue`, and copy them to its machine. If they are of "
-            "another authority, admit them with `trex cert trust`: without a rule, the port may "
-            "refuse reads too."
+            "cannot write, because its credentials are expired, revoked or damaged, or match no "
+            "trust rule"
+        ),
+        (
+            "Issue them again with `trex cert issue`, and copy them to its machine. If they come "
+            "from another authority, allow them with `trex cert trust`: without a rule, the port "
+            "may refuse reads too."
         ),
     ),
     EtcdState.BAD_USERS: (
-        "admits no user, because the file of --users cannot be used",
-        "Mend it: `users.refused` in the listener's log says what is wrong.",
+        "rejects all users, because the --users file cannot be used",
+        "Fix the file: `users.refused` in the listener's log says what is wrong.",
     ),
     EtcdState.BAD_CERTIFICATE: (
         "presents a certificate that has expired or is not valid yet, so clients refuse it",
         "Replace it: `port.certificate.invalid` in the listener's log names the file.",
     ),
     EtcdState.BAD_AUTHORITIES: (
-        "admits no certificate of --client-ca, because that file cannot be used",
-        "Mend it: `authorities.refused` in the listener's log says what is wrong.",
+        "rejects all certificates that rely on --client-ca, because that file cannot be used",
+        "Fix the file: `authorities.refused` in the listener's log says what is wrong.",
     ),
     EtcdState.BAD_TOKENS: (
-        "admits no token, because the file of --http-token cannot be used",
-        "Mend it: `tokens.refused` in the listener's log says what is wrong.",
+        "rejects all tokens, because the --http-token file cannot be used",
+        "Fix the file: `tokens.refused` in the listener's log says what is wrong.",
     ),
     EtcdState.CUT_OFF: (
-        "cannot write, because it does not reach the leader",
+        "cannot write, because it cannot reach the leader",
         "Run `trex doctor` on its machine: the voters' client ports must be open to it.",
     ),
 }
@@ -431,13 +437,15 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     yield Check("quorum", why)
     waits = status.waits
     why = (
-        f"it leads, but has committed none of its proposals for {waits.commit_ms / 1000:.1f} s. "
-        "`trex status` names the likely cause"
+        "it is the leader, but has committed none of its proposals for "
+        f"{waits.commit_ms / 1000:.1f} s. `trex status` shows the likely cause"
     )
     yield Check("commits", why if waits.commit_ms > STALL_MS else "")
-    no_vote = f"its disk has no vote. Next: `trex voters replace {status.voter}`"
+    no_vote = (
+        f"it is not allowed to vote with its current disk. Run `trex voters replace {status.voter}`"
+    )
     yield Check("vote", "" if vitals.votes else no_vote)
-    behind = f"it lacks {vitals.lacks:,} slots of the log, and fetches them"
+    behind = f"it is missing {vitals.lacks:,} slots of the log, and is fetching them"
     yield Check("log", behind if vitals.lacks > BEHIND_SLOTS else "")
     full = f"its disk is full: {status.free_bytes >> 20} MiB are free. It accepts no writes"
     stalled = f"its disk has not finished a sync for {waits.sync_ms / 1000:.1f} s"
@@ -445,7 +453,7 @@ def _voter(vitals: VoterVitals, silent_ms: int) -> Iterator[Check]:
     yield Check("disk", full if status.free_bytes < vitals.free_bytes_min else why)
     why = "its certificate was revoked. Renew it" if vitals.revoked else ""
     ended = status.certificate_until_s <= status.time_ms // 1000
-    yield Check("certificate", "its certificate has ended. Renew it" if ended else why)
+    yield Check("certificate", "its certificate has expired. Renew it" if ended else why)
     found = status.divergence
     yield Check("state", f"it {divergence_words(found)}" if found and found.outvoted else "")
 

@@ -47,7 +47,7 @@ _Address = tuple[str, int]
 def _address(text: object) -> _Address:
     found = split_port(text.strip()) if isinstance(text, str) else None
     if found is None or "/" in found[0]:
-        raise ValueError(f'An address is "HOST:PORT" or "[IPv6]:PORT", not {text!r}')
+        raise ValueError(f'An address must be "HOST:PORT" or "[IPv6]:PORT", not {text!r}')
     if reason := why_no_host(found[0]):
         raise ValueError(f"The host in {text!r} {reason}")
     return found
@@ -84,7 +84,7 @@ class TcpNetwork(ManagedNetwork):
         for each, address in addresses.items():
             self.set_address(each, address)
         if listen is None and voter not in addresses:
-            raise ValueError(f"The addresses lack that of voter {voter} itself")
+            raise ValueError(f"`addresses` has no entry for voter {voter} itself")
         self._has_listen = listen is not None
         self._listen = self._addresses[voter] if listen is None else _address(listen)
         keys = [key] if isinstance(key, str | bytes) else key
@@ -132,8 +132,8 @@ class TcpNetwork(ManagedNetwork):
             return ()
         warning = (
             f"Voter {self.voter} cannot be reached from other machines: its host {host} is the "
-            f"loopback address {address} on this machine. Give it the address of its network, or "
-            f'pass listen="0.0.0.0:{port}"'
+            f"loopback address {address} on this machine. Use the machine's network address "
+            f'instead, or pass listen="0.0.0.0:{port}"'
         )
         return (warning,)
 
@@ -157,7 +157,7 @@ class TcpNetwork(ManagedNetwork):
     def send_now(self, voter: int, data: bytes) -> bool:
         """Send a message if that needs no wait, and else return False."""
         if len(data) > MESSAGE_BYTES_MAX:
-            raise ValueError(f"A message has at most {MESSAGE_BYTES_MAX:,} bytes")
+            raise ValueError(f"A message may have at most {MESSAGE_BYTES_MAX:,} bytes")
         is_sent = False
         for link in tuple(self._links.get(voter, {}).values()):  # a send may end its link
             if link.is_writable:
@@ -189,7 +189,7 @@ class TcpNetwork(ManagedNetwork):
             host, port = self._addresses[voter]
             if not (cause := await self._connect(voter, host, port)) or voter in self._links:
                 return
-            reason = f"Voter {voter} is not reached at {with_port(host, port)}: {cause}"
+            reason = f"Voter {voter} is unreachable at {with_port(host, port)}: {cause}"
             pause_s = min(max(2 * pause_s, REDIAL_S_MIN), REDIAL_S_MAX)
             self._failures[voter] = reason, pause_s, now_s() + pause_s
         raise ConnectionError(reason)
@@ -205,7 +205,10 @@ class TcpNetwork(ManagedNetwork):
             async with time_limit(GREETING_S):
                 connection = await connect_to_any(host, connect, lambda each: each.close("unused"))
         except ConnectionRefusedError:
-            return "nothing listens there. Start that voter, or check the address and its warnings"
+            return (
+                "nothing is listening there. Start that voter, or check the address and that "
+                "voter's warnings"
+            )
         except TimeoutError:
             causes = "Its machine may be down, its address wrong, or a firewall in the way"
             return str(unknown_name(host) or f"nothing answers. {causes}")
@@ -264,4 +267,4 @@ class TcpNetwork(ManagedNetwork):
         else:
             connections[connection] = None
             if not peer and len(others) >= UNAUTHENTICATED_MAX:
-                others[0].close("too many connections have not proved their key")
+                others[0].close("too many connections are waiting to authenticate")

@@ -71,11 +71,14 @@ def test_mail_for_another_voter_or_cluster_is_named_while_it_comes():
     group.paused = {1}
     for each in (group, other):
         each.tick(100)
-    for source, why in ((other, "another cluster id"), (group, "for another voter arrive here")):
+    for source, why in (
+        (other, "another cluster id"),
+        (group, "for another voter are arriving here"),
+    ):
         group[2].receive(next(data for to, data in source.wire if to == 3))
         assert why in group[2].status().why_no_leader
     group.tick(150)
-    assert "waits for all voters" in group[2].status().why_no_leader
+    assert "until all its voters are running" in group[2].status().why_no_leader
 
 
 @pytest.mark.parametrize("is_founded", [False, True])
@@ -86,7 +89,7 @@ def test_elections_that_never_finish_are_named(is_founded):
     group.tick(150)
     assert "An election is under way" in group[2].status().why_no_leader
     group.tick(200)
-    assert "tick more slowly" in group[2].status().why_no_leader
+    assert "use a longer tick interval" in group[2].status().why_no_leader
 
 
 def test_new_disks_say_that_they_cannot_replace_a_majority():

@@ -70,7 +70,7 @@ def test_a_command_that_was_given_up_unsent_never_runs():
     group = Group()
     error = group.give_up(1, group[1].submit(b"a"))
     assert (type(error), error.ran, error.retry_safe) == (NoQuorum, False, True)
-    assert "did not run. The first start" in str(error)
+    assert "did not run. A new cluster cannot start" in str(error)
     assert group.submit(1, b"b") == b"1"
 
 

@@ -7,8 +7,8 @@ from trex_paxos.core.engine.rivals import RIVAL_TICKS
 from trex_paxos.core.engine.status import SILENT_TICKS
 
 OTHER = "the other machine"
-REPLACED = "A replaced machine still runs as voter 3"
-TWO = "Two machines run as voter 3"
+REPLACED = "A replaced machine is still running as voter 3"
+TWO = "Two machines are running as voter 3"
 REPORTED_TICKS = RIVAL_TICKS + 110
 
 

@@ -419,7 +419,9 @@ async def test_a_name_service_that_hangs_is_not_waited_for(monkeypatch, nobody):
     never.set()
     (line, *_), code = said(found, "voters")
     assert code == NO_LEADER and len(said(found, "voters")[0]) == 4 and line.level == "bad"
-    assert all("voter.example has no address here" in each.why for each in found.replies)
+    assert all(
+        "voter.example cannot be resolved on this machine" in each.why for each in found.replies
+    )
 
 
 def test_the_receive_buffer_is_the_one_of_a_listener_that_is_not_root():

@@ -827,7 +827,7 @@ async def test_nothing_that_runs_on_the_loop_of_a_blocking_client_ends_it():
 
                 with pytest.raises(SystemExit):
                     client.run(leave)
-                with pytest.raises(RuntimeError, match="would wait for itself"):
+                with pytest.raises(RuntimeError, match="would deadlock"):
                     client.run(wait_for_itself)
                 return client.put("a", "b").slot
 

@@ -217,7 +217,7 @@ class LoopThread(Generic[T_co]):
         self.check()
         if threading.current_thread() is self._thread:
             raise RuntimeError(
-                f"This call would wait for itself, because it comes from the event loop of the "
+                "This call would deadlock, because it was made from the event loop of the "
                 f"{self._what}. Await the asynchronous method there."
             )
         call: Future[R] = Future()
@@ -370,7 +370,7 @@ class LoopThread(Generic[T_co]):
 
     def _broken_off(self) -> LoopEndedError:
         return self._error(
-            f"The {self._what} was closed during this call. The call may have had its effect.",
+            f"The {self._what} was closed during this call. The call may still have taken effect.",
             begun=True,
         )
 

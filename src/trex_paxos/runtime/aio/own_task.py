@@ -96,7 +96,9 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
     if not TYPE_CHECKING:  # a type checker finds these mistakes by itself
 
         def __getattr__(self, attribute: str) -> NoReturn:
-            raise AttributeError(f"{self._how()} It has no attribute {attribute!r} before that.")
+            raise AttributeError(
+                f"{self._how()} The attribute {attribute!r} is not available until then."
+            )
 
         def __await__(self) -> NoReturn:
             raise TypeError(self._how())
@@ -116,12 +118,13 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             loop = asyncio.get_running_loop()
         except RuntimeError as error:
             raise RuntimeError(
-                f"{self._name}() needs asyncio, and another event loop runs here. With anyio.run, "
-                'leave out backend="trio".'
+                f"{self._name}() needs asyncio, but a different event loop is running. If you use "
+                'anyio.run, omit backend="trio".'
             ) from error
         if self._is_open:
             raise RuntimeError(
-                f"this {self._name}() is in use. Call {self._name}() once more for another block"
+                f"this {self._name}() is already in use. Call {self._name}() again for each `async "
+                "with` block"
             )
         self._is_open = True
         try:
@@ -184,7 +187,9 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
             return  # forked inside the block: only the parent may exit the block
         # This loop can neither wake nor await a task of another. One that has ended needs neither.
         if self._task.get_loop() is not asyncio.get_running_loop() and not self._task.done():
-            raise RuntimeError("This block began in another event loop. End it there.")
+            raise RuntimeError(
+                "This block was entered in another event loop, and must be exited there."
+            )
         try:
             await self._close(error)
         finally:

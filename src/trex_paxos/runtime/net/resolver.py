@@ -101,8 +101,8 @@ class Name:
         """The error for a name without addresses."""
         why = self._trouble or "the name server has not answered"
         return AddressError(
-            f"The host name {self._host} has no address here ({why}). Check the name where "
-            "it is configured, and DNS or /etc/hosts on this machine"
+            f"The host name {self._host} cannot be resolved on this machine ({why}). Check the "
+            "name where it is configured, and check DNS or /etc/hosts"
         )
 
     def result(self) -> list[str]:
