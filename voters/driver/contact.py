@@ -51,6 +51,8 @@ class Contact:
     """Returns why the client's own certificate is not valid now; "" for a valid certificate."""
     is_outside: bool = False
     """True if the client's certificate is of another authority."""
+    is_formed: Callable[[], bool] = lambda: True
+    """Returns False as long as no voter has reported the result of the cluster's first election."""
     has_leader: bool = False
     """True if the driver is working with a leader now."""
     answered_at: float = -1.0
@@ -103,6 +105,13 @@ class Contact:
             )
         if why := self.why_invalid():
             return Unavailable(why)
+        if self.answered_at >= since and not self.is_formed():
+            return NoQuorum(
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
+                "proposed. No voter has reported an election yet. The first election of a new or "
+                "restored cluster needs all voters, so check with `trex status` that each one is "
+                "running, and then repeat the request"
+            )
         if self.answered_at >= since:
             return NoQuorum(
                 f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "

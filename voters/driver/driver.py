@@ -312,6 +312,7 @@ class Driver:
         topology = self._topology = Topology(cluster, machine)
         states = StateRecord(sure_s=LOOK_S + 2 * silence_s)
         contact = self._contact = Contact(states, identity.why_invalid, identity.holder.is_outside)
+        contact.is_formed = lambda: topology.eras is not None
         contact.fleet.calls = self._calls
         self._pipeline = Pipeline(session, next_sequence)
         self._dispatcher = Dispatcher(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import anyio
 import pytest
 from msgspec.structs import replace
 
@@ -9,7 +10,7 @@ from tests.credentials import folder
 from tests.voters.fake_gateway import Do, FakeCluster
 from tests.waiting import SOON_S, until_async
 from trex_paxos.core.wire.messages import RefusalReason, Waits
-from trex_paxos.voters import connect
+from trex_paxos.voters import NoQuorum, connect
 
 pytestmark = pytest.mark.anyio
 
@@ -39,3 +40,20 @@ async def test_a_status_does_not_hide_that_the_disks_are_full(reason, cause):
         fake.script = lambda _voter, _submit: Do.APPLY
         await driver.finish(ticket)
         assert "committed nothing for 9 s" in error_after_a_status()
+
+
+@pytest.mark.parametrize("is_formed", [False, True])
+async def test_the_error_asks_for_all_voters_only_before_the_first_election(is_formed):
+    async with FakeCluster(3) as fake:
+        fake.leader = 0
+        if is_formed:
+            fake.vote(1, 2, 3)
+        async with connect(fake.config, folder(fake.config), deadline_s=SOON_S) as client:
+            contact = client.driver._contact
+            async with anyio.create_task_group() as group:
+                group.start_soon(client.put, "a", "1")
+                await until_async(lambda: "knows no leader" in contact.trouble)
+                group.cancel_scope.cancel()
+            error = contact.not_done(0.0)
+    assert isinstance(error, NoQuorum)
+    assert ("a majority of the voters" if is_formed else "needs all voters") in str(error)
