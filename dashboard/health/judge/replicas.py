@@ -157,7 +157,7 @@ def voter_alarms(evidence: Evidence) -> Iterator[Finding]:
         if report.is_archive_down:
             words = "has lost its archive process, which serves catch-up, backups and its metrics"
             advice = (
-                "The voter keeps trying to start that process. If this stays, see "
+                "The voter restarts that process if it can. If the problem persists, see "
                 "`voter.archive.ended` in the voter's log."
             )
             yield Finding("archives", "warn", who, words, advice, "archive_down", "archive down")

@@ -21,8 +21,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+import anyio
+
 from trex_paxos.runtime.aio.forks import keep_from_children, pass_to_children
 from trex_paxos.runtime.aio.time_limits import time_limit
+from trex_paxos.runtime.executable import NoInterpreterError, python_executable
 from trex_paxos.runtime.logs import LEVELS, log_event, log_line, logs_to_stderr
 
 RESTART_S_MIN: Final = 0.5
@@ -92,7 +95,8 @@ class Supervisor:
 
     async def run(self, newest: Callable[[], Sequence[str]] = tuple) -> None:
         """Run the child until cancelled, and try again whenever the child exits or cannot be
-        started. ``newest`` gives further arguments at each start."""
+        started. ``newest`` gives further arguments at each start. In a program that has no Python
+        interpreter, this only logs an error and waits."""
         restart_s = RESTART_S_MIN
         loop = asyncio.get_running_loop()
         pass_to_children(self._fds)
@@ -100,6 +104,10 @@ class Supervisor:
             started_s = loop.time()
             try:
                 child = await self._start(newest())
+            except NoInterpreterError as error:
+                self.is_down = True
+                self._log(logging.ERROR, "ended", why=f"the process cannot be started: {error}")
+                await anyio.sleep_forever()
             except OSError as error:  # no memory, no free pid, or the interpreter is being replaced
                 ending: dict[str, object] = {"why": f"the process cannot be started: {error}"}
             else:
@@ -112,15 +120,20 @@ class Supervisor:
             restart_s = min(RESTART_S_MAX, 2 * restart_s)
 
     async def _start(self, more_arguments: Sequence[str]) -> asyncio.subprocess.Process:
+        python = python_executable()
         embedded = not logs_to_stderr()
         is_relayed = embedded or not self._was_ready
+        variables = {"TREX_LOG_LEVEL": self._level()} if embedded else {}
+        if python != sys.executable:  # a server such as uWSGI has its own options for the path
+            paths = (str(each) for each in sys.path if each not in ("", "."))
+            variables["PYTHONPATH"] = os.pathsep.join(paths)
         return await asyncio.create_subprocess_exec(
-            sys.executable,
+            python,
             *("-P", "-m", *self._arguments, *more_arguments),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE if is_relayed else None,
-            env={**os.environ, "TREX_LOG_LEVEL": self._level()} if embedded else None,
+            env={**os.environ, **variables} if variables else None,
             start_new_session=True,  # Ctrl-C is for the owner, which then ends the child
             pass_fds=self._fds,
         )

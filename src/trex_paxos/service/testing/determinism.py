@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -16,6 +15,7 @@ from typing import Final
 
 import trex_paxos.runtime  # noqa: F401 - on Windows it says what is needed
 from trex_paxos.core.errors import BaseTrexError
+from trex_paxos.runtime.executable import python_executable
 from trex_paxos.service import ServiceError
 from trex_paxos.service.definition.service import service_of
 from trex_paxos.service.testing import surroundings
@@ -131,7 +131,7 @@ class _Comparison:
         with (
             out.with_suffix(".log").open("wb") as log,
             subprocess.Popen(
-                [sys.executable, "-P", "-m", *arguments],
+                [python_executable(), "-P", "-m", *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
