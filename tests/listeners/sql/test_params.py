@@ -171,8 +171,9 @@ def test_a_time_that_is_cast_to_timestamptz_needs_no_plan(store, monkeypatch):
 
 def test_a_plan_that_runs_out_of_memory_counts_as_no_plan(store):
     there = ["2023-11-14 23:13:19+01"]
-    sql = "SELECT count(*) FROM unnest(range(600000)), commits WHERE slot = 3 AND "
-    assert run(store, sql + "key <> ?::VARCHAR", params=there).rows == ((600_000,),)
+    seconds = "range(TIMESTAMP '2027-01-01', TIMESTAMP '2027-01-11', INTERVAL 1 SECOND)"
+    sql = f"SELECT count(*) FROM unnest({seconds}), commits WHERE slot = 3 AND "
+    assert run(store, sql + "key <> ?::VARCHAR", params=there).rows == ((864_000,),)
     with pytest.raises(SqlInvalidError, match="cannot be checked"):
         run(store, sql + "time < ?", params=there)
 
