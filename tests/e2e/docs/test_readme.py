@@ -74,6 +74,11 @@ def test_a_cluster_of_your_own_and_a_program_that_follows_it(tmp_path):
     assert not re.search(r"voter\.\w+|listener\.\w+|client\.\w+|Serving HTTP", terminal), terminal
 
 
+def test_git_and_the_linters_ignore_the_program_that_the_reader_saves():
+    [name] = re.findall(r"Save this as `(\S+)`", README.read_text())
+    assert subprocess.run(["git", "check-ignore", "--quiet", name], cwd=ROOT).returncode == 0
+
+
 def test_the_figures_on_speed_are_those_of_the_measurements():
     def figures(text):
         return set(re.findall(r"\d+(?:[.,]\d+)+", text))
