@@ -45,7 +45,7 @@ def rotate_keys(*, asks: bool) -> None:
         _deliver(cluster, left_behind)
     files.drop_plan(_PLAN)
     say("The keys have been replaced.")
-    to_do(f"Update your offline copy of {files.CLUSTER / 'authority'}.")
+    to_do(f"Update your offline copy of {files.CLUSTER}.")
     if is_resumed:
         to_do(
             "This finished an earlier rotation. If keys were stolen after it began, rotate again."

@@ -30,11 +30,11 @@ class Recovery:
     """A command line that repeats the request, even if the operator's files have changed."""
     to_retire: dict[str, list[str]]
     """For each voter's id, the hosts where an earlier voter with that id must be stopped."""
+    to_switch: list[str]
+    """The machines whose listeners, agents and backups do not use the new cluster yet."""
     formatted: dict[str, str] = field(default_factory=dict)
     """For each voter's id, the host where the new voter has been formatted."""
     is_running: bool = False
-    switched: list[str] = field(default_factory=list)
-    """The machines whose listeners, agents and backups use the new cluster."""
 
     @classmethod
     def load(cls) -> Recovery | None:

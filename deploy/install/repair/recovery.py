@@ -74,13 +74,12 @@ def recover(request: Request) -> None:
             "This recovery has already created the cluster, so only its last steps are repeated. "
             f"To recover once more, put {confirmation(cluster.id)} before the command."
         )
-        waiting = [each for each in machines.deliverable() if each.host not in plan.switched]
-        if waiting:
+        if waiting := _waiting(plan):
             machines.review((), waiting, asks=request.asks)
     else:
         say("Continuing the unfinished recovery.")
         _require_machines(cluster, draft)
-        machines.review(draft.voters.values(), machines.deliverable(), asks=request.asks)
+        machines.review(draft.voters.values(), _waiting(plan), asks=request.asks)
         _note_moves(plan, cluster, draft)
         plan.save()
         draft.save()
@@ -141,7 +140,10 @@ def _create_cluster(
 ) -> Recovery:
     """The first half of a recovery."""
     if not (authority := files.CLUSTER / "authority").is_dir():
-        raise RepairError(f"{authority} is missing. Put your offline copy there.")
+        raise RepairError(
+            f"{authority} is missing. Put your offline copy there. If you have none, follow "
+            "docs/recovery.md#recover-by-hand."
+        )
     left = remains.survey(cluster)
     if difference := checks.difference_between(cluster, left.status):
         if left.status.works:
@@ -150,7 +152,8 @@ def _create_cluster(
     reasons = remains.objections(left, given[0] if request.is_restore else None)
     refuse_unless_confirmed(cluster.id, reasons)
     _require_machines(cluster, draft)
-    machines.review(draft.voters.values(), machines.deliverable(), asks=request.asks)
+    # Show the whole list, because only `trex init` knows which certificates it will issue again.
+    machines.review(draft.voters.values(), machines.read(), asks=request.asks)
 
     work = dated_name(files.HOME, "data")
     work.mkdir()
@@ -170,11 +173,12 @@ def _create_cluster(
     new_file = work / "new" / "cluster.toml"
     files.write(new_file, draft.with_id(ClusterFile.read(new_file).id).text)
     earlier = Recovery.load()
-    command = shlex.join((request.command, *map(str, copies)))
-    plan = Recovery(request.digest(), command, earlier.to_retire if earlier else {})
-    plan.to_retire = {
-        key: hosts for key, hosts in plan.to_retire.items() if int(key) in draft.voters
-    }
+    plan = Recovery(
+        request.digest(),
+        command=shlex.join((request.command, *map(str, copies))),
+        to_retire=earlier.to_retire if earlier else {},
+        to_switch=sorted({each.host for each in machines.read()}),
+    )
     _note_moves(plan, cluster, draft)
     files.save_plan(RECOVERY, plan, work / "new")
     files.switch_cluster(work / "new")
@@ -190,7 +194,8 @@ def _carry_out(plan: Recovery, cluster: ClusterFile) -> None:
         plan.to_retire[key] = server.retire(int(key), stale)
     plan.save()
     if not plan.is_running:
-        _start_voters(plan, cluster)
+        _format_voters(plan, cluster)
+        _start_voters(cluster)
         plan.is_running = True
         plan.save()
     say("The new cluster is running.")
@@ -203,22 +208,44 @@ def _carry_out(plan: Recovery, cluster: ClusterFile) -> None:
         "Once you are sure of the result, free the space of the directories called old-*, in "
         "~/trex and on the servers."
     )
-    waiting = [each for each in machines.deliverable() if each.host not in plan.switched]
-    sending.switch_machines(cluster, waiting)
+    sending.switch_machines(cluster, _waiting(plan))
     if not any(plan.to_retire.values()):
         files.drop_plan(RECOVERY)
 
 
-def _start_voters(plan: Recovery, cluster: ClusterFile) -> None:
-    # All are formatted before any starts, so that no old voter still runs beside the new cluster.
+def _waiting(plan: Recovery) -> list[machines.Delivery]:
+    return [each for each in machines.deliverable() if each.host in plan.to_switch]
+
+
+def _format_voters(plan: Recovery, cluster: ClusterFile) -> None:
+    old = []
     for voter in cluster.voters.values():
         is_formatted = plan.formatted.get(str(voter.id)) == voter.host
         if is_formatted and not server.examine(cluster, voter).is_lost:
             server.send_cluster_file(voter.host, cluster)  # another voter may have moved since
         else:
+            old.append(voter)
+    # Stop them all first. Otherwise, the old cluster would keep accepting writes that are lost.
+    for voter in old:
+        server.retire(voter.id, [voter.host])
+    failed = []
+    for voter in old:
+        try:
             server.format_voter(cluster, voter)
+        except RepairError as error:  # continue, so that the operator sees every fault at once
+            say(str(error))
+            failed.append(voter.host)
+        else:
             plan.formatted[str(voter.id)] = voter.host
             plan.save()
+    if failed:
+        raise RepairError(
+            f"The voters on {', '.join(failed)} could not be formatted. Fix the causes that are "
+            "shown above, and repeat the command."
+        )
+
+
+def _start_voters(cluster: ClusterFile) -> None:
     for voter in cluster.voters.values():
         server.start_voter(voter, restarts=True)
     say("Waiting for the first election.")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from repair import backups, files, on_server, server, trex
+from repair import backups, files, machines, on_server, server, trex
 from repair.cluster_file import ClusterFile, Voter
 from repair.console import RepairError, say, to_do
 from repair.plans import SALVAGE, Salvage
@@ -135,11 +136,7 @@ def salvage(remains: Remains, given: Sequence[trex.Snapshot], directory: Path) -
                 continue
         others += _newest_snapshot(voter, journal, directory)
     # A survivor may have been down for days, so the hourly backup can be newer than all of them.
-    try:
-        backup = backups.download(None, directory / "hourly.backup")
-        others += [backup] if backup.cluster_id == cluster.id else []
-    except RepairError as error:
-        say(f"Continuing without an hourly backup: {error}")
+    others += _hourly_backup(cluster, directory)
 
     newest = max(others, key=lambda each: each.slot, default=None)
     reached = max((each.slot for each in salvaged), default=0)
@@ -150,6 +147,18 @@ def salvage(remains: Remains, given: Sequence[trex.Snapshot], directory: Path) -
         raise RepairError(f"No voter has a journal with data. {advice}")
     extra = [*given, *([newest] if newest and newest.slot > reached else [])]
     return list(dict.fromkeys(each.path for each in (*salvaged, *extra)))
+
+
+def _hourly_backup(cluster: ClusterFile, directory: Path) -> list[trex.Snapshot]:
+    """Fetch the newest backup of ``cluster``, if there is one."""
+    if all(each.host != os.environ.get("APP") for each in machines.read()):
+        return []  # the operator has left that machine out, so it may be in a thief's hands
+    try:
+        backup = backups.download(None, directory / "hourly.backup")
+    except RepairError as error:
+        say(f"Continuing without an hourly backup: {error}")
+        return []
+    return [backup] if backup.cluster_id == cluster.id else []
 
 
 def _newest_snapshot(voter: Voter, journal: server.Journal, directory: Path) -> list[trex.Snapshot]:

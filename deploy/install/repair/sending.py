@@ -25,11 +25,10 @@ def send_everywhere(cluster: ClusterFile) -> None:
     voters = [Delivery(each.host, "trex", each.name) for each in cluster.voters.values()]
     deliveries = machines.deliverable([*voters, *machines.read()])
     recovery = Recovery.load()
-    listed = {each.host for each in machines.read()}
 
     def update(host: str) -> None:
         # With new credentials alone, a machine that missed a recovery would prune the old backups.
-        if recovery and host in listed and host not in recovery.switched:
+        if recovery and host in recovery.to_switch:
             _switch(host, cluster, deliveries)
         else:
             _send(host, cluster, deliveries)
@@ -77,8 +76,8 @@ def _switch(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> 
     server.take_step(host, on_server.leave_old_cluster, cluster_id=cluster.id)
     _send(host, cluster, deliveries)
     has_proxy_agent = server.take_step(host, on_server.join_new_cluster)
-    if (recovery := Recovery.load()) and host not in recovery.switched:
-        recovery.switched.append(host)
+    if (recovery := Recovery.load()) and host in recovery.to_switch:
+        recovery.to_switch.remove(host)
         recovery.save()
     say(f"{host} uses the new cluster.")
     to_do(
@@ -109,5 +108,6 @@ def _fail_for(missed: Sequence[str], command: str) -> None:
         to_do(f"When the machines that were missed work again, run: {command}")
         raise RepairError(
             f"The cluster works, but these machines were missed: {', '.join(missed)}. If one is "
-            f"permanently gone, delete its lines from {machines.PATH}, or replace its voter."
+            f"permanently gone, delete its lines from {machines.PATH}, or replace its voter. If "
+            "one was reinstalled, first set it up again as in docs/install.md."
         )

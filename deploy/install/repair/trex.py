@@ -88,7 +88,7 @@ def status() -> Status:
     disks = {(seat["id"], seat["incarnation"]) for seat in seats}
     voting = {row["voter"] for row in answers if (row["voter"], row["incarnation"]) in disks}
     may_stop = {row["voter"] for row in answers if row["may_stop"]}
-    # A leader never reports `may_stop`, but it hands leadership over when systemd stops it.
+    # A leader's `may_stop` is stricter, but it hands leadership over when systemd stops it.
     if may_stop & {row["voter"] for row in answers if not row["problems"]}:
         may_stop |= {row["voter"] for row in answers if row["leads"]}
     return Status(

@@ -167,6 +167,7 @@ def add_voters(hosts: Sequence[str], *, asks: bool) -> None:
     for host in hosts:
         files.drop_plan(f"add-{host}")
     to_do(f"Add {', '.join(hosts)} to your monitoring.")
+    to_do(f"Update your offline copy of {files.CLUSTER}.")
     _finish_change(draft)
 
 
