@@ -174,7 +174,21 @@ def init(
 ) -> None:  # fmt: skip
     """Create the configuration file (DIR/cluster.toml) and certificates for a new cluster.
     With --seed, the cluster starts with the data of an old one. With --like, the cluster has the
-    old one's addresses, and certificates with the same names and rights."""
+    old one's addresses, and certificates with the same names and rights.
+
+    --like takes the list of voters from the backup, or from the old cluster if that is still
+    running and has a newer list. If you added or removed voters after the backup, check the voters
+    in the new cluster file.
+
+    --like reissues each valid certificate. If several share a name, it reissues only the one in the
+    old `credentials` directory. If none is there, it prefers the one with fewer permissions.
+    Revoked and expired certificates are not reissued, but `admin` and the voters always get new
+    ones.
+
+    --like reads recent revocations from the `authority` directory. It can miss a revocation that
+    you made after the backup on a machine without that directory. If it reissues a revoked
+    certificate, do not hand it out.
+    """
     import anyio
 
     from trex_paxos.core.credentials import FOLDER

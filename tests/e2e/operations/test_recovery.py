@@ -8,24 +8,23 @@ import pty
 import shutil
 import subprocess
 import sys
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 import anyio
 
 from tests.e2e.harness import Ledger, config_of, kill_all, missing, write_for_ever
+from tests.e2e.runbooks import by_hand
+from tests.e2e.runbooks.by_hand import BACKUP, RESTORE
 from tests.listeners.test_real_voters import meanwhile
-from tests.readme import README, blocks, run_block
+from tests.readme import run_block
 from trex_paxos.core.metadata.encoding import state_from
 from trex_paxos.core.seed import LIFE_SLOTS, decode_seed
 from trex_paxos.dashboard.admin.backup import take_stored
-from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
 from trex_paxos.listeners.sql.unix_socket import query_socket_async
 from trex_paxos.voters.driver.driver import Driver
 
-BACKUP, RESTORE, SALVAGE, MERGE, BEGIN = blocks("sh", README.parent / "docs" / "recovery.md")
 SOON_S = 60
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 AFTER = """
@@ -109,10 +108,8 @@ def test_a_backup_is_restored_without_the_old_authority(tmp_path: Path):
         run_block(PUT_RAW + BACKUP, tmp_path, PATH=PATH, **cluster.environment)
     shutil.rmtree(tmp_path / "old")
 
-    with closing(PortBlock()) as block:
-        addresses = f"--voters 5 --host 127.0.0.1 --base-port {block.ports[0]}"
-        restore = RESTORE.replace("--like old", addresses)
-        run_block(restore + AFTER.format(more=LISTENED + GET_RAW), tmp_path, PATH=PATH)
+    restore = f"{by_hand.TEST_COPY}\n{by_hand.start('copy')}"
+    run_block(restore + AFTER.format(more=LISTENED + GET_RAW), tmp_path, PATH=PATH)
     assert (tmp_path / "raw").read_bytes() == b"\xff\0"
 
 
@@ -144,17 +141,18 @@ async def test_two_survivors_of_five_are_put_together(tmp_path: Path):
     async def lose(_: Ledger) -> None:
         kill_all([cluster.voter(voter) for voter in (1, 2, 4)])
 
-    with LocalCluster(tmp_path, 5) as cluster:
+    with LocalCluster(tmp_path / "old", 5) as cluster:
         cluster.start_voters()
         await Driver(config_of(cluster), cluster.credentials()).find_leader(SOON_S)
         kill_all([cluster.voter(voter) for voter in (3, 5)])
         ledger = await written(cluster, lose)
         for voter in (1, 3, 5):
-            shutil.rmtree(tmp_path / f"voter-{voter}")
-        run_block(SALVAGE, tmp_path, PATH=PATH, **cluster.environment)
-    assert "Nothing was written" in typed(MERGE, "yes", tmp_path)
-    assert "only the other 3 held ARE LOST" in typed(MERGE, "LOST", tmp_path)
-    run_block(BEGIN + AFTER.format(more=""), tmp_path, PATH=PATH)
+            shutil.rmtree(tmp_path / "old" / f"voter-{voter}")
+        run_block(by_hand.salvage(2, 4), tmp_path, PATH=PATH, **cluster.environment)
+    merge = by_hand.INIT.replace("--seed trex.backup", "--seed 2.seed --seed 4.seed")
+    assert "Nothing was written" in typed(merge, "yes", tmp_path)
+    assert "only the other 3 held ARE LOST" in typed(merge, "LOST", tmp_path)
+    run_block(by_hand.FORMAT_AND_START + AFTER.format(more=""), tmp_path, PATH=PATH)
     kept = rows_of(tmp_path / "after.backup")
     assert kept["late"][1] > LIFE_SLOTS
     assert len(ledger.acknowledged) >= 100

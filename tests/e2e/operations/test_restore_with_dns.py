@@ -13,7 +13,8 @@ import pytest
 
 from tests.agent.dns.asking import lookup
 from tests.e2e.docs.dns_site import proxy, served_by, web_server
-from tests.e2e.runbooks.operating import SOON_S, Shell, blocks_in, section
+from tests.e2e.runbooks import by_hand
+from tests.e2e.runbooks.operating import SOON_S, Shell
 from tests.waiting import until_async
 from trex_paxos.dashboard.admin.ports import PortBlock
 from trex_paxos.dashboard.local import LocalCluster
@@ -42,8 +43,6 @@ BRING = "rm -rf etc; mkdir etc; cp -r {0}/cluster.toml {0}/credentials etc\n"
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not on the PATH")
 async def test_lookups_work_once_the_agent_has_its_new_credentials(tmp_path):
-    (backup,) = blocks_in(section("recovery.md", "Make a backup"))
-    (restore,) = blocks_in(section("recovery.md", "Restore a backup"))
     with ExitStack() as stack:
         enter = stack.enter_context
         short = Path(enter(tempfile.TemporaryDirectory()))  # a socket's path has at most 107 bytes
@@ -60,12 +59,12 @@ async def test_lookups_work_once_the_agent_has_its_new_credentials(tmp_path):
         enter(proxy(tmp_path, "nginx", nginx, dns, web))
         await until_async(lambda: served_by(nginx) == HOST, SOON_S, every_s=0.1)
 
-        await shell.type(backup)
+        await shell.type(by_hand.BACKUP)
         # Only the old store knows this member, so no later answer may have it.
         await shell.type("trex members join web/lost --address 127.1.0.9:1")
         await until_async(lambda: len(lookup(dns, "web.service")) == 2, SOON_S, every_s=0.1)
         cluster.stop()
-        await shell.type(restore)
+        await shell.type(by_hand.RESTORE)
         await shell.type(BRING.format("new"))
         assert "Restart the agent" in await shell.type("trex agent reload 2>&1 || true")
         await shell.type(f"kill $agent; wait $agent; {START}")

@@ -5,10 +5,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from tests.readme import README, blocks, run_block
+from tests.e2e.runbooks.by_hand import ISSUE, REMOVE, REPLACE, adding
+from tests.readme import run_block
 from trex_paxos.dashboard.admin.ports import PortBlock
-
-PAGE = README.parent / "docs" / "changing-voters.md"
 
 LOSE_A_DISK = """
 trex init rex --voters 3 --format
@@ -30,13 +29,9 @@ kill -9 $(jobs -p); wait
 
 def test_the_commands_of_the_page_replace_add_and_remove(tmp_path):
     block = PortBlock()  # `trex init` takes another
-    replace, issue, add, remove = blocks("sh", PAGE)
-    (table,) = blocks("toml", PAGE)
+    table, add = adding(block.ports)
     append = f"cat >> rex/cluster.toml <<'END'\n\n{table}\nEND"
-    typed = f"{LOSE_A_DISK}\n{replace}\n{issue}\n{append}\n{add}\n{remove}\n{USE_THE_NEW_DISK}"
-    typed = typed.replace("10.0.0.14", "127.0.0.1")
-    for written, free in zip(("7401", "7402", "7403"), block.ports, strict=False):
-        typed = typed.replace(written, str(free))
+    typed = f"{LOSE_A_DISK}\n{REPLACE}\n{ISSUE}\n{append}\n{add}\n{REMOVE}\n{USE_THE_NEW_DISK}"
     said = run_block(
         typed,
         tmp_path,

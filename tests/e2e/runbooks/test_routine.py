@@ -7,14 +7,13 @@ from contextlib import closing
 import pytest
 
 from tests.dashboard.pictures import screen_text
+from tests.e2e.runbooks import by_hand
 from tests.e2e.runbooks.operating import (
     DOCS,
     SOON_S,
-    blocks_in,
     operating,
     opinion_of,
     quoted_in,
-    section,
 )
 from tests.waiting import until_async
 from trex_paxos.dashboard.admin.ports import PortBlock
@@ -31,8 +30,7 @@ async def test_the_voters_are_restarted_one_by_one(tmp_path):
 
 @pytest.mark.parametrize("restarts", [0, 1], ids=["same boot number", "lower boot number"])
 async def test_a_voter_is_replaced(tmp_path, restarts):
-    (block,) = blocks_in(section("changing-voters.md", "Replace a voter that lost its disk"))
-    format_disk, run, replace = block.splitlines()
+    format_disk, run, replace = by_hand.REPLACE.splitlines()
     async with operating(tmp_path) as operator:
         for _ in range(restarts):
             await operator.restart("voter3")
@@ -55,7 +53,6 @@ async def test_a_voter_is_replaced(tmp_path, restarts):
 
 
 async def test_a_journal_that_was_put_back_is_reported_until_the_voter_is_replaced(tmp_path):
-    (replace,) = blocks_in(section("changing-voters.md", "Replace a voter that lost its disk"))
     async with operating(tmp_path) as operator:
         await operator.stop("voter3")
         await operator.type("cp -a old/voter-3 copy")
@@ -73,28 +70,25 @@ async def test_a_journal_that_was_put_back_is_reported_until_the_voter_is_replac
         await operator.type("kill -CONT $voter1 $voter2; wait $voter3 || true")
         assert "the disk was rolled back" in operator.shell.log
         assert ("voter 3", "rolled_back") in opinion_of(operator.dashboard).problems
-        await operator.type(f"rm -r old/voter-3\n{replace}")
+        await operator.type(f"rm -r old/voter-3\n{by_hand.REPLACE}")
         await operator.all_agree()
 
 
 async def test_a_voter_is_added_and_removed(tmp_path):
-    adding = section("changing-voters.md", "Add voters")
-    issue, add = blocks_in(adding)
-    (table,) = blocks_in(adding, "toml")
-    (remove,) = blocks_in(section("changing-voters.md", "Remove voters"))
     with closing(PortBlock()) as block:
+        table, add = by_hand.adding(block.ports)
         # Only the new machine's cluster file has the new table.
         typed = (
             f"cat old/cluster.toml - > old/fourth.toml <<'END'\n\n{table}END\n"
             f"export TREX_CONFIG=old/fourth.toml\n{add}voter4=$!\n"
             "export TREX_CONFIG=old/cluster.toml"
-        ).replace("10.0.0.14", "127.0.0.1")
-        for written, free in zip(("7401", "7402", "7403"), block.ports, strict=False):
-            typed = typed.replace(f" {written}", f" {free}").replace(f":{written}", f":{free}")
+        )
         async with operating(tmp_path) as operator:
-            await operator.type(issue + typed)
+            await operator.type(f"{by_hand.ISSUE}\n{typed}")
             await operator.all_agree(voters=(1, 2, 3, 4))
-            await operator.type(f"trex leader handover --to 4 --deadline {SOON_S}\n{remove}")
+            await operator.type(
+                f"trex leader handover --to 4 --deadline {SOON_S}\n{by_hand.REMOVE}"
+            )
             await operator.all_agree()
             await operator.stop("voter4")
             await operator.all_agree()
@@ -118,10 +112,8 @@ async def test_all_certificates_are_renewed(tmp_path):
 
 
 async def test_a_backup_is_restored(tmp_path):
-    (backup,) = blocks_in(section("recovery.md", "Make a backup"))
-    (restore,) = blocks_in(section("recovery.md", "Restore a backup"))
     async with operating(tmp_path, voters=5) as operator:
-        await operator.type(backup)
+        await operator.type(by_hand.BACKUP)
         for job in operator.jobs:
             await operator.kill(job)
         await operator.type("rm -r old/voter-? web")
@@ -129,7 +121,7 @@ async def test_a_backup_is_restored(tmp_path):
         await operator.until_shown(lambda view: view.is_in_gap)
         assert not old.view.trouble, "voters that are down are no other cluster"
 
-        assert "green" in await operator.type(restore)
+        assert "green" in await operator.type(by_hand.RESTORE)
         await until_async(lambda: "as after a restore" in screen_text(old), SOON_S, every_s=0.2)
         assert "start trex-dash with the new cluster file" in old.view.trouble
         assert not opinion_of(old).may_stop
