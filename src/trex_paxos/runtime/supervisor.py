@@ -1,12 +1,14 @@
-"""Supervision of a child process, which is restarted after each exit, and ends with the owner.
+"""Runs a child process, restarts it whenever it exits, and makes it exit with its parent (the
+*owner*).
 
-The child gets the configuration as arguments, and prints ``ready`` once it works. However the owner
-ends, the child's standard input is closed, and the child then exits (:func:`watch_owner`). The
-owner keeps working while the child is down.
+The child receives its configuration as arguments, and prints ``ready`` once it is working. However
+the owner exits, the child's standard input is closed, which makes the child exit too
+(:func:`watch_owner`). The owner keeps working while the child is down.
 
-The child of a TRex program shares that program's standard error. In any other program, what the
-child logs is passed to that program's ``logging``. So is the output of a child after a failed
-start: then even the traceback of a failed import is an event, whose repetitions are counted.
+In one of TRex's own programs, the child shares the owner's standard error. In any other program,
+the child's log lines are passed to that program's ``logging``. The output of a child is also passed
+to ``logging`` after a failed start, so that even the traceback of a failed import becomes a log
+event whose repetitions are counted.
 """
 
 from __future__ import annotations
