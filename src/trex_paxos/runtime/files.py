@@ -315,8 +315,8 @@ def how_to_own(folder: Path, *, private: bool = True) -> str:
     user, quoted = _name_of(os.geteuid()), shlex.quote(str(folder))
     if re.fullmatch(_SYSTEM_FOLDER, str(folder)):
         return (
-            f"{folder} is a system directory, which user {user} should not own. Choose a directory "
-            "that belongs to that user"
+            f"{folder} is a system directory, which is not meant for user {user}. Choose a "
+            "directory that belongs to that user"
         )
     steps = [] if os.path.lexists(folder) else [f"mkdir -p {quoted}"]
     steps += _opening_parents(folder)

@@ -19,7 +19,8 @@ def test_the_first_start_waits_for_all_voters():
     change = group[1].change_voters(remove=[3])
     group.tick(120)
     assert why(group, 1) == (
-        "The first start of a cluster waits for all voters. No message has come lately from voter 3"
+        "A new cluster cannot start until all its voters are running. "
+        "No message has arrived recently from voter 3"
     )
     assert isinstance(group.give_up(1, change), NoQuorum)
     group.paused.clear()
@@ -33,7 +34,9 @@ def test_founders_must_be_formatted_alike(odd):
     group = Group()
     group.format(3, **odd)
     group.tick(120)
-    assert "same voters, and without joining=True. This voter differs from voter 3" in why(group, 1)
+    assert "list of voters, and without joining=True. This voter differs from voter 3" in why(
+        group, 1
+    )
     assert [group[voter].status().applied for voter in group.founders] == [0, 0, 0]
     group.format(3)
     assert group.submit(3, b"a") == b"1"
@@ -66,7 +69,7 @@ def test_joining_voters_found_no_cluster():
     for voter in group.founders:
         group.format(voter, joining=True)
     group.tick(150)
-    assert why(group, 1) == "This voter is joining, and waits for the log of a running cluster"
+    assert why(group, 1) == "This voter is joining, and is waiting for the log of a running cluster"
     assert not group[1].status().is_voting
 
 
@@ -75,13 +78,14 @@ def test_the_status_tells_an_election_from_a_lost_majority():
     group.paused = {1}
     group.hold(Prepare)
     group.tick(150)
-    assert why(group, 2) == "An election is under way. No message has come lately from voter 1"
+    assert why(group, 2) == "An election is under way. No message has arrived recently from voter 1"
     group.paused = {2, 3}
     group.tick(149)
     assert group[1].status().silent == ()
     group.tick()
     assert why(group, 1) == (
-        "A leader needs a majority of the voters. No message has come lately from voters 2 and 3"
+        "A leader needs a majority of the voters. "
+        "No message has arrived recently from voters 2 and 3"
     )
 
 

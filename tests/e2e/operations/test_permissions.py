@@ -144,7 +144,7 @@ def test_no_advice_gives_away_a_folder_of_the_system(place):
     works, output = attempt("trex deploy-files /usr", place)
     assert (
         not works
-        and f"/usr is a system directory, which user {USER}" in output
+        and f"/usr is a system directory, which is not meant for user {USER}" in output
         and "chown" not in output
     )
 
