@@ -86,7 +86,7 @@ async def a_new_key_too_early(site):
 
 
 async def nobody_there(_site):
-    return "nothing listens there"
+    return "nothing is listening there"
 
 
 async def swapped_addresses(site):

@@ -728,7 +728,7 @@ async def test_a_host_that_is_not_here_yet_is_told_apart_and_named(peers):
         return str(caught.value)
 
     assert "`listen_host`" in await why(host="203.0.113.7")
-    assert "nobody.invalid has no" in await why(listen_host="nobody.invalid")
+    assert "nobody.invalid cannot be resolved" in await why(listen_host="nobody.invalid")
     stream = msgspec.structs.replace(cluster.stream, interface="eth99", mode="multicast")
     with pytest.raises(NotYetStartError, match='no interface "eth99"'):
         await check_sockets(msgspec.structs.replace(cluster, stream=stream), 1)
@@ -747,7 +747,7 @@ async def test_a_name_that_others_cannot_use_or_nobody_knows_is_logged(peers, ca
     await asyncio.sleep(0)  # it is logged after it was counted
     events = {event_of(record): record.trex_fields for record in caplog.records}
     assert "listen_host" in events["voter.host.loopback"]["why"]
-    assert "nobody.invalid has no" in events["voter.peer.unknown"]["why"]
+    assert "nobody.invalid cannot be resolved" in events["voter.peer.unknown"]["why"]
     assert events["voter.peer.unknown"]["peer"] == 2
 
 
