@@ -754,13 +754,13 @@ def silence_advice(silence: Silence | None, *, is_heard: bool) -> str:
         return _LISTENS[silence]
     if not is_heard:
         return ""
-    advice = ADDRESS_CAUSES if silence else "`trex doctor` may show why it is not heard here."
+    advice = ADDRESS_CAUSES if silence else "Its heartbeats may be lost or rejected here."
     return f"Another voter heard it a moment ago, so it runs, unless it has just stopped. {advice}"
 
 
 ADDRESS_CAUSES: Final = (
     "Possible causes are a wrong listen_host or port in a cluster file, a host name that resolves "
-    "to another address here, and a firewall."
+    "to another address, and a firewall."
 )
 _MAY_BE_STOPPED: Final = (
     "Check that its process runs (`systemctl status trex-voter@{}`), and read its log. If it runs, "

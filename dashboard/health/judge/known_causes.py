@@ -70,6 +70,8 @@ def explained(finding: Finding, evidence: Evidence) -> Finding:
     named = [each.voter for each in evidence.replies if finding.subject == f"voter {each.voter}"]
     voters = named or list(evidence.statuses)
     advice = ""
+    if code == "voter_silent" and named and named[0] in evidence.statuses:
+        code = "no_heartbeat"  # it has answered over TCP
     if code in _CUT_OFF:
         advice = _rotation(evidence, voters, "voter")
     elif code in (*_UNHEARD, "archive_silent"):

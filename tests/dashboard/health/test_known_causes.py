@@ -80,6 +80,17 @@ def test_a_new_signing_key_is_named_only_on_a_disk_that_votes(key, disk, is_name
     assert ("`trex voters remove 4`" in by_status(found)) == is_named
 
 
+def test_heartbeats_that_are_rejected_for_their_signature_are_explained_by_the_key():
+    found = {voter: status(voter, eras=ERAS) for voter in VOTERS}
+    found[4] = status(4, eras=ERAS, seat=Seat(4, 4, b"new"))
+    answers = tuple(Reply(voter, each, 3) for voter, each in found.items())
+    once = view({voter: tip(voter) for voter in VOTERS}, watched_ms=80)
+    heard = view({v: tip(v) for v in VOTERS if v != 4}, watched_ms=6_000, after=once)
+    findings = doctor.examine(evidence(view=heard, replies=answers)).findings
+    about = [each for each in findings if each.subject == "voter 4"]
+    assert len(about) > 1 and all("signing key" in each.words + each.advice for each in about)
+
+
 def with_new_disks(new, silent=()):
     def answer(voter):
         return status(
