@@ -184,4 +184,4 @@ async def _serial(cluster: ClusterConfig, credentials: Credentials, voter: int) 
     try:
         return other_end(writer.get_extra_info("ssl_object"), credentials).serial
     finally:
-        writer.close()
+        writer.transport.abort()  # a graceful close could outlast the event loop
