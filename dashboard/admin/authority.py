@@ -1,10 +1,13 @@
-"""The cluster's certificate authority: issuing and renewing certificates, rotating keys.
+"""The cluster's certificate authority (CA), which issues and renews certificates and rotates keys.
 
-``trex init`` creates an authority for each cluster, in the folder ``authority`` beside the cluster
-file. The folder holds the authority's certificate and private key, and all datagram keys. Anyone
-who has the folder can grant access to the cluster; a running cluster does not need the folder. Each
-holder's credentials are issued into a separate folder (see ``trex_core.credentials``), to be copied
-to the holder's machine.
+``trex init`` creates a CA for each cluster, in the ``authority`` directory next to the cluster
+file. That directory contains the CA's certificate and private key, and the keys that encrypt UDP
+traffic (the *datagram keys*). Anyone who has it can grant access to the cluster. A running cluster
+does not need it.
+
+A *holder* is the voter, listener or client that a certificate is issued to. Each holder's
+credentials are written to a separate directory (see ``trex_core.credentials``), which the operator
+copies to the holder's machine.
 """
 
 from __future__ import annotations

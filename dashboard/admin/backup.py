@@ -1,5 +1,7 @@
-"""Backups: taking a backup from a voter or a listener's DuckDB file, inspecting a backup, and
-merging seed files.
+"""Takes and inspects backups, and reads them back when a cluster is restored.
+
+A backup comes from a voter, or from a listener's DuckDB file. A restore starts a new cluster from
+one or more *seeds*, which are backups or data salvaged from voters.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Creating a cluster and its cluster file, which lists every setting with unit and default.
+"""Creates a new cluster for ``trex init``, with a cluster file that documents every setting.
 
 ``trex_core.cluster`` defines the settings. A test checks that no setting is missing here and that
-the defaults match. Settings with their default value are written as comments, because programs
-refuse settings that their version does not know.
+the defaults match. A setting that has its default value is written as a comment, because a program
+rejects any setting that its version does not know.
 """
 
 from __future__ import annotations

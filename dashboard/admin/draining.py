@@ -1,4 +1,9 @@
-"""What ``trex members drain`` takes from each ring, and a drain that harms no ring."""
+"""Checks whether ``trex members drain`` would leave a ring without enough working members.
+
+A drain *harms* a ring if it takes out the last member that is up, or makes the ring fail open
+(route to unhealthy members too). The command can either report that afterwards, or use a
+transaction that drains the members only if no ring is harmed.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Ignore files, which keep private keys out of git and out of container images.
+"""Keeps private keys out of git and container images, by adding rules to ignore files.
 
-Git reads a ``.gitignore`` in every folder, so one lies beside the keys, and is copied with them. A
-build reads ``.dockerignore`` only at the root of its context, so each root above the keys needs
-rules. The user's lines are never changed, and a rule that the user has negated stays negated.
+Git reads a ``.gitignore`` in every directory, so that file is placed next to the keys and is copied
+along with them. An image build reads ``.dockerignore`` only at the root of its build context, so
+every context that contains the keys needs its own rules. The user's lines are never changed, and a
+rule that the user has negated stays negated.
 
-The search for build contexts stops at the root of the repository. A git submodule counts as part of
-the repository around it.
+The search for build contexts goes up from the keys, and stops at the root of the repository. A git
+submodule counts as part of the repository that contains it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The lines of a ``.dockerignore``: what they match, and where a rule of TRex belongs.
+"""Works out which files a ``.dockerignore`` excludes, and where to insert a rule for private keys
+without overriding the user's exceptions.
 
-The last line that matches a file, or a folder above it, decides. A line that begins with ``!`` is a
-*negation*, which lets the file into the image. Paths are relative to the root of the build context.
+The last line that matches a file, or one of its parent directories, takes effect. A line that
+begins with ``!`` is a *negation*, which lets the file into the image. Paths are relative to the
+root of the build context.
 """
 
 from __future__ import annotations

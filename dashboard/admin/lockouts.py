@@ -1,11 +1,13 @@
-"""Whether a change of a rule may lock out working machines, or take a right from them.
+"""Predicts whether changing a trust rule could lock out working machines or reduce their
+permissions.
 
-The voters know which authorities each rule's holders use, but report no names. So a narrower
-pattern or right counts as soon as the rule has any holder.
+A trust rule accepts certificates from an external CA, and its *holders* are the machines that use
+such certificates. The voters report which CAs each rule's holders use, but not the holders' names.
+So narrowing a rule's pattern or permissions counts as a risk as soon as the rule has any holder.
 
-A machine counts as using an authority until it presents a renewed certificate, its certificate
-expires, or no leader has seen it for a day. Listeners present their certificates to the leader
-every hour. The callers of a listener's ports never do, so they are not counted.
+A machine counts as using a CA until it presents a renewed certificate, its certificate expires, or
+no leader has seen it for a day. Listeners present their certificates to the leader every hour.
+Clients of a listener's ports never do, so they are not counted.
 """
 
 from __future__ import annotations

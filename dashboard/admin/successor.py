@@ -1,8 +1,8 @@
-"""Creating the successor of a cluster, for ``trex init --like``.
+"""Creates a new cluster to replace an old one, for ``trex init --like``.
 
-The new cluster has the same addresses and settings, and new certificates for the same holders. Only
-the cluster file, the authority's copies of the certificates and the revocation lists are needed
-from the old cluster's folder. Nothing is written there. No key is carried over.
+The new cluster has the same addresses and settings, and new certificates with the same names. From
+the old cluster's directory, this needs only the cluster file, the CA's copies of the issued
+certificates, and the revocation lists. Nothing is written there, and no key is reused.
 """
 
 from __future__ import annotations

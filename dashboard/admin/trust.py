@@ -1,4 +1,6 @@
-"""The checks of what an admin gives to ``trex cert trust`` and ``trex cert shut-out``."""
+"""Validates the CA bundles and names that an admin passes to ``trex cert trust`` and
+``trex cert shut-out``, and detects trust rules that may match the same certificate.
+"""
 
 from __future__ import annotations
 

@@ -12,12 +12,12 @@ exit   meaning
 70     an error in the program, with its traceback
 =====  ===========================================================================================
 
-Data goes to stdout, everything else to stderr. Only the command that was asked for is loaded, and
-it imports what is slow (Rich, the client, the listener) when it runs.
+Data goes to stdout, everything else to stderr. To start quickly, ``trex`` loads only the requested
+command, which imports slow modules (Rich, the client, the listener) when it runs.
 
-Most flags can also be set by an environment variable, ``TREX_<FLAG>``. Where that name could be
-meant for another command, the variable names the command too (``TREX_MEMBERS_UPDATE_ZONE``), so
-that no variable changes what another command writes.
+Most flags can also be set by an environment variable, ``TREX_<FLAG>``. If several commands could
+share that name, the variable includes the command (``TREX_MEMBERS_UPDATE_ZONE``). Otherwise, a
+variable that was set for one command could change what another writes.
 """
 
 from __future__ import annotations

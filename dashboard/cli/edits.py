@@ -1,4 +1,4 @@
-"""Changing many configuration keys in one command: show the difference, then write the keys."""
+"""Changes many configuration keys in one command, by showing a diff and then writing the keys."""
 
 from __future__ import annotations
 

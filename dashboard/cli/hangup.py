@@ -1,10 +1,10 @@
-"""SIGHUP in commands that run until they are stopped.
+"""Keeps long-running commands alive when they receive SIGHUP.
 
-Operators and log rotation send it to ask for a reload. systemd takes a death by SIGHUP for a clean
-end, so it would not start the command again.
+Operators and log rotation tools send SIGHUP to request a reload, but by default it kills the
+process. systemd treats that as a clean exit, so it would not restart the command.
 
-``trex watch`` and ``trex status --watch`` exit on SIGHUP only in a terminal. ``trex dev``, the demo
-and the dashboard exit on it.
+``trex watch`` and ``trex status --watch`` exit on SIGHUP only when they run in a terminal.
+``trex dev``, the demo and the dashboard do exit on it.
 """
 
 from __future__ import annotations

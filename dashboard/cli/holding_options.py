@@ -1,4 +1,6 @@
-"""The flags that give a member a check or a grace time."""
+"""Validates the flags of ``trex members join --keep`` that configure a health check or a grace
+period, and converts them to arguments for ``client.registered``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``trex members join --keep``: holds a member until a signal comes."""
+"""``trex members join --keep``: keeps a member registered until Ctrl-C or SIGTERM."""
 
 from __future__ import annotations
 

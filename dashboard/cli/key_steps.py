@@ -1,4 +1,8 @@
-"""Which running processes lack a step of a key rotation, for ``trex keys``."""
+"""Finds the running processes that have not yet received the latest step of a key rotation.
+
+A rotation has three steps, and each must reach the processes before the next is taken.
+``trex keys`` reports a *gap* for a process that is missing the step, or for which that is unknown.
+"""
 
 from __future__ import annotations
 

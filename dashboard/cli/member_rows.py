@@ -1,4 +1,4 @@
-"""The rows of ``trex members``."""
+"""Formats members as table rows or JSON objects for ``trex members``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Suggestions for a subcommand or option that ``trex`` does not have."""
+"""Suggests what the user may have meant after typing an unknown subcommand or option."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Editing the file of ``--users``, for ``trex user`` and for the import from etcd."""
+"""Safely edits a listener's ``--users`` file, for ``trex user`` and for the import from etcd."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A server of the demo: the part of an application that uses TRex.
+"""An example server for ``trex demo``, which shows the part of an application that uses TRex.
 
 It embeds a listener without a DuckDB file, and joins the ring with a lease that it keeps renewing.
-It reports to its parent, one JSON object a line: ``joined`` (id, slot, lease) each time it joins,
-and ``routed`` (slot, server) with the server for KEY each time the ring changes. On SIGTERM it
-leaves at once, and exits.
+It prints one JSON object per line for its parent: ``joined`` (id, slot, lease) each time it joins,
+and ``routed`` (slot, server) with the server for KEY each time the ring changes. On SIGTERM, it
+leaves the ring immediately and exits.
 """
 
 from __future__ import annotations

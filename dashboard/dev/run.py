@@ -1,7 +1,8 @@
-"""Running a development cluster in the foreground: voters and a listener, each in a process.
+"""Runs a development cluster in the foreground, with a process for each voter and one for a
+listener.
 
-The file ``cluster.toml`` of a new cluster appears last, when the cluster takes writes and the
-listener answers. So a script only has to wait for that file.
+A new cluster's ``cluster.toml`` appears only once the cluster accepts writes and the listener
+responds, so a script only has to wait for that file.
 """
 
 from __future__ import annotations

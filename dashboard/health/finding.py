@@ -1,4 +1,6 @@
-"""The result of a rule of health, as all tools show it."""
+"""Defines :class:`Finding`, the result of a health rule: what was found, how severe it is, and what
+to do about it. ``trex status``, ``trex doctor`` and the dashboard all display findings.
+"""
 
 from __future__ import annotations
 

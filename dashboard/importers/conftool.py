@@ -1,17 +1,17 @@
-"""Importing a recorded history of Wikimedia's conftool: each commit becomes one transaction.
+"""Imports the recorded history of Wikimedia's conftool, with one transaction for each commit.
 
 A node in conftool becomes the member ``DC/CLUSTER/HOST``. The node's data centre becomes the zone,
 the host becomes the address, and the services become an attribute. A config object becomes a
 configuration key of the same name. Lists and objects are stored as compact JSON with sorted names.
 
-A transaction does three things in one slot: it compares every row with the ``prev`` of the row's
-event, writes the rows, and advances the import's key from the previous commit to this commit. So a
-commit is applied once, however many clients send it, and no commit is applied after a refused
-commit. This also allows many commits to be in flight at once.
+A transaction does three things in one slot: it checks that each member or key still has the value
+in its event's ``prev`` field, writes the new values, and advances a progress key from the previous
+commit to this one. So a commit is applied once, however many clients send it, and no commit is
+applied after a rejected one. This also allows many commits to be in flight at once.
 
-The import's key is ``import/`` and 16 hex digits of the sha256 of the first commit's name, so the
-key stays the same when the file grows. The value is ``conftool`` and the name of the last imported
-commit.
+The progress key is ``import/`` followed by 16 hex digits of the sha256 of the first commit's name,
+so the key stays the same when the file grows. Its value is ``conftool`` followed by the name of the
+last imported commit.
 """
 
 from __future__ import annotations

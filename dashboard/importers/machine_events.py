@@ -1,10 +1,12 @@
-"""Importing recorded machine events: each row becomes one command, applied exactly once.
+"""Imports Google's trace of machine events, so that each row is applied exactly once even if the
+import is interrupted.
 
-All lines are read and checked first, then sent. The rows are the commands of one session, and **the
-row number is the sequence number** (blank lines and a header do not count). So the progress *is*
-the session's next sequence number, which is replicated. The session's id is stored at the
-configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed file>``. That key
-is written by compare-and-set, so that two simultaneous starts agree:
+All lines are read and checked first, then sent. Each row is sent as one command in a single client
+session, and **the row number is the sequence number** (blank lines and a header do not count). So
+the progress *is* the session's next sequence number, which is replicated. The session's id is
+stored at the configuration key ``import/<first 16 hex digits of the sha256 of the uncompressed
+file>``. That key is written by compare-and-set, so that two imports that start at the same time use
+the same session:
 
 ===============  =============================================================================
 value            meaning
@@ -14,10 +16,10 @@ value            meaning
 ``done ROWS``    all rows are imported, and the session is closed
 ===============  =============================================================================
 
-A file without a key may be a corrected or extended version of an earlier file. The import then
-continues where the earlier import stopped, if the current members are exactly the result of
-applying that many rows of the new file (:func:`_earlier`). This needs no other record, and so also
-works for imports that an older release began.
+A file that has no such key yet may be a corrected or extended version of an earlier file. The
+import then continues where the earlier import stopped, if the current members are exactly the
+result of applying that many rows of the new file (:func:`_earlier`). This needs no other record,
+and so also works for imports that an older release began.
 
 A session can expire, but only when SESSIONS_MAX other sessions were used more recently. Then the
 progress is unknown, and the import refuses to guess. Source of the format: ``ClusterData2011_2``.

@@ -1,9 +1,10 @@
-"""Bulk changes of configuration keys: computing, showing and writing the difference.
+"""Changes many configuration keys together without overwriting concurrent changes.
 
-A change that fits into one command is one transaction, and a larger change is several. A change is
-written key by key if the cluster's feature level has no transactions. Either way, each key must
-still have the version from which the difference was computed. So no concurrent change is lost, and
-the next run completes an interrupted run.
+This module computes the difference between the desired and the current keys, formats it, and writes
+it. A change that fits in one command is written as one transaction, and a larger change as several.
+If the cluster's feature level has no transactions, the keys are written one by one. In every case,
+a key is written only if it still has the version that the difference was computed from. Running an
+interrupted change again completes it.
 
 Only etcd's commands can write a key that is not text, or a value above 1 MiB. Each such key is
 written in a separate command, before the other keys.

@@ -1,4 +1,4 @@
-"""What all readers of key files share: their error, and the values that they return."""
+"""The exception and the value types that all parsers of configuration files share."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Reading YAML into tables, lists and text.
+"""Safely parses YAML into mappings, lists and strings.
 
-Only the parser's events are used, so no tag can construct an object, scalars keep their spelling,
-and nesting and aliases are limited before they cost anything.
+Only the parser's low-level events are used. As a result, a tag cannot construct an object, scalars
+stay exactly as they were written, and limits on nesting and aliases apply before those use up
+memory or time.
 """
 
 from __future__ import annotations

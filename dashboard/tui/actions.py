@@ -1,7 +1,9 @@
-"""Operator actions of the dashboard: handing over leadership and taking snapshots.
+"""The actions that an operator can trigger from the dashboard: transferring leadership and taking
+snapshots.
 
-Apart from those of ``voter_probe``, these are the only requests that the dashboard sends to voters,
-and only on the operator's command. An action returns a message, or raises the driver's errors.
+They run only when the operator asks. Apart from the requests in ``voter_probe``, they are the only
+requests that the dashboard sends to voters. An action returns a message, or raises the driver's
+errors.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Ending the dashboard at a signal, and when its terminal is gone.
+"""Makes sure that the dashboard exits when it receives a signal or loses its terminal.
 
 Textual's event loop waits for a thread that writes to the terminal. If a write fails or blocks, the
-loop hangs and handles no signal. And under ``su -c`` or ``setsid``, no SIGHUP reports a lost
-terminal. So a separate thread watches for signals and for the loss of the terminal.
+loop hangs and cannot handle signals. Also, under ``su -c`` or ``setsid``, losing the terminal does
+not send SIGHUP. So a separate thread watches for signals and for the loss of the terminal.
 """
 
 from __future__ import annotations

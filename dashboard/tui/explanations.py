@@ -1,4 +1,6 @@
-"""The Markdown texts of the Explain key, for a voter, a ballot, a slot or a listener."""
+"""Builds the Markdown that the dashboard shows when the operator asks it to explain a voter, a
+ballot, a slot or a listener.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,12 @@
-"""The dashboard's source of events: the :class:`Feed` interface, and the live feed.
+"""Supplies the dashboard with events. This module has the :class:`Feed` interface and the live
+feed.
 
-A feed turns what a listener receives into the events of ``state.view``. ``replay`` is the feed for
-recordings.
+A feed turns what a listener receives into the events that ``state.view`` processes. The feed for
+recordings is in ``replay``.
 
-A feed outlives its listener. If the listener fails (a full disk, a slot of a newer feature level),
-the listener's last state stays visible, and a ``Trouble`` event reports the failure.
+A feed keeps working if its listener fails, for example because the disk is full or a slot needs a
+newer feature level. The listener's last state then stays visible, and a ``Trouble`` event reports
+the failure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Frame pacing for slow connections to the terminal, where frames would queue up.
+"""Keeps frames from queuing up when the connection to the terminal is slow.
 
 After each frame the terminal is asked for the cursor position. The answer shows that the terminal
 has drawn everything before the query. Nothing new is drawn until then, so at most one frame is in

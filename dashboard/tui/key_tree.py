@@ -1,4 +1,5 @@
-"""Configuration keys as a tree by prefix, and the search for keys that contain a text.
+"""Presents the configuration keys as a tree of prefixes, and searches for keys that contain a
+string.
 
 The tree is never built. A row is a range of the state's sorted keys, and the rows next to a row are
 found by bisection. So one screen costs the same whatever the number of keys, and nothing has to be

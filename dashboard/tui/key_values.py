@@ -1,4 +1,6 @@
-"""The value of a configuration key as lines of a screen: text, indented JSON, or bytes in hex."""
+"""Formats a configuration key's value for the screen, as plain text, indented JSON or hexadecimal
+bytes.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""The command ``trex-dash``: the options, the check of the terminal and the exit codes.
+"""The entry point of ``trex-dash``, which parses the options and checks that the terminal is
+usable.
 
-Exit codes: 0 done; 1 refused (configuration, name, multicast group, recording); 2 wrong usage or no
-terminal; 3 a failure of the disk or the DuckDB file, or a slot of a newer feature level.
+The exit code is 0 on success, and 1 for a problem with the configuration, the name, the multicast
+group or a recording. It is 2 for a usage error or a missing terminal, and 3 if the disk or the
+DuckDB file fails, or if a slot needs a newer feature level.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The changes of members that the dashboard's listener applies, as events."""
+"""Watches the dashboard's listener for changes to members, and turns them into events for the event
+log.
+"""
 
 from __future__ import annotations
 

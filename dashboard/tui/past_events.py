@@ -1,4 +1,6 @@
-"""The events from before the dashboard was opened, read from the store of its listener."""
+"""Reads earlier changes of leader and of members from the listener's DuckDB file, so that the
+dashboard can show what happened before it was opened.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""Ring ownership and data movement, computed for the Members tab.
+"""Computes, for the Members tab, which member owns which part of a ring and which data is moving.
 
-Pure. Analysing a whole ring of 100,000 tokens takes about a second, and a change of one member
-about a millisecond. :func:`place` works incrementally when given the previous layout.
+This module does no I/O. Analysing a whole ring of 100,000 tokens takes about a second, but a change
+to one member takes only about a millisecond, because :func:`place` works incrementally when it is
+given the previous layout.
 
-``joining`` and ``draining`` members own nothing. The moves in progress are therefore what each
-draining member would hold if up, and what each joining member will take once up.
+Members that are ``joining`` or ``draining`` own nothing. The data shown as moving is therefore what
+each draining member would own if it were up, and what each joining member will own once it is up.
 """
 
 from __future__ import annotations

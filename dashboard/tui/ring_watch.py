@@ -1,4 +1,6 @@
-"""Judges the rings for the dashboard's first line, in a separate thread."""
+"""Assesses the health of the rings for the dashboard's summary line. The work runs in a separate
+thread, so that it does not block the screen.
+"""
 
 from __future__ import annotations
 

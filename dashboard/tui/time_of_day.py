@@ -1,4 +1,6 @@
-"""What the key ``g`` shows for a time of day: who led, and the events around that time."""
+"""Shows which voter led at a given time of day, and the events around that time. The operator
+presses ``g`` to enter the time.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Asks the voters directly while the stream by unicast brings no leader.
+"""Distinguishes dead voters from a broken unicast stream, by querying the voters directly.
 
-By unicast, one voter passes on the heartbeats of all. If that voter is cut off from the others, the
-stream looks just as if those had died, and only their own answers show the difference.
+With unicast, one voter forwards the heartbeats of all the others. If that voter is cut off, the
+stream looks exactly as if the others had died. So while the stream carries no heartbeat from a
+leader, the dashboard asks each voter for its status.
 """
 
 from __future__ import annotations

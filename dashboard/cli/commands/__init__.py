@@ -1,6 +1,6 @@
-"""The subcommands of ``trex``, one module for each subject, and the tables that find them.
+"""The subcommands of ``trex``, which are loaded on demand so that ``trex`` starts quickly.
 
-Start reading at COMMANDS and GROUPS, which name the module of each command. A module is imported,
+Start reading at COMMANDS and GROUPS, which map each command to its module. A module is imported,
 and a command is built, only when the command is looked up. ``trex --help`` imports all of these
 modules, so each module imports anything slow (asyncio, msgspec, the client) only inside functions.
 A module with a dot in its name belongs to an add-on, and is named relative to ``trex_paxos``.

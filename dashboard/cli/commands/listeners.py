@@ -1,4 +1,4 @@
-"""The command ``trex listeners``."""
+"""``trex listeners``: list the listeners, or wait until a write has reached all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""What ``trex cert trust`` says of listeners that have ``--client-ca`` without ``--users``."""
+"""Warns when a listener's ``--client-ca`` may bypass a trust rule, for ``trex cert trust``.
+
+A listener that has ``--client-ca`` but not ``--users`` gives the permissions of its own write
+credentials to the clients of that CA. It may therefore allow more than a rule does, or keep
+admitting clients after the rule has been removed.
+"""
 
 from __future__ import annotations
 

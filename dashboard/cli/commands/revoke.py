@@ -1,4 +1,4 @@
-"""The command ``trex cert revoke``."""
+"""``trex cert revoke``: add certificates to the cluster's revocation list."""
 
 from __future__ import annotations
 

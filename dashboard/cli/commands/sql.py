@@ -1,4 +1,4 @@
-"""``trex sql``: send one SELECT to a listener on this machine, or save its store."""
+"""``trex sql``: query a listener on this machine with SQL, or save a copy of its DuckDB file."""
 
 from __future__ import annotations
 

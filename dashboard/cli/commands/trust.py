@@ -1,4 +1,9 @@
-"""Commands for other authorities: ``trex cert trust``, ``rules`` and ``shut-out``."""
+"""``trex cert trust``, ``rules`` and ``shut-out``, which control access for certificates from
+external CAs.
+
+A trust rule accepts such certificates and assigns their permissions. To *shut out* a name is to
+reject it, whichever of those certificates it presents.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""``trex user``: edit the file that a listener reads as ``--users``."""
+"""``trex user``: manage who may call a listener's HTTP and etcd APIs, by editing the file that the
+listener reads with ``--users``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Running a command under a lock, for ``trex lock`` and ``trex elect``, or once for each partition.
+"""Runs a command while holding a lock, for ``trex lock`` and ``trex elect``.
 
 Start reading at ``front``, then ``keeper``. These processes take part::
 
@@ -7,8 +7,10 @@ Start reading at ``front``, then ``keeper``. These processes take part::
       keeper       holds the lock, in a separate session, and adopts the command's orphans
         command    in the caller's process group, with the caller's files and terminal
 
-No signal to the job reaches the keeper, so the lock is held while any process of the command
-exists, stopped or running. If the front or the keeper is killed, the other ends the command.
+Signals sent to the shell job never reach the keeper, so the lock stays held while any of the
+command's processes exists, even a stopped one. If the front or the keeper is killed, the other
+terminates the command.
 
-``trex partitions run`` has the same front, and its own keeper in ``partitions.cli``.
+``trex partitions run`` runs a command once for each partition. It uses the same front, but has its
+own keeper in ``partitions.cli``.
 """

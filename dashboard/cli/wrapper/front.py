@@ -1,5 +1,8 @@
-"""The front: the process that the caller started. The front passes signals on to the command, stops
-when the command stops, and exits with the command's exit code.
+"""Makes ``trex lock`` behave, for its caller, like the command that it runs.
+
+The *front* is the process that the caller started. It forwards signals to the command, is suspended
+when the command is, and exits with the command's exit code. Its child, the *keeper*, holds the lock
+and starts the command.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""A job, which is a command to run under a lock: the options, starting the command, and the reports
-of the process that holds the lock.
+"""Describes and starts a *job*, which is a command that runs while a lock is held.
+
+This module also defines the events that the process holding the lock reports to its parent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The keeper: the process that holds the lock for as long as any process of the command exists."""
+"""Holds the lock of ``trex lock`` for as long as any of the command's processes exists.
+
+This runs in a child process, the *keeper*, which starts the command and terminates it if the lock
+is lost. The keeper reports to the *front*, the process that the caller started.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Finding, adopting and ending the descendants of this process, on Linux."""
+"""Finds, adopts and terminates the descendants of this process, so that a command's processes can
+be stopped when its lock is lost. Linux only.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""What a tool knows of a cluster. Pure. Start with ``evidence``."""
+"""The facts that a tool has collected about a cluster, which the health rules take as input.
+
+This package does no I/O. Start reading at ``evidence``.
+"""

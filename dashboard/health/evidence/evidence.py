@@ -1,4 +1,8 @@
-"""The input of the rules of health."""
+"""Defines :class:`Evidence`, which holds everything that a tool has found out about a cluster.
+
+It is the only input of the health rules. Each tool fills in the fields that it collects, and the
+other fields keep their defaults.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the heartbeats say about each voter, as the input of ``majority``."""
+"""Converts each voter's heartbeats into the facts that ``majority`` needs to assess the cluster."""
 
 from __future__ import annotations
 

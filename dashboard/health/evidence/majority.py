@@ -1,4 +1,4 @@
-"""The state of a cluster: which voter leads, whether writes succeed, and which may be stopped.
+"""Determines which voter leads, whether writes succeed, and which voters are safe to stop.
 
 ``trex status``, ``trex doctor`` and the dashboard all call :func:`judge`, so they always agree. The
 input is what is known of each voter (:class:`Known`), from a status over TCP (:func:`from_status`)

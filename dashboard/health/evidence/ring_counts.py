@@ -1,4 +1,6 @@
-"""How many members of each ring are up, and why the others are not."""
+"""Counts how many members of each ring are up, and groups the others by the reason that they are
+not.
+"""
 
 from __future__ import annotations
 

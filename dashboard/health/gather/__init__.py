@@ -1,1 +1,1 @@
-"""Collecting evidence: all access to the network and to disks."""
+"""Collects the facts that the health rules need. All of their network and disk access is here."""

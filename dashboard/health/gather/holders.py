@@ -1,4 +1,9 @@
-"""Finding the members whose process is gone. A clean stop leaves the ended lease in the marks."""
+"""Finds members that are still registered although the process that registered them is gone.
+
+A member with a grace period (a *kept* member) outlives its lease. Its ``trex.*`` attributes (its
+*marks*) still record that lease, even after a clean stop, so this module checks whether the lease
+exists.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Asking all voters for their listeners, once or until all listeners have a slot."""
+"""Asks every voter which listeners it knows, either once or repeatedly until all listeners have
+applied a given slot.
+"""
 
 from __future__ import annotations
 

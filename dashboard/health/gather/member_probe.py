@@ -1,4 +1,6 @@
-"""Reading the members for ``trex doctor``, as far as the certificate allows."""
+"""Reads the members that the certificate may see, for ``trex doctor``, and finds any that are up
+without a live lease.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""How full Linux's tables of neighbours are: those of ARP for IPv4, and of NDP for IPv6.
+"""Measures how full Linux's neighbour tables are (ARP for IPv4, and NDP for IPv6).
 
-All containers of a machine share the tables, but only the host has their figures in /proc. Netlink
-answers everywhere, and needs no rights.
+All containers on a machine share these tables, but /proc shows their size only on the host. This
+module uses netlink instead, which also works in a container and needs no privileges.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""An event loop for ``trex status`` and ``trex doctor``, whose clock leaves out their own pauses.
+"""Keeps ``trex status`` and ``trex doctor`` from blaming a voter when the tool itself was paused.
 
-Each time limit of a probe is on the loop's clock. So a tool that is suspended, starved or blocked
-does not take the lost time for a voter's silence. A tenth of each pause still counts
-(``counted_ms``), so a time limit may last ten times as long on a busy machine.
+A tool that is suspended, short of CPU time or blocked could time out although the voter is fine. So
+the probes run on an event loop whose clock leaves out such pauses. A tenth of each pause still
+counts, up to a limit (see ``counted_ms``), so a timeout may take ten times as long on a busy
+machine.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The voters' answers to a request for their status, as evidence."""
+"""Converts the voters' status responses, or their connection errors, into input for the health
+rules.
+"""
 
 from __future__ import annotations
 

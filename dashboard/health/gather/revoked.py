@@ -1,8 +1,11 @@
-"""Reads the list of revoked certificates, and finds voters that are on the list or lack entries.
+"""Reads the certificate revocation list, and finds voters that are revoked or have missed a
+revocation.
 
-The list is a key of the metadata. With a user's own ``Machine``, each voter has a separate copy.
-The other voters close their connections to a voter with a revoked certificate, so that voter
-appears to be cut off. No voter reports the certificate of another, so this module compares the
+The list is normally stored in a key. If the cluster runs a user's own ``Machine``, each voter keeps
+a separate copy instead.
+
+A voter with a revoked certificate just appears to be cut off, because the other voters close their
+connections to it. Voters do not report each other's certificates, so this module compares the
 certificate that each voter presents with the list.
 """
 

@@ -1,4 +1,6 @@
-"""Reading the rules for other authorities from a cluster."""
+"""Reads a cluster's trust rules for external CAs, the names that are shut out (rejected), and the
+members that those names have left behind.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The rules of services and of etcd's API.
+"""Health rules for two add-ons: services and etcd's API.
 
-They are not in their add-ons' folders, because the tools must work where those are deleted.
+They are here because the tools must still work when those add-ons' directories have been deleted.
 """
 
 from __future__ import annotations

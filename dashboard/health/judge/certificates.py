@@ -1,4 +1,4 @@
-"""The rules on certificates: their ends, revocations, and other authorities."""
+"""Health rules for certificates: expiry, revocation, and trust in external CAs."""
 
 from __future__ import annotations
 

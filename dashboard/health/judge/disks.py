@@ -1,4 +1,4 @@
-"""The rules on disks: free space, speed, snapshots and the journal."""
+"""Health rules for disks: free space, sync latency, snapshots and the journal."""
 
 from __future__ import annotations
 

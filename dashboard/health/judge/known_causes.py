@@ -1,4 +1,4 @@
-"""Causes that look like network faults, but that the voters' reports reveal: keys and clocks.
+"""Recognizes problems with keys and clocks that would otherwise look like network faults.
 
 The other rules report symptoms, such as a voter that is cut off, and list the possible causes.
 :func:`explained` replaces that list when the evidence points to one cause.

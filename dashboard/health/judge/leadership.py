@@ -1,4 +1,6 @@
-"""The rules on the voters together: their majority, their leader, and elections."""
+"""Health rules for the voters as a group: whether they have a quorum and a working leader, and how
+often the leader changes.
+"""
 
 from __future__ import annotations
 

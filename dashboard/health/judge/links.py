@@ -1,4 +1,6 @@
-"""The rule on links between voters that carry heartbeats, but no large values."""
+"""The health rule that detects voters that reach each other by UDP but not by TCP. Such a link
+carries heartbeats, but not large values.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The rules on listeners."""
+"""Health rules for listeners, which find those that are behind, stuck, unresponsive or
+misconfigured.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The rules on ordinary members and their rings."""
+"""Health rules for members and their rings, such as a ring in which no member is serving.
+
+Storage nodes have their own rules. The code calls all other members *ordinary*.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The rules on the replicated state: whether its copies agree, its quotas, and versions.
+"""Health rules for the replicated state: divergence between replicas, quotas and mixed versions.
 
-The voters compare themselves (``core.monitoring.comparison``). The absence of an alarm does not
-prove that they agree, so the rules also say what is left uncompared.
+The voters compare their states with each other (see ``core.monitoring.comparison``). The absence of
+an alert does not prove that they agree, so these rules also report what has not been compared.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The troubles of many rings in the few words of a verdict.
+"""Condenses the problems of many rings so that they fit in the one-line health summary (the
+verdict).
 
-The loss of a zone makes a dozen rings sick at once. The verdict then names the zone instead of
-those rings. Of other sick rings, it names the worst and counts the rest. Only the dashboard knows
-the zones of members that have already left their ring, so ``trex doctor`` may blame fewer zones.
+Losing a zone can make a dozen rings unhealthy at the same time. The verdict then mentions the zone
+instead of those rings. If other rings are unhealthy, it lists the worst and counts the rest. Only
+the dashboard knows the zones of members that have already left their ring, so ``trex doctor`` may
+identify fewer zones.
 """
 
 from __future__ import annotations

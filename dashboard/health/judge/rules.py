@@ -1,7 +1,8 @@
-"""The one list of rules, which ``trex status``, ``trex doctor`` and the dashboard all apply.
+"""Lists and applies the health rules that ``trex status``, ``trex doctor`` and the dashboard share.
 
-A rule is a pure function from evidence to findings. It finds no fault where its evidence is
-missing. Warnings use the thresholds of ``deploy/prometheus/alerts.yml``: change both together.
+A rule is a pure function that takes the collected facts (``Evidence``) and returns findings. If the
+facts that it needs are missing, it reports no fault. Warnings use the same thresholds as
+``deploy/prometheus/alerts.yml``, so change both together.
 """
 
 from __future__ import annotations

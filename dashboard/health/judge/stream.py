@@ -1,4 +1,6 @@
-"""The rules on how the voters' stream reaches this machine."""
+"""Health rules that check whether the voters' stream reaches this machine, by multicast or
+unicast.
+"""
 
 from __future__ import annotations
 

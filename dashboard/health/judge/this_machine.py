@@ -1,4 +1,6 @@
-"""The rules on the machine where the tool runs, and on its clock beside those of the voters."""
+"""Health rules for the machine that the tool runs on: its kernel limits, its load, and how far its
+clock differs from the voters' clocks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The findings in one line. A cluster is called healthy only if it is known to be healthy now."""
+"""Summarizes all findings in one line, the *verdict*.
+
+The verdict says "healthy" only if the cluster is known to be healthy right now.
+"""
 
 from __future__ import annotations
 

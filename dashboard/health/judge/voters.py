@@ -1,4 +1,6 @@
-"""The rules on single voters: whether each answers, counts and keeps up."""
+"""Health rules for individual voters: whether each one responds, counts towards a majority, and
+keeps up with the log.
+"""
 
 from __future__ import annotations
 

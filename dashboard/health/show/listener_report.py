@@ -1,4 +1,4 @@
-"""The rows and sentences of ``trex listeners``."""
+"""The output of ``trex listeners``: a row for each listener, followed by warnings and advice."""
 
 from __future__ import annotations
 

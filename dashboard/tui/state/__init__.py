@@ -1,1 +1,4 @@
-"""The dashboard's own state. Pure. Start with ``view``."""
+"""The state that the dashboard displays, and the pure functions that update it.
+
+Start reading at ``view``.
+"""

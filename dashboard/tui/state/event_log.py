@@ -1,4 +1,6 @@
-"""The lines of the event log: which are kept, and how many like lines are shown as one."""
+"""Keeps the dashboard's event log readable, by limiting its length and collapsing bursts of similar
+lines into one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The dashboard's view as evidence, and what the rules of health make of it."""
+"""Applies the shared health rules to the dashboard's state, and caches the findings and the summary
+line.
+"""
 
 from __future__ import annotations
 

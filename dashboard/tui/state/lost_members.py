@@ -1,4 +1,7 @@
-"""The members that were lost lately. They have left the state, so only the event log knows them."""
+"""Counts the members that were recently removed because of a fault and have not returned.
+
+They are no longer in the cluster's state, so they are taken from the event log.
+"""
 
 from __future__ import annotations
 

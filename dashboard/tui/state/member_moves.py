@@ -1,4 +1,7 @@
-"""What has happened to a member, in words. Live changes and those from history read the same."""
+"""Describes a change to a member, such as joining or going down, as a line for the event log.
+
+Live changes and changes that are read from the history get the same wording.
+"""
 
 from __future__ import annotations
 

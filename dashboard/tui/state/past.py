@@ -1,4 +1,4 @@
-"""What happened before the dashboard was opened, as lines of the event log."""
+"""Adds the events from before the dashboard was opened to its event log."""
 
 from __future__ import annotations
 

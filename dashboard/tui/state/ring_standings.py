@@ -1,4 +1,6 @@
-"""Which rings are sick, by the same rules as the first line and the alerts."""
+"""Ranks the rings by health, worst first, using the same rules as the summary line and the
+alerts.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The dashboard's view of a service (a user's replicated class). Pure.
+"""Collects the call statistics of a service (a user's replicated class) for the dashboard.
 
-Each heartbeat of the leader may carry the figures of some methods. This module puts them together.
+A heartbeat from the leader may carry the statistics of only some methods, so this module merges
+them across heartbeats. It does no I/O.
 """
 
 from __future__ import annotations

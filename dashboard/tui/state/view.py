@@ -1,6 +1,7 @@
 """The dashboard's state: one immutable :class:`View`, advanced only by ``reduce(view, event)``.
 
-A view is what was heard from the cluster (:class:`Heard`), and what only the screens need.
+A view extends :class:`Heard`, which tracks the voters and listeners, with data that only the
+screens need, such as recent slots and the event log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The lines of the tab Members that say who has just gone, when and why."""
+"""The panel on the Members tab that shows which members have recently left, when, and why."""
 
 from __future__ import annotations
 

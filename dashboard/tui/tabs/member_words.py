@@ -1,4 +1,6 @@
-"""The texts on the members that are down, and on the members of a key."""
+"""Builds two texts for the Members tab: a summary of why members are down, and the list of members
+that a key maps to.
+"""
 
 from __future__ import annotations
 

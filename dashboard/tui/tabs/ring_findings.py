@@ -1,8 +1,9 @@
-"""What the Members tab says about the health of a ring: missing copies, zones, and who waits.
+"""Describes a ring's health for the Members tab: missing copies of data, the effect of losing a
+zone, and which members are waiting.
 
-Pure. The figures come from ``core.metadata.nodes.health``. :class:`RingExaminer` visits every range
-after a change of the ring, and therefore runs in a thread. Putting the findings into words is
-cheap.
+The numbers come from ``core.metadata.nodes.health``, and this module does no I/O.
+:class:`RingExaminer` visits every range after the ring changes, so it runs in a thread. Formatting
+the results is cheap.
 """
 
 from __future__ import annotations

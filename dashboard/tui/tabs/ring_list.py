@@ -1,4 +1,4 @@
-"""The names of all rings at the top of the Members tab, and their filter."""
+"""The filterable list of ring names at the top of the Members tab."""
 
 from __future__ import annotations
 

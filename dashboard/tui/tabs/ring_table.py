@@ -1,4 +1,6 @@
-"""All rings on the Overview: a table with a row for each, or one line where that has no room."""
+"""Summarizes all rings on the Overview tab, as a table with one row per ring, or as a single line
+if the table does not fit.
+"""
 
 from __future__ import annotations
 

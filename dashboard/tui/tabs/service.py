@@ -1,4 +1,4 @@
-"""The frame of the Service tab. The add-on for services draws the figures in the tab."""
+"""The container for the Service tab. The services add-on draws the statistics inside it."""
 
 from __future__ import annotations
 

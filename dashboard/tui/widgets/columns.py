@@ -1,4 +1,4 @@
-"""Which columns of a table are shown, and how wide each is."""
+"""Decides which columns of a table to show in the available space, and how wide each one is."""
 
 from __future__ import annotations
 

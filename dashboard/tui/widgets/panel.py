@@ -1,4 +1,4 @@
-"""The frame around each part of a tab. The style sheet gives it its edges."""
+"""The frame around each section of a tab. Its borders are defined in the style sheet."""
 
 from __future__ import annotations
 

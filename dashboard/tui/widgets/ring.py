@@ -1,9 +1,9 @@
-"""The picture of the ring: which member owns which part of the token space.
+"""Draws a ring as a circle that shows which member owns which part of the token space.
 
-It is drawn in dots, two to a cell, so that a dot is square. Tokens run clockwise from the top, and
-each dot of the band has the colour of the first owner at its angle. If the ranges are too small for
-that, each member has one arc, as long as its share. A line outside the band marks the selected
-member. Without colours, letters take the place of the dots.
+Each terminal cell holds two dots, so that the dots are square. Tokens run clockwise from the top,
+and each dot has the colour of the first owner at its angle. If the ranges are too small for that,
+each member gets one arc whose length matches its share. A line outside the circle marks the
+selected member. If the terminal has no colours, letters replace the dots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The slot lane, which shows recent slots and the state of each."""
+"""The widget that shows recent slots in a row, and whether each is proposed, accepted or
+committed.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""``trex ring``: the commands for rings.
+"""The ``trex ring`` commands, which show and change consistent hash rings.
 
-Start reading at ``rings``, which has the commands for the rings themselves. ``owner`` shows the
-owners of a key, ``steps`` takes the steps of plans (changes of a ring), ``run`` waits for plans to
-end, and ``node.cli.holds`` holds a node out. ``progress`` has what ``steps`` and ``run`` share.
+Start reading at ``rings``, which shows, creates and deletes rings. ``owner`` shows the owners of a
+key. A *plan* changes a ring in steps, so that data can be copied before its owners change:
+``steps`` has a command for each step, ``run`` waits for a plan to finish, and ``progress`` has
+their shared helpers. The commands for holding out a storage node are in ``node.cli.holds``.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Helpers for the ``trex ring`` commands about plans, which change a ring in steps: showing a plan,
-and waiting for its end."""
+"""Shows the progress of a plan and runs it to completion, for the ``trex ring`` commands.
+
+A *plan* changes a ring in steps, so that data can be copied before its owners change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The commands of ``trex ring`` that show, judge, create and delete rings."""
+"""The ``trex ring`` commands that show, create and delete rings, check their health, and tell
+whether members can safely be stopped.
+"""
 
 from __future__ import annotations
 

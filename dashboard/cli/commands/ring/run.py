@@ -1,4 +1,4 @@
-"""The commands of ``trex ring`` that wait for the end of a ring change: ``run`` and ``replace``."""
+"""``trex ring run`` and ``trex ring replace``, which wait until a change to a ring has finished."""
 
 from __future__ import annotations
 

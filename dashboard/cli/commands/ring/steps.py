@@ -1,5 +1,7 @@
-"""The commands of ``trex ring`` that list plans (ring changes in progress), or take one step of a
-plan."""
+"""The ``trex ring`` commands that list plans, prepare a plan, or perform one of its steps.
+
+A *plan* changes a ring in steps, so that data can be copied before its owners change.
+"""
 
 from __future__ import annotations
 
