@@ -47,7 +47,7 @@ def test_a_restart_of_one_of_two_servers_fails_no_request(machine, trex_client):
         machine.wait(a="up")
     assert "client.member.unlisted" in machine.log() and "client.member.lost" not in machine.log()
     mistyped = Ran("agent", "unlist", "aa")
-    assert mistyped.code == 1 and "It has: a, b" in mistyped.err
+    assert mistyped.code == 1 and "Its members are: a, b" in mistyped.err
 
 
 def test_only_a_sound_file_and_installation_are_taken_up(machine, trex_client):
