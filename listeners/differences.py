@@ -1,5 +1,6 @@
-"""Detecting that a listener's replica differs from the voters' replicas (see
-``core.monitoring.comparison``).
+"""Detects when a listener's replica has diverged from the voters' replicas.
+
+The comparison itself is in ``core.monitoring.comparison``.
 """
 
 from __future__ import annotations

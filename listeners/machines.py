@@ -1,8 +1,8 @@
-"""The state machine of a listener that follows only the metadata, whatever else the cluster runs.
+"""The state machine for a listener that follows only the metadata, whatever else the cluster runs.
 
-A service's calls never change the metadata, so such a listener skips the calls. The listener then
-lacks the service's state, and the results of calls in the replica's sessions are empty. Neither
-changes which later commands are applied. But no snapshot may be made of such a state.
+Calls to a service never change the metadata, so such a listener skips them. As a result, it does
+not have the service's state, and its client sessions record empty results for those calls. Neither
+affects which later commands are applied, but a snapshot must never be made from such a state.
 """
 
 from __future__ import annotations

@@ -1,16 +1,17 @@
 """A listener's replica, which receives slots from the network and applies them.
 
-One task owns all of the replica's state. That task takes datagrams and catch-up answers, has the
-learner put them in order, applies each slot in memory at once (``core.replica``), and notifies the
-listeners. The store's thread does the storing. No subscriber or query can delay the task. Only a
-store that is far behind can: memory is bounded, so the task stops reading until the backlog has
-shrunk, and then catches up.
+A single task owns all of the replica's state. It receives datagrams and catch-up responses, has the
+learner put them in order, applies each slot in memory immediately (``core.replica``), and notifies
+the listeners. The store writes to disk in its own thread. Subscribers and queries cannot delay the
+task. Only a store that has fallen far behind can: to keep memory bounded, the task stops reading
+until the backlog has shrunk, and then catches up.
 
 Listeners without a store share one replica (``replica_pool``), so each slot is received, verified
 and applied once for all of them.
 
-The replica's machine is the metadata alone (``machines``) or, for a read replica, a service's class
-too. Each job other than applying keeps its state in a module of ``following``.
+The replica's state machine holds only the metadata (``machines``), except in a read replica, where
+it also runs a service's class. Every job other than applying slots keeps its state in a module of
+the ``following`` package.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A listener's periodic reports of its position to the voters and the other listeners."""
+"""Periodically reports how far a listener has got in the log, to the voters and other listeners."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The changes of one ring by name, each with the routing before and after.
+"""Lets a program subscribe to the changes of one ring, and see the routing before and after each.
 
-A subscriber may be far behind the listener. So each subscriber replays the changes on its own copy
-of the members, and looks at the listener's state only after it has missed changes.
+A subscriber may be far behind the listener, so it cannot use the listener's current state. Instead,
+each subscriber replays the changes on its own copy of the members. It reads the listener's state
+only after it has missed changes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A listener's state and rings at one slot.
+"""A consistent view of a listener's state and hash rings as of one slot.
 
-The replica publishes each view by one assignment. So a reader in any thread gets a state and rings
-that agree, and needs no lock.
+The replica publishes each view with a single assignment. A reader in any thread therefore sees a
+state and rings that match each other, without taking a lock.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""The names of state machines (``core.machine``): what each machine offers, and how messages
-describe a machine.
+"""Identifies which state machine a voter or a cluster runs, from the machine's name.
+
+The names are defined in ``core.machine``. This module says what each machine supports, and how to
+describe it in a message.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The clients that a program gets from an embedded voter.
+"""Opens clients from an embedded voter, for the program that embeds it.
 
-They are ordinary clients with the voter's cluster file and credentials. They reach the leader over
-the network, whichever voter that is, and do not depend on this voter. The client's code is imported
-on first use, so that ``trex-voter`` never loads that code.
+They are ordinary clients that use the voter's cluster file and credentials. They reach the leader
+over the network, whichever voter that is, and do not depend on this voter. The client's code is
+imported on first use, so that ``trex-voter`` never loads it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""A transaction in JSON or TOML, and the results: the format of ``trex txn`` and of HTTP.
+"""Parses transactions from JSON or TOML, and formats their results, for ``trex txn`` and HTTP.
 
 A transaction may contain the functions of ``voters.when`` and ``voters.do``, with their arguments.
-A binary ``value`` is given as ``value_base64``. Anything else is refused, with the position in the
-file.
+A binary ``value`` is written as ``value_base64``. Anything else is rejected, with an error that
+shows its position in the file.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The comparisons of a transaction (``client.txn``). A comparison holds if all the given arguments
-match.
+"""The conditions that a transaction (``client.txn``) can test.
+
+A condition holds if all of the arguments that you pass to it match.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""Tracks the certificates of a port's callers that expire soon. No voter sees these certificates,
-so the listener reports the certificate that expires first."""
+"""Tracks which client certificates at a listener's port are about to expire.
+
+The voters never see the certificates of these callers, so they cannot warn about them. Instead, the
+listener reports the certificate that expires first.
+"""
 
 from __future__ import annotations
 

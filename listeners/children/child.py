@@ -1,4 +1,7 @@
-"""The life cycle of a listener's child process: logging, priority, and ending with the listener."""
+"""Code that every child process of a listener runs.
+
+It sets up logging and the process's priority, and makes the child exit when the listener does.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Passing a listener's state to its HTTP process, while that process cannot get it from a voter.
+"""Sends a listener's state to its HTTP child process when the child cannot get it from a voter.
 
-The state goes through the child's standard input, so a full disk does no harm. It is a snapshot in
-lines of base64, each after a mark. A line with only the mark ends the snapshot.
+The state is written to the child's standard input instead of a file, so this works even if the disk
+is full. It is sent as a snapshot, split into lines of base64 that each start with STATE_MARK. A
+line that contains only STATE_MARK ends the snapshot.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Whether ``--client-ca`` overrides a rule for another authority.
+"""Warns when ``--client-ca`` may override a trust rule for an external certificate authority.
 
-Without ``--users``, that option gives each certificate all rights of the write credentials, also
-one that a rule limits.
+A trust rule can limit what that CA's certificates may do. But without ``--users``, ``--client-ca``
+gives every certificate that it accepts all the permissions of the listener's write credentials,
+even a certificate that a rule limits.
 """
 
 from __future__ import annotations

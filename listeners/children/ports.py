@@ -1,7 +1,8 @@
-"""The ports of ``trex-listener run``: checking their options, binding them, and serving them.
+"""Validates the port options of ``trex-listener run``, binds the ports, and serves them.
 
-Child processes serve the ports. Only a listener without a store serves etcd's API in its own
-process, so that only one copy of the state is in memory. No failure of a port ends the listener.
+The ports are served by child processes. The exception is a listener without a store, which serves
+etcd's API in its own process so that only one copy of the state is in memory. A failure at a port
+never stops the listener.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Who may connect, according to a replica's state: revocations, and rules for other authorities."""
+"""Keeps a listener's access rules up to date with its replicated state.
+
+These are the list of revoked certificates and the trust rules for external certificate authorities.
+Together they determine who may connect.
+"""
 
 from __future__ import annotations
 

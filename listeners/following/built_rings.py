@@ -1,9 +1,11 @@
-"""The rings and plans that a replica's readers have computed, for any thread.
+"""Caches the hash rings and plans computed from a replica's state, for readers in any thread.
 
-A reader takes the newest result, derives a result for its own state, and puts that back by one
-assignment. Each result names its ring's version (``ring_versions``), so a race cannot give a wrong
-ring. A lock only saves work: while one thread builds, the others wait for its result. A result that
-fits needs no lock.
+Building a ring from scratch is expensive. So a reader takes the newest cached result, derives a
+result for its own state from it, and stores that with a single assignment. Each result records the
+version of its ring (``ring_versions``), so a race cannot produce a wrong ring.
+
+The locks only avoid duplicate work: while one thread is building, the others wait for its result.
+Reading a result that already matches the reader's state takes no lock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A listener's requests for what the stream did not bring: slots, and their confirmation."""
+"""Fetches the slots that a listener did not receive from the stream.
+
+When necessary, this module also asks a majority of the voters to confirm that the listener's state
+is up to date. It keeps track of why these requests fail, so that the listener can report the
+reason.
+"""
 
 from __future__ import annotations
 

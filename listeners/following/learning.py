@@ -1,4 +1,7 @@
-"""The learner of a listener, with its state between two events."""
+"""Runs a listener's learner, and keeps the learner's state from one event to the next.
+
+The *learner* is the pure state machine that puts the stream's slots in order and detects gaps.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Which state machine the cluster runs, and whether that is the one of a read replica."""
+"""Tracks which state machine the cluster runs, as reported by the voters.
+
+A read replica runs its own copy of a service's class. It must not apply any slot until a voter has
+confirmed that the cluster runs the same service.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a listener hears of the leader and of the other listeners."""
+"""Records what heartbeats and reports tell a listener about the rest of the cluster.
+
+This includes when the cluster last had a leader, and how many listeners there are.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A listener's progress: whether the listener is ready or late, and which tasks wait for a slot."""
+"""Tracks whether a listener is ready, how far it lags, and which tasks are waiting for a slot.
+
+A listener is *ready* once it has every write that was acknowledged before it started.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Building a ring for a port's request, in turns with all else that the event loop does.
+"""Builds a hash ring for a request at one of the listener's ports, without blocking the event loop.
 
-A thread would not do: while it computes, the loop waits 5 ms after each of its system calls.
+The build runs in short time slices, called *turns*, and other tasks run in between. A thread would
+not help: while it was computing, the event loop would wait 5 ms for the GIL after each of its
+system calls.
 """
 
 from __future__ import annotations

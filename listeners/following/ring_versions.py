@@ -1,4 +1,8 @@
-"""How the rings of two views of a listener differ, without a look at all their members."""
+"""Finds which members of a ring changed between two of a listener's states.
+
+Comparing all members would be slow. So each ring has a *version*, which remembers the members that
+changed most recently.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The listeners that share one replica."""
+"""Tracks the listeners that share one replica, and notifies them when it advances or stops."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The header that tells in each HTTP response how old the listener's state may be."""
+"""Adds the ``X-TRex-Age`` header, which says how stale the state may be, to each HTTP response."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The HTTP API of a listener, as an ASGI application.
 
-The application authenticates nobody: ``runtime.http.auth`` does that. If a certificate that was
-admitted there has a limit on reading, the application enforces that limit.
+The application does not authenticate callers: ``runtime.http.auth`` does that. If a caller's
+certificate restricts what the caller may read, the application enforces that restriction.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Changes of the state as server-sent events, without a gap.
+"""Streams changes to the state as server-sent events, so that a client can follow without gaps.
 
-The id of an event is its slot, from which a client resumes. Every stream begins with an id. Changes
-come from memory, and older ones from the listener's store. If neither has the changes, if the
-listener jumps to a snapshot, or if the client asks for the whole state at the start, the client
-gets the whole state in one ``reset`` event and continues from there. While nothing changes,
+An event's id is its slot, which a client uses to resume. Every stream begins with an id. Recent
+changes come from memory, and older ones from the listener's store. While nothing is changing,
 heartbeats advance the client's last event id.
+
+The client receives the whole state in one ``reset`` event, and continues from there, in three
+cases: neither memory nor the store has the changes, the listener jumps to a snapshot, or the client
+asks to start with the whole state.
 """
 
 from __future__ import annotations

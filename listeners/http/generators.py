@@ -1,8 +1,8 @@
-"""The OpenAPI document in the form that generators of clients can read.
+"""Rewrites the OpenAPI document so that client code generators can process it.
 
-Each schema allows the same values as before. The listener converts the whole document, because the
-schemas of a service may come from older voters, and their titles must differ from the titles of the
-listener's own schemas.
+The rewrite does not change which values a schema allows. The listener converts the whole document,
+because a service's schemas may come from older voters, and their titles must not clash with those
+of the listener's own schemas.
 """
 
 from __future__ import annotations

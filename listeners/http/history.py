@@ -1,7 +1,7 @@
-"""Past changes from the listener's table ``history``, for followers that resume.
+"""Reads past changes from the listener's ``history`` table, for HTTP clients that resume a watch.
 
-The service keeps only recent changes, in memory, and so has none from before the service started.
-The listener's store usually has the older changes.
+The HTTP service keeps only recent changes, in memory, so it has none from before it started. The
+listener's store usually has the older ones.
 """
 
 from __future__ import annotations

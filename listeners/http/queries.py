@@ -1,7 +1,8 @@
 """SQL over HTTP: queries are forwarded to the listener's SQL socket, a few at a time.
 
-As with the port's limit on requests, a certificate or a remote address gets only a share of each
-limit. Local callers, whose name is "", cannot be told apart and may use the whole of each limit.
+Like the port's limit on requests, each limit here is shared out: one certificate or remote address
+may use only a part of it. Local callers, whose name is "", cannot be told apart, so they may use
+all of it.
 """
 
 from __future__ import annotations

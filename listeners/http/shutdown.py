@@ -1,7 +1,8 @@
-"""Ending long requests when the server of a mounted application stops.
+"""Ends long-running requests when the server that hosts a mounted application shuts down.
 
-uvicorn waits for all responses before asking an application to stop, and ASGI has no earlier
-notice. So one follower would keep the server running for ever.
+uvicorn waits for all responses to finish before it asks an application to stop, and ASGI offers no
+earlier notification. Without this module, a single client that is following changes would keep the
+server running indefinitely.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Catch-up for listeners: fetching missed slots.
+"""Fetches the slots that a listener has missed, which is called *catch-up*.
 
-A listener asks a voter's archive or another listener over TLS. The listener gets entries, or a
-snapshot if the log no longer has the entries. Whichever node sends the data, voters have signed
-that data (``trust``).
+The listener asks a voter's archive, or another listener, over TLS. It receives log entries, or a
+snapshot if the log no longer has those entries. Whichever node sends the data, it is signed by
+voters, and ``trust`` verifies the signatures.
 """
 
 from __future__ import annotations

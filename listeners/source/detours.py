@@ -1,11 +1,13 @@
-"""Detours of catch-up: the nodes to ask when the voter that the learner chose cannot help.
+"""Finds another source for catch-up when the voter that the learner chose cannot help.
 
-- A voter offers a snapshot, because its log no longer has the slots. Another voter's log may still
-  have them, and then no change is skipped.
-- None of the voters that the log has named so far answers. They may all have been replaced while
-  the listener was stopped. The listener then asks the voters of the cluster file, and trusts them
-  as a new listener would: by keys.toml. This trust holds only for their answers over TLS, never for
-  the stream.
+Such a fallback is called a *detour*. There are two cases:
+
+- The voter offers a snapshot, because its log no longer has the slots. Another voter's log may
+  still have them, in which case the listener skips no changes.
+- None of the voters known from the log responds. They may all have been replaced while the listener
+  was stopped. The listener then asks the voters in the cluster file, and trusts them as a new
+  listener would, using the keys in keys.toml. This trust applies only to their responses over TLS,
+  never to the stream.
 
 If that fails too, the listener is *lost*, and :class:`Detours` explains why.
 """

@@ -1,11 +1,11 @@
-"""Detecting whether the leader hears a listener's multicast. A network may forward multicast in one
-direction only.
+"""Detects whether the leader receives a listener's multicast datagrams.
 
-The leader's heartbeats take turns to repeat the newest report of each listener, with the report's
-age. If a listener has reported several times, and whole turns then pass without any of these
-reports, the leader does not hear that listener.
+A network may forward multicast in only one direction. To reveal this, the leader's heartbeats cycle
+through the listeners, and *echo* the newest report of each together with its age. If a listener has
+sent several reports, and whole cycles then pass without an echo of any of them, the leader is not
+receiving them.
 
-Pure: the caller reports what is sent and what arrives, and passes the time.
+This module does no I/O: the caller tells it what is sent and received, and passes in the time.
 """
 
 from __future__ import annotations

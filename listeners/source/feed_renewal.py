@@ -1,8 +1,9 @@
-"""Keeping the stream by unicast while certificates of other authorities are renewed.
+"""Keeps a listener's unicast stream running while certificates from external CAs are renewed.
 
-A connection ends when such a certificate at either end expires. A relay that loses its feed
-dismisses all listeners behind it. So a follower opens a second connection to the same node in time,
-and only then closes the first.
+A connection is closed when such a certificate expires at either end. If a relay loses its *feed*,
+the connection on which it receives the stream, it disconnects all the listeners that it serves. To
+avoid this, a listener opens a second connection to the same node ahead of time, and only then
+closes the first.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 """Fetching the stream key and the voters' public keys from the voters, over TLS.
 
-``trex_core.stream.key_requests`` decides when to ask. The keys stay in memory, in the process's
-``Credentials``. A listener whose folder has the current keys never asks, unless its certificate is
-of another authority. Such a listener also asks after each renewal, and every SHOW_S. Only so does
-the leader know which authorities are in use, for ``trex cert trust --fail-on-warning``.
+``trex_core.stream.key_requests`` decides when to ask. The keys are kept only in memory, in the
+process's ``Credentials``.
+
+A listener whose credentials directory has the current keys never asks, unless its certificate is
+from an external CA. In that case it also asks after each renewal, and every SHOW_S seconds. This is
+the only way for the leader to learn which CAs are in use, which
+``trex cert trust --fail-on-warning`` needs to know.
 """
 
 from __future__ import annotations

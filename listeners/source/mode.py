@@ -1,15 +1,16 @@
 """Choosing how a listener receives the stream: by multicast, or by unicast over a connection.
 
-Multicast costs the voters the same for any number of listeners, and so is used as long as the
-leader's messages arrive that way. After LOST_S without them, unicast is chosen. Multicast is chosen
-again after arriving without a break for STEADY_S, or for longer if multicast failed soon after the
-last switch. If unicast delivers nothing, multicast is chosen as soon as a multicast arrives.
+Multicast costs the voters the same however many listeners there are, so a listener uses it for as
+long as the leader's messages arrive that way. After LOST_S without them, it switches to unicast. It
+switches back once multicast has arrived without a break for STEADY_S, or for longer if multicast
+failed soon after the last switch. If unicast delivers nothing, it switches back as soon as a
+multicast datagram arrives.
 
-Unicast is also chosen if the leader does not hear this listener's multicast (see ``echo``). What
-arrives here cannot show that the leader hears this listener again, so multicast is tried again only
+The listener also switches to unicast if the leader does not receive its multicast (see ``echo``).
+Incoming traffic cannot show when that direction works again, so the listener retries multicast only
 after STEADY_S_MAX.
 
-Pure: the caller reports what arrives, and passes the time.
+This module does no I/O: the caller tells it what arrives, and passes in the time.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """A listener's multicast sockets: joining the stream's group, staying joined, reading and sending.
 
-Sockets are read with ``add_reader`` of the running asyncio loop and a drain loop. CPU time per
-600-byte datagram, asyncio / uvloop: 37 / 30 µs when they come singly at 5,000/s, against 67 / 53 µs
-with ``anyio.wait_readable``; under backlog 1.5 µs either way.
+The sockets are registered with ``add_reader`` on the running asyncio loop, and drained in a loop,
+because that uses less CPU time. When 600-byte datagrams arrive one at a time at 5,000 per second,
+each costs 37 µs with asyncio and 30 µs with uvloop. With ``anyio.wait_readable``, each costs 67 µs
+and 53 µs. When there is a backlog, both methods cost 1.5 µs.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The error message for credentials that may not receive the stream: whose credentials they are,
-and the two remedies.
+"""Builds the error message for credentials that are not allowed to receive the stream.
+
+The message says whose credentials they are, and suggests two remedies.
 """
 
 from __future__ import annotations

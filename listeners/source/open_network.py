@@ -1,6 +1,7 @@
-"""A listener's open network, which looks the same whether it is TRex's own or a user's.
+"""Gives a replica one interface to its network, whether that is TRex's own or supplied by a user.
 
-``Sockets`` can do more than the public ``Network`` demands. Only this module asks what is there.
+TRex's implementation, ``Sockets``, has more features than the public ``Network`` interface
+requires. This is the only module that checks which of those optional features are present.
 """
 
 from __future__ import annotations

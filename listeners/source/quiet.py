@@ -1,8 +1,9 @@
-"""A listener at rest.
+"""Decides when a listener can stop receiving monitoring traffic that it does not need.
 
-A listener that is up to date becomes *quiet*, and stops receiving the other listeners' reports and
-the voters' details (``trex_core.stream.tip_schedule``). A *monitor*, such as a dashboard, never
-becomes quiet.
+A listener that is up to date becomes *quiet*. It stops receiving the other listeners' reports and
+the voters' *details*, which are extra heartbeats for monitoring
+(``trex_core.stream.tip_schedule``). A *monitor*, such as a dashboard, needs both, and never becomes
+quiet.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A listener's services for other listeners: catch-up from memory, repairs, and the stream by
-unicast.
+"""Lets a listener serve other listeners: catch-up from memory, repairs, and the unicast stream.
 
-Cached entries are served over TLS to holders who may receive the stream. Each answer ends at a
-tip signed by a voter, so clients need not trust this listener. For older entries and snapshots the
-answer is "ask another": voters have that data. Every request is answered.
+Cached log entries are served over TLS, to any client whose certificate allows it to receive the
+stream. Each response ends at a tip that a voter has signed, so clients do not have to trust this
+listener. A request for older entries or for a snapshot gets the response "ask another", because the
+voters have that data. Every request gets a response.
 
 A *tip* is a slot with the hash chain of the log up to that slot. *Followers* here are other
 listeners, which get the stream as received by this listener (``runtime.net.fanout``).

@@ -1,13 +1,14 @@
-"""The verification of a listener's input: only voters' signatures count.
+"""Verifies the data that a listener receives, trusting only the voters' signatures.
 
-Everything that reaches the listener's state is checked here: the stream and its repairs
-(``trex_core.stream.proof`` finds which runs the signed tips prove), catch-up answers and snapshots.
-So it does not matter whether the sender is a voter, another listener, or an attacker with the
-stream key.
+Everything that reaches the listener's state is checked here: the stream and its repairs, catch-up
+responses, and snapshots. (``trex_core.stream.proof`` works out which runs of slots the signed tips
+prove.) So it does not matter whether the sender is a voter, another listener, or an attacker who
+has the stream key.
 
-Signatures from a copy of the cluster are rejected. A copy has the same keys but other addresses
-(``trex_core.wire.address_marks``). When a message has an unknown address mark, the listener asks
-that voter for its mark over TLS.
+Signatures from a copy of the cluster are rejected. A copy has the same keys but different
+addresses, so messages carry an *address mark*, a hash of the voters' addresses
+(``trex_core.wire.address_marks``). When a message has an unknown mark, the listener asks that voter
+for its mark over TLS.
 
 The newest slots are kept in a repair cache, to serve other listeners.
 """

@@ -1,4 +1,4 @@
-"""The checks of the stream's messages: their form, their sender, signatures and replays."""
+"""Checks the format, sender and signatures of the stream's messages, and detects replays."""
 
 from __future__ import annotations
 

@@ -1,12 +1,13 @@
-"""The voters as a listener knows them from the log so far: their addresses and signing keys.
+"""Tracks which voters a listener knows of, with their addresses and signing keys.
 
-The listener's files also list voters, and may be older or newer than the listener's position in the
-log. Once the log has named a voter, only the log decides whether that voter votes and with which
-key. For any other voter the files apply, because a listener that starts with current files first
-reads slots from times with other voters. If none of these voters answers, see ``detours``.
+There are two sources: the log, and the listener's files (the cluster file and keys.toml). The files
+may be older or newer than the listener's position in the log. Once a voter has appeared in the log,
+only the log decides whether it votes, and with which key. For any other voter the files apply,
+because a listener that starts with current files first reads slots from a time when the voters were
+different. If none of these voters responds, see ``detours``.
 
-A listener's child process also knows the voters that the parent has handed over. These voters count
-like the voters in the child's files.
+A listener's child process also receives a list of voters from its parent, and treats them like the
+voters in its own files.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The check of a parsed query against the lists of what is allowed, in ``names``.
+"""Checks that a user's SQL query uses only what the allowlists in ``names`` permit.
 
-A read-only transaction is not enough: some of DuckDB's functions open a connection of their own,
+A read-only transaction is not enough, because some DuckDB functions open their own connection,
 change settings, or open the store's file. Some do so as soon as the query is bound. So the check
-works on the parser's tree, as ``json_serialize_sql`` gives that tree, before anything is bound.
+runs before anything is bound, on the parse tree that ``json_serialize_sql`` returns.
 """
 
 from __future__ import annotations

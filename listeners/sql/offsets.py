@@ -1,7 +1,8 @@
-"""Finding a time whose zone DuckDB would drop, such as in ``time <= '2027-01-03 14:03:00+01'``.
+"""Detects time literals whose UTC offset DuckDB would silently ignore.
 
-DuckDB casts that text to a TIMESTAMP, which ignores the offset. The answer would be of another
-hour, and nothing would show that. Only DuckDB knows the types, so the casts are read from its plan.
+In ``time <= '2027-01-03 14:03:00+01'``, for example, DuckDB casts the string to TIMESTAMP, which
+drops the offset. The query would then return results for the wrong hour, without any warning. Only
+DuckDB knows the types involved, so this module looks for such casts in its query plan.
 """
 
 from __future__ import annotations

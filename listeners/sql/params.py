@@ -1,4 +1,4 @@
-"""The parameters of a query: values that DuckDB binds to ``?`` or ``$name``, never parts of SQL."""
+"""Validates query parameters, which DuckDB binds to ``?`` or ``$name`` and never treats as SQL."""
 
 from __future__ import annotations
 

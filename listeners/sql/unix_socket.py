@@ -1,8 +1,8 @@
-"""SQL on a local socket: the server, its clients and their messages.
+"""The server, clients and protocol for running SQL on a listener through a Unix socket.
 
-On the socket a message is 4 bytes length (big-endian), then a MessagePack array: a client sends
-:class:`Request`, the server answers each with one :class:`RowsReply` or
-:class:`FailureReply`, in order. A :class:`PauseRequest` is the last request of its connection.
+Each message is a 4-byte big-endian length followed by a MessagePack array. A client sends
+:class:`Request` messages, and the server responds to each, in order, with one :class:`RowsReply` or
+:class:`FailureReply`. A :class:`PauseRequest` is the last request on its connection.
 """
 
 from __future__ import annotations

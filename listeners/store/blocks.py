@@ -1,7 +1,8 @@
-"""Which rows take which blocks of a store's file. The functions raise DuckDB's errors.
+"""Measures which blocks of a store's file are used by which rows.
 
-DuckDB keeps a table in *row groups*. A group's blocks are free only when all its rows are deleted.
-What is only in the write-ahead log has no blocks yet.
+DuckDB stores a table in *row groups*, and frees a group's blocks only when all of its rows have
+been deleted. Data that is only in the write-ahead log has no blocks yet. The functions here let
+DuckDB's exceptions propagate.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""How much memory DuckDB gets for a store.
+"""Chooses DuckDB's memory limit for a store.
 
-DuckDB holds a transaction in memory until the next checkpoint, and reads 2,048 values of a column
-at once, however large they are. So no small limit fits all that the voters accept. Unless the user
-sets a limit, the limit follows the state and what has been written since the last checkpoint.
+DuckDB keeps a transaction in memory until the next checkpoint, and reads 2,048 values of a column
+at a time, however large they are. So no small, fixed limit is enough for all the data that the
+voters accept. Unless the user sets a limit, it is computed from the size of the state and the
+amount written since the last checkpoint.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Which slots ``commits`` and ``history`` hold: the statements that remove rows or record a gap.
+"""Tracks which slots ``commits`` and ``history`` cover, and builds SQL to trim them or record a
+gap.
 
-The two tables are complete from ``history_from_slot`` on. A listener that was away for longer than
-the voters keep their log cannot get the slots that were missed. The listener keeps the older rows,
-and records them as an *earlier stretch*, which ends at a *gap*.
+The two tables are complete from ``history_from_slot`` onwards. If a listener was offline for longer
+than the voters keep their log, it cannot fetch the slots that it missed. It keeps its older rows,
+and records them as an *earlier stretch* that is followed by a *gap*.
 
-Time travel walks back from the present, and so needs the difference between the states at both ends
-of a gap. That difference is stored as the gap's *bridge*, if both states were known.
+A query about a past slot works backwards from the present state. To cross a gap, it needs the
+difference between the states at the two ends. If both states were known, that difference is stored
+as the gap's *bridge*.
 """
 
 from __future__ import annotations

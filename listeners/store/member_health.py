@@ -1,6 +1,8 @@
-"""Why members are down, in SQL: ``core.metadata.members.conditions`` now, at a slot, and as events.
+"""Builds the SQL views and macros that show why members are down.
 
-Any writer may have put anything into the attributes, so no value may fail a query.
+They express ``core.metadata.members.conditions`` in SQL: for the present, for a past slot, and as a
+list of events. Any writer can put anything into a member's attributes, so no value there may cause
+a query to fail.
 """
 
 from __future__ import annotations

@@ -1,13 +1,16 @@
-"""A store that its listener can do without, as an agent's: DNS and files need only the state.
+"""Lets a listener keep running when its store cannot be used.
 
-Where other listeners refuse to start or stop, this one goes on:
+The agent needs this, because its DNS server and rendered files depend only on the state in memory.
 
-- A store of the same cluster is used, whichever listener has made it. Its ``listener`` table keeps
-  the name under which it was created.
-- A store of another cluster is never read. It counts as a disk that refuses writes, until the
-  listener has reached its voters. Only they show that the cluster file is right, and not the store.
-  Then it is renamed. It is never deleted, because its history may be an audit trail.
-- A store that fails for good counts as a disk that refuses writes for ever.
+Where other listeners would refuse to start, or would stop, this listener continues:
+
+- A store from the same cluster is used even if another listener created it. Its ``listener`` table
+  keeps the original name.
+- A store from another cluster is never read. Until the listener has reached its voters, the store
+  is treated like a disk that rejects writes, because only the voters can show that the cluster file
+  is right and the store is wrong. The store is then renamed. It is never deleted, because its
+  history may be an audit trail.
+- A store that fails permanently is treated like a disk that rejects writes from then on.
 """
 
 from __future__ import annotations

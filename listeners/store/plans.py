@@ -1,7 +1,7 @@
-"""Whom each plan of a ring waits for, and the rows of ``ring_plans`` that say so.
+"""Computes the rows of ``ring_plans``, which show the members that each plan is waiting for.
 
-The answer depends on the ring as it would be after the plan, which SQL cannot compute. So
-``ring_plans`` is a table, not a view.
+A *plan* changes a ring in steps. The rows depend on what the ring would be after the plan, which
+SQL cannot compute. That is why ``ring_plans`` is a table and not a view.
 """
 
 from __future__ import annotations

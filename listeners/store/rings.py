@@ -1,4 +1,4 @@
-"""The rings in the store, and the statements that bring their tables up to date."""
+"""Builds the SQL statements that keep the store's tables of hash rings up to date."""
 
 from __future__ import annotations
 

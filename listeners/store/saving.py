@@ -1,8 +1,10 @@
-"""Saving a store as one file that plain DuckDB opens. This runs in ``trex sql``, not in a listener.
+"""Saves a copy of a store as a single file that plain DuckDB can open.
 
-The newest rows are only in the write-ahead log, and a checkpoint rewrites the file at any time. So
-both are copied while nothing writes them: a running listener pauses its writer, and a stopped one
-is locked out. The log is then replayed into the copy, which gets its name last.
+This code runs in ``trex sql``, not in a listener. Copying the database file is not enough: the
+newest rows are only in the write-ahead log, and a checkpoint can rewrite the file at any time. So
+the file and the log are both copied while nothing is writing to them. A running listener pauses its
+writer, and a lock keeps a stopped listener from opening them. The log is then replayed into the
+copy, which receives its final name only at the end.
 """
 
 from __future__ import annotations

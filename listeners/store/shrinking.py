@@ -1,8 +1,8 @@
-"""Giving space back to the file system, after a start with a lower limit of history.
+"""Shrinks a store's file after the listener is restarted with a lower history limit.
 
-DuckDB reuses the blocks of deleted rows, but shortens the file only by free blocks at the end. To
-give space back, the rows at the end are written again, which puts them into the lowest free blocks.
-That needs no room for a second copy of the file.
+DuckDB reuses the blocks of deleted rows, but it can truncate the file only if the free blocks are
+at the end. So this module rewrites the rows at the end of the file, which moves them into the
+lowest free blocks. This needs no disk space for a second copy of the file.
 """
 
 from __future__ import annotations

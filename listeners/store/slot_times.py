@@ -1,7 +1,8 @@
-"""From a time to a slot, in SQL: the macro ``slot_at``.
+"""Defines the SQL macro ``slot_at``, which finds the slot for a given time.
 
-DuckDB pastes a macro's argument into its body. An argument such as the column ``time`` would then
-mean the body's own column of that name. So the argument is used once, where no column is in scope.
+DuckDB substitutes a macro's argument into its body. If the argument is a column such as ``time``,
+it would then refer to the body's own column of that name. To prevent this, the macro uses its
+argument only once, in a place where no column is in scope.
 """
 
 from __future__ import annotations

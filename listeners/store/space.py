@@ -1,10 +1,12 @@
-"""The space that a store takes on its disk: the limit of history, and the reserve for a voter.
+"""Limits a store's disk usage, by enforcing the history limit and leaving space for a voter.
 
-A voter may share the disk, and stops all writes when the disk is full. A listener cannot see that
-voter, which may be in another container. So every store leaves a *reserve* free: what a voter
-needs, but at most half of the disk. At the reserve a store stops growing, and gives nothing back:
-another program may need the space only for a moment, and deleted history never comes back. A store
-that may drop history then replaces its oldest rows with the new ones. Any other store stops.
+A voter may share the disk, and it stops all writes when the disk is full. The listener cannot
+detect such a voter, which may be in another container. So every store leaves a *reserve* of free
+space: as much as a voter needs, but at most half of the disk.
+
+When free space falls to the reserve, the store stops growing. It does not shrink, because another
+program may need the space only briefly, and deleted history cannot be recovered. A store that is
+allowed to drop history then replaces its oldest rows with new ones. Any other store stops writing.
 """
 
 from __future__ import annotations

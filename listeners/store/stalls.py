@@ -1,7 +1,8 @@
-"""Telling a store's disk that has stalled from one that is slow.
+"""Distinguishes a stalled disk from a slow one while the store is working.
 
-A transaction may take any time. So while one lasts, a small probe is written beside the store. A
-slow disk answers that probe, and a stalled one does not.
+A transaction can take any amount of time, so its duration proves nothing. While a long one is
+running, this module writes a small probe file next to the store. A slow disk completes that write,
+but a stalled disk does not.
 """
 
 from __future__ import annotations

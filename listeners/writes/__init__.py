@@ -1,5 +1,5 @@
-"""The writes that a listener's child processes make for their callers.
+"""Forwards writes to the voters on behalf of the clients of a listener's child processes.
 
-The package has the writes over HTTP, and the client and the checks of rights that the etcd endpoint
-uses too. Start reading at ``routes.py``.
+This package implements writes over HTTP. The etcd endpoint shares its client and its permission
+checks. Start reading at ``routes.py``.
 """

@@ -1,4 +1,7 @@
-"""The program that ``trex-listener run --http`` starts: the HTTP service with calls and writes."""
+"""The entry point of the child process that ``trex-listener run --http`` starts.
+
+It runs the HTTP service, including the routes for writes and service calls.
+"""
 
 import gc
 import sys

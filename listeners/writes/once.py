@@ -1,8 +1,8 @@
-"""Doing a request once, however often the request is sent with the same ``Idempotency-Key``.
+"""Applies an HTTP write only once, however often it is sent with the same ``Idempotency-Key``.
 
-The command runs in a separate task, and so outlives the request's connection. After an unknown
-outcome the driver goes on with the same session and sequence number, and a repeated request waits
-for the result. Only a request that surely was not done is forgotten.
+The command runs in a separate task, so it continues if the request's connection closes. If the
+outcome is unknown, the driver keeps trying with the same session and sequence number, and a
+repeated request waits for the result. A request is forgotten only if it definitely was not applied.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""What each write over HTTP asks of the cluster: the command, and the answer for the command's
-result.
+"""Translates each HTTP write into a command for the cluster, and its result into a response.
+
+An *order* is such a command, together with the instructions for building the response.
 
 The docstrings of the public functions go into the OpenAPI document.
 """

@@ -1,8 +1,9 @@
-"""The file of the requests that had an ``Idempotency-Key``, and of their responses.
+"""Stores requests that had an ``Idempotency-Key``, and their responses, in a file.
 
-A request is noted before the command is sent, and the response is added later. So a service that
-was killed in between knows that the command may have been applied, and does not send the command
-again. Changes reach the operating system at once, but are not synced one by one.
+A request is recorded before its command is sent, and the response is added later. If the HTTP
+service is killed in between, it knows after the restart that the command may have been applied, and
+does not send it again. Changes are passed to the operating system immediately, but are not synced
+individually.
 """
 
 from __future__ import annotations

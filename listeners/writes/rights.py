@@ -1,8 +1,8 @@
-"""The rights of a request that a listener's child makes for somebody else.
+"""Checks a caller's permissions before a listener's child process makes a request on its behalf.
 
-The voters see only the certificate of the child. So the child checks the caller's grant itself,
-and a request needs both. A caller without a certificate has the grant None, and so the rights of
-the child.
+The voters see only the child's certificate. So the child itself checks the caller's permissions,
+called its *grant*, and a request must be allowed for both of them. A caller without a certificate
+has the grant None, and gets the child's permissions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The routes of writes over HTTP, which ``--http-write`` adds to a listener's service."""
+"""The HTTP routes for writes, which ``--http-write`` adds to a listener's HTTP service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Sending the writes of HTTP's callers to the voters, within the rights of both certificates."""
+"""Sends the writes of HTTP clients to the voters.
+
+A write must be allowed both by the caller's certificate and by the listener's write credentials.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""A voter's snapshot for a backup: having the snapshot written, and downloading it piece by
-piece.
-"""
+"""Asks a voter to write a snapshot for a backup, and downloads that snapshot in chunks."""
 
 from __future__ import annotations
 

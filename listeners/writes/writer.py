@@ -1,5 +1,8 @@
-"""The client with which a listener's child writes. The client follows changes to the credential
-files, and to the voters that the child's follower reads in the log."""
+"""Maintains the client that a listener's child process uses to write to the cluster.
+
+The client picks up changes to the credential files. It also picks up changes to the set of voters,
+which the child learns from the log.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers to catch-up requests, read from the journal and the snapshots of one voter."""
+"""Builds the responses to catch-up requests from one voter's journal and snapshots."""
 
 from __future__ import annotations
 

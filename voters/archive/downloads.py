@@ -1,8 +1,9 @@
-"""Snapshot files that followers are downloading from an archive.
+"""Keeps snapshot files readable while they are being downloaded from an archive.
 
-The voter deletes old snapshots regardless of downloads. With many downloads at once, a snapshot may
-be deleted before any download has finished, and again for each newer snapshot. So the archive keeps
-the files open: an open file stays readable.
+The voter deletes old snapshots whether or not they are being downloaded. With many concurrent
+downloads, a snapshot could be deleted before any of them finishes, and the same could happen to
+each newer snapshot. So the archive keeps the files open, because an open file remains readable
+after it is deleted.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""The archive's ports for health and metrics. They are optional: whatever happens to them, even a
-failed import of their libraries, the archive goes on serving catch-up."""
+"""Serves the archive's optional ports for health checks and metrics.
+
+The archive continues to serve catch-up whatever happens to these ports, even if their libraries
+fail to import.
+"""
 
 from __future__ import annotations
 

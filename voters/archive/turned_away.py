@@ -1,9 +1,11 @@
-"""The listeners that an archive turns away for good.
+"""Counts the listeners that an archive has rejected and that have found no other source of the
+stream.
 
-A refusal alone is normal: it sends a listener to the relays. But a listener that finds no relay
-only polls, and its reports reach nobody. So only the archive can say that this listener exists.
+A rejection alone is normal: it refers the listener to the relays. But a listener that finds no
+relay can only poll, and its reports reach nobody. Only the archive then knows that this listener
+exists.
 
-Pure: the caller passes the time, in seconds.
+This module does no I/O: the caller passes in the time, in seconds.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The requests of the metadata service: keys, members, leases and transactions.
 
 Locks, recipes, rings, plans and partitions are built on :class:`BaseClient`, and ``api.Client``
-offers them all. So those modules need not import the class that imports them.
+combines them all. Keeping the base class separate avoids circular imports between those modules and
+``api``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The driver for threaded programs: the client of a state machine of your own."""
+"""A blocking client for your own state machine, for programs that use threads."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Changing the voters, on the client's side: the checks and waits before the leader is asked.
+"""The client's side of changing the set of voters: the checks and waits before it asks the leader.
 
-A new voter reports its own identity. The change is proposed only once that voter has copied the
-log, so that the cluster never depends on a voter that still has to catch up. An interruption before
-the proposal changes nothing, and repeating the call does no step twice.
+A new voter reports its own identity. The change is proposed only after that voter has copied the
+log, so that the cluster never depends on a voter that still has to catch up. If the call is
+interrupted before the proposal, nothing has changed. Repeating the call does not perform any step
+twice.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Waits of a process that starts together with a whole fleet, as after a power cut.
+"""Makes a process wait longer when it starts together with many others, as after a power cut.
 
-A *crowd* is many clients that wait for their TLS handshake at a voter. Calls then time out although
-the cluster is healthy. The leader also keeps expired leases, since their holders may be waiting.
+A *crowd* is a connection surge: many clients are queuing for a TLS handshake at a voter. Calls then
+time out even though the cluster is healthy. The leader also postpones the expiry of leases, because
+the clients that hold them may be in that queue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The key by which a member shows operators why it fails to get its ranges."""
+"""Writes a key that tells operators why a member is failing to fetch its ranges of the ring."""
 
 from __future__ import annotations
 

@@ -1,10 +1,12 @@
-"""The leases that a client holds: their renewal, and until when the client can rely on them.
+"""Renews a client's leases, and tracks how long the client can rely on each of them.
 
-One renewal covers all leases of a client. The renewal is sent when a third of the shortest time to
-live has passed. The client counts a lease's time from the moment of *sending* the request that was
-answered, less a margin for the drift of clocks, on a clock that keeps running while the machine
-sleeps. So the lease expires here before it can expire at the voters, which start counting later.
-Only an answer extends a lease.
+A single request renews all of a client's leases. It is sent when a third of the shortest time to
+live has passed. Only a response extends a lease.
+
+The client counts a lease's time from the moment it *sent* the request that was answered, and
+subtracts a margin for clock drift. It uses a clock that keeps running while the machine is
+suspended. The voters start counting later, so the lease expires on the client before it can expire
+on the voters.
 """
 
 from __future__ import annotations

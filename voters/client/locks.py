@@ -1,13 +1,13 @@
 """Locks, read and write locks, semaphores and elections.
 
-A lock or an election is a *claim* that is bound to a separate lease. The voters grant the claims on
-one name in order of arrival, and the slot of the grant is the fencing token. The claim ends with
-that lease, so nothing remains of a client that died, gave up, or never learned whether the claim
-arrived. A waiting client sends nothing but lease renewals.
+A client requests a lock, or enters an election, by making a *claim* that is attached to its own
+lease. The voters grant the claims on a name in order of arrival, and the slot of the grant is the
+fencing token. A claim is removed with its lease, so nothing is left behind by a client that died,
+gave up, or never learned whether its claim arrived. A waiting client sends only lease renewals.
 
-The block is cancelled as soon as the client can no longer be sure of holding the lock. A paused
-process notices the loss late, so the protected resource should check the token: see
-:class:`TokenGuard`.
+The block that holds the lock is cancelled as soon as the client can no longer be sure that it holds
+it. A paused process notices this late, so the protected resource should check the fencing token:
+see :class:`TokenGuard`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Updates by programs and operators of a member that has a check or a grace time."""
+"""Lets programs and operators update a member that has a health check or a grace period.
+
+Such a member has ``trex.*`` attributes, called *marks*, which are maintained by the process that
+keeps it registered. An update must preserve the marks, and must not change the member's address or
+lease.
+"""
 
 from __future__ import annotations
 

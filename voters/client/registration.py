@@ -1,4 +1,7 @@
-"""What a program sees of a member that its client keeps. ``holding`` does the work."""
+"""The ``Registration`` object, through which a program observes a member that it has registered.
+
+The ``holding`` package does the work of keeping the member registered.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""The parts of all clients for threaded programs: an event loop in a separate thread, and blocking
-versions of asynchronous methods."""
+"""Shared code for the blocking clients, which are for programs that use threads.
+
+It runs an event loop in a separate thread, and wraps asynchronous methods in blocking ones.
+"""
 
 from __future__ import annotations
 

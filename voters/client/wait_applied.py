@@ -1,8 +1,7 @@
 """Waiting until members have applied a slot.
 
-A member's progress is the progress of the listener of the same name, which periodically reports
-that progress to the voters. ``roster.AppliedSlots`` decides whose reports count if several
-listeners have that name.
+A member's progress is that of the listener with the same name, which periodically reports it to the
+voters. If several listeners have that name, ``roster.AppliedSlots`` decides whose reports count.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Administrative requests: statuses, hand-over, snapshots, voter changes and feature levels.
 
-Most requests go to one particular voter, each over a separate connection. So these also work in a
-driver that was never opened. The methods of the same name in ``Driver`` document the results and
-errors.
+Most of these requests go to one particular voter, each over a separate connection, so they work
+even in a driver that was never opened. Their results and errors are documented on the ``Driver``
+methods of the same names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A client's connection to one voter, and single requests over a connection of their own.
+"""A client's connection to one voter, and one-off requests that open their own connection.
 
 ``dispatcher`` decides which voter to connect to, and what to do when a connection is lost.
 """

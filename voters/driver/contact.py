@@ -1,4 +1,4 @@
-"""A driver's contact with the cluster, and the error of a call that got no answer."""
+"""Tracks whether a driver can reach the cluster, and chooses the error for an unanswered call."""
 
 from __future__ import annotations
 

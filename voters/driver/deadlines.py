@@ -1,4 +1,4 @@
-"""Time in a driver: the intervals, the deadlines of calls, and events to wait for."""
+"""Timing utilities for the driver: its intervals, the deadlines of calls, and one-shot events."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""Connecting to voters, however far away or slow they are.
+"""Opens connections to voters, without giving up on those that are distant or slow.
 
-A dead voter and a distant voter look the same at first. So a client waits only ``silence_s`` for an
-attempt before trying the next voter, but the attempt goes on, and is used on success. A dead voter
-therefore costs no more than ``silence_s``, and only the caller's deadline limits the time that a
-slow voter may take.
+At first, a dead voter and a distant one look the same. So a client waits only ``silence_s`` for a
+connection attempt before it tries the next voter, but it leaves the attempt running, and uses it if
+it succeeds. A dead voter therefore costs no more than ``silence_s``, while a slow voter is limited
+only by the caller's deadline.
 
-A TLS handshake is the most expensive thing that a client asks of a voter. So a further attempt at
-the same voter begins only after a growing, random pause.
+A TLS handshake is the most expensive thing that a client asks of a voter, so repeated attempts to
+reach the same voter use randomized, increasing backoff.
 """
 
 from __future__ import annotations

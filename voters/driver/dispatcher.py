@@ -1,12 +1,12 @@
 """Finding the leader, and keeping a connection open for a driver's commands and requests.
 
-After connecting, the driver asks the voter for its status. A voter that does not lead names the
-leader, and the driver goes there. The driver tries the next voter when a connection is refused or
-lost. For ``silence_s`` the driver ignores hints that point to a voter that was just lost.
-Connections to voters that do not lead stay open until the search ends, so a search of any length
-costs each voter one handshake. If the leader is lost but a follower hears it, the driver also tries
-to reach the leader through that follower (``relayed``). ``fleet`` has the rules by which
-thousands of clients search without a handshake.
+After connecting, the driver asks the voter for its status. A voter that is not the leader says
+which voter is, and the driver connects there. When a connection is refused or lost, the driver
+tries the next voter. For ``silence_s``, it ignores hints that point to a voter that it has just
+lost. Connections to other voters stay open until the search ends, so a search of any length costs
+each voter one handshake. If the driver loses the leader but a follower still hears from it, the
+driver also tries to reach the leader through that follower (``relayed``). ``fleet`` has the rules
+that let thousands of clients search without new handshakes.
 
 Once the program has read the state of the connection, the driver stays with the leader even while
 there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle
@@ -18,11 +18,11 @@ keeps track of the voters even if all of them are replaced one after the other.
 Terms:
 
 - A *place* is one address of a voter. A voter may have several.
-- A *knock* is a bare TCP connection. A busy voter's kernel still accepts it, so a voter whose port
-  does not is *cut off* from this client.
+- A *knock* is a plain TCP connection, without TLS. Even a busy voter's kernel accepts it, so a
+  voter that does not accept a knock is *cut off* from this client.
 - A *spare* is an idle connection to a voter, which saves a TLS handshake later.
-- A *fleet* is 256 or more clients at one voter. Their *patience* is how long they wait for a silent
-  leader, which may only be busy with the others.
+- A *fleet* is 256 or more clients of one voter. Their *patience* is how long they wait for an
+  unresponsive leader, which may only be busy with the other clients.
 """
 
 from __future__ import annotations

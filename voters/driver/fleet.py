@@ -1,8 +1,10 @@
-"""What a driver knows of the other clients of its leader, and the patience that follows from it.
+"""Keeps thousands of clients from overwhelming the voters by reconnecting at the same time.
 
-A TLS handshake costs a voter as much as dozens of renewals. If thousands of clients connect at
-once, their leases run out while they wait. So in a *fleet*, which is 256 clients or more at one
-voter, a driver avoids handshakes. Rules (docs/internals/protocol.md, "Fleets"):
+A TLS handshake costs a voter as much as dozens of lease renewals. If thousands of clients connect
+together, their leases expire while they wait. So in a *fleet*, which is 256 or more clients of one
+voter, a driver avoids handshakes. Its *patience* is how long it waits for an unresponsive leader,
+and a *crowd* is a surge of clients that are queuing for a handshake. Rules
+(docs/internals/protocol.md, "Fleets"):
 
 - FL1. Silence closes no connection: the search for the leader also asks on the silent one. This is
   the only rule that applies outside a fleet.

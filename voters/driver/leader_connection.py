@@ -1,15 +1,17 @@
-"""A driver's work with one leader, over one connection.
+"""Exchanges a driver's commands and requests with the leader, over one connection.
 
-The connection ends when the voter stops leading, when the link is cut, or when an answer is due and
-the voter has been silent for ``silence_s``. Half-way through the silence the driver asks for a
-status, to distinguish a slow leader from a dead leader. On a slow link that request waits behind
-large commands, so the driver stays as long as those make progress. In a fleet it is more patient
-(FL3 and FL4 in ``fleet``). Each use of a connection gets a new :class:`LeaderConnection`, so no
-state carries over to the next leader except the unanswered commands and requests.
+The connection ends when the voter stops leading, when the link is cut, or when a response is due
+and the voter has sent nothing for ``silence_s``. Halfway through that time, the driver requests a
+status, to distinguish a slow leader from a dead one. On a slow link that request queues behind
+large commands, so the driver stays connected for as long as they make progress. In a *fleet*, which
+is 256 or more clients of one voter, it waits longer (FL3 and FL4 in ``fleet``).
 
-A *fleet* is 256 or more clients at one voter. The link's ``outflow`` shows what TCP has delivered:
-``waiting_bytes`` were unacknowledged at the last ``look()``, and the next ``look()`` returns how
-many of those have arrived. So each look ends one measurement and begins the next.
+Each use of a connection gets a new :class:`LeaderConnection`, so only the unanswered commands and
+requests carry over to the next leader.
+
+The link's ``outflow`` measures what TCP has delivered. ``waiting_bytes`` is the number of bytes
+that were unacknowledged at the last ``look()``, and the next ``look()`` returns how many of them
+have arrived. Each call therefore ends one measurement and begins the next.
 """
 
 from __future__ import annotations

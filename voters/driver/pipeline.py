@@ -1,11 +1,13 @@
-"""Exactly-once, ordered commands: which command of a session is sent, resent or replaced, and when.
+"""Decides when to send, resend or replace a session's commands, so that they apply once and in
+order.
 
-The pipeline decides what a client may claim about a command: done, surely not proposed, or unknown.
-The pipeline uses no socket, clock or task.
+The pipeline also decides what a client may report about a command: that it is done, that it
+definitely was not proposed, or that its outcome is unknown. It uses no sockets, clocks or tasks.
 
-The voters apply a session's commands only in the order of their sequence numbers. They answer GAP,
-and apply nothing, if an earlier number is missing. A SKIP uses up a number and does nothing else.
-A *copy* is one sending of a command, and it *bounces* if the reply calls for another.
+The voters apply a session's commands only in the order of their sequence numbers. If an earlier
+number is missing, they respond with GAP and apply nothing. A SKIP uses up a number and does nothing
+else. A *copy* is one transmission of a command, and it *bounces* if the reply requires the command
+to be sent again.
 
 Rules, each tested in tests/voters/driver/test_pipeline.py:
 

@@ -1,8 +1,9 @@
 """Reaching the leader through a follower, which relays the connection (``voters.net.relay``).
 
-The direct way comes first. A client asks for a relay only if it gets no TCP connection to the
-leader, or one that is closed in the handshake, and a follower has just heard that leader. So a busy
-leader attracts none, until even its queue of connections is full.
+A client prefers a direct connection. It asks for a relay only if a follower has just heard from the
+leader, and its own TCP connection to the leader either cannot be opened or is closed during the
+handshake. So a leader that is merely busy gets no relayed connections, unless even its queue of
+pending connections is full.
 """
 
 from __future__ import annotations

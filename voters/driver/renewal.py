@@ -1,8 +1,9 @@
-"""Moving to a new connection with the leader: from a relay to the direct way, or when another
-authority has renewed the certificate. A voter ends a connection when the certificate that it has
-shown expires.
+"""Replaces a client's connection to the leader without interrupting its leases.
 
-The client opens the next connection first, and only then leaves the old one. No lease notices that.
+This is needed in two cases: to move from a relayed connection to a direct one, and after an
+external CA has renewed the client's certificate. (A voter closes a connection when the certificate
+that was presented on it expires.) The client opens the new connection first, and only then closes
+the old one.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""The limit on the bytes of a client's unanswered commands.
+"""Limits how many bytes of unanswered commands a client has in flight.
 
-A command that was sent cannot be called back: the leader copies it to all voters, even if the
-caller gave up long ago. A command that still waits in the client is simply dropped then. So when
-answers are late, commands wait in the client, and an overload ends soon after its cause.
+A command cannot be recalled once it is sent: the leader copies it to all voters, even if the caller
+gave up long ago. A command that is still queued in the client can simply be dropped. So when
+responses are late, commands wait in the client, and an overload clears soon after its cause does.
 
-Pure: callers pass the time, in seconds.
+This module does no I/O: callers pass in the time, in seconds.
 """
 
 from __future__ import annotations

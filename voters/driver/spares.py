@@ -1,9 +1,11 @@
-"""A driver's open connections to voters that do not lead.
+"""Keeps standby connections, called *spares*, to the voters that are not the leader.
 
-Any driver keeps them while it searches for the leader. In a fleet, a client that renews leases
-keeps one to every voter all the time, so that a new leader needs no handshake for it (FL2).
-A firewall may forget such a connection, and a proxy may lose its other half. So a spare that gets a
-request is watched until its voter answers.
+Every driver keeps them while it is searching for the leader. In a fleet (256 or more clients of one
+voter), a client that renews leases keeps a connection to every voter at all times, so that it needs
+no TLS handshake with a new leader (FL2 in ``fleet``).
+
+An idle connection can die unnoticed: a firewall may forget it, or a proxy may lose its connection
+to the voter. So when a request is sent on a spare, the spare is monitored until the voter responds.
 """
 
 from __future__ import annotations

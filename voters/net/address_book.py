@@ -1,10 +1,13 @@
-"""The address book of a voter: which disks of other voters are accepted, and their addresses.
+"""Tracks which other voters this voter accepts as peers, and at which addresses to reach them.
 
-The log defines the voters (``trex_core.eras``). Until the first slot is committed, the local
-cluster file defines them. An address is only a hint, because the certificate identifies the other
-end. So a voter may have several known addresses. These are tried in this order: the address
-that the voter announced over TLS, the address in the log, the address announced to another voter,
-the address in the local cluster file.
+A peer is accepted together with a particular disk, so that a reformatted voter is not mistaken for
+the old one. The log defines the voters (``trex_core.eras``). Until the first slot is committed, the
+local cluster file defines them.
+
+An address is only a hint, because the certificate identifies the other end. So a voter may have
+several known addresses, which are tried in this order: the address that it announced over TLS, the
+address in the log, the address that it announced to another voter, and the address in the local
+cluster file.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
-"""The channel between a voter and its archive process: a local socket pair, and lines of settings.
+"""Connects a voter to its archive process, through a local socket pair and lines of JSON settings.
 
-While the archive has followers, the voter passes the archive every stream datagram. That is one
-non-blocking send, however many followers there are. The archive sends back the followers' datagrams
-for voters, and RENEWAL, which means that the archive still has followers. So an archive that exits
-or hangs costs the voter nothing. While the archive has an overflow, it also sends the figures of
-that, for the voter's status.
+While the archive has followers, which receive the stream from it by unicast, the voter passes it
+every stream datagram. That takes one non-blocking send, however many followers there are. The
+archive sends back the followers' datagrams for the voters, and RENEWAL, which means that it still
+has followers. So an archive that exits or hangs costs the voter nothing. While the archive has
+followers in its overflow (``archive.overflow``), it also sends statistics about them for the
+voter's status.
 
-Once a second, the voter also sends its newest confirmation. The archive computes the age from that,
-so the age goes on rising if the voter hangs.
+Once a second, the voter also sends its newest *confirmation*, which says which slot was the newest
+at what time. The archive computes the age of the voter's data from it, so the age keeps rising if
+the voter hangs.
 """
 
 from __future__ import annotations

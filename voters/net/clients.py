@@ -1,15 +1,16 @@
-"""Clients' TCP connections, and the requests that wait for the voter's next turn.
+"""Serves clients' TCP connections, and queues their requests for the voter's next loop iteration.
 
-Requests are decoded into five inboxes: commands to be proposed; renewals; statuses and an admin's
-requests; local reads, which may each take long; and all others. So no kind waits behind a flood of
-another. While an inbox is full, reading pauses on the connections that fill the inbox; no request
-is refused for that. Each inbox serves certificates round-robin, so a client with many requests
-delays only itself. Each request is checked against the client's certificate (``access``). The
-replies of one turn are sent in at most two writes per connection.
+Requests are decoded into five queues, called *inboxes*, so that a flood of one kind cannot delay
+another: commands to propose; lease renewals; status and admin requests; local reads, which can be
+slow; and everything else. While an inbox is full, the voter stops reading from the connections that
+are filling it, instead of rejecting their requests. Each inbox serves certificates round-robin, so
+a client with many requests delays only itself. Each request is checked against the client's
+certificate (``access``). The replies from one iteration are sent in at most two writes per
+connection.
 
-A connection beyond the limits becomes a *guest*. Any guest gets a status, and an admin everything.
-Other requests are refused as busy, with the reason, until there is capacity. So a refused client
-retries without a further handshake.
+A connection that exceeds the limits becomes a *guest*. A guest can only request the status, unless
+it belongs to an admin, who can do everything. Its other requests are rejected as busy, with the
+reason, until there is capacity. This lets a rejected client retry without another handshake.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Crowds at a voter's client port: clients that wait for their TLS handshake, or come back late.
+"""Detects connection surges at a voter's client port, so that they do not cause leases to expire.
 
-The holder of a lease may be among them, and cannot renew while it waits. The module is pure:
-callers pass the time. Rules (docs/internals/protocol.md, "Fleets"; the client's are in
-``voters.driver.fleet``):
+When many clients reconnect together, they queue for TLS handshakes, and a client in that queue
+cannot renew its lease. The code calls a small surge a *crowd* (CROWD connections). A *fleet* is
+FLEET clients or more. A *late holder* is a client that comes back late to renew its lease, and a
+*turn* is one iteration of the voter's loop. This module does no I/O: callers pass in the time.
+
+Rules (docs/internals/protocol.md, "Fleets"; the client's are in ``voters.driver.fleet``):
 
 - FL6. In a fleet, renewals wait for the next regular heartbeat round (``Leadership.next_round``).
 - FL7. No lease ends while a fleet waits to connect, or while its late holders are still coming

@@ -1,7 +1,8 @@
-"""A socket filter that keeps the voters' details from waking each other.
+"""A kernel socket filter that stops voters from being woken by each other's monitoring heartbeats.
 
-Details are heartbeats for monitors. They go to the repair port, on which voters listen too. A voter
-would wake, decrypt and drop one about 17 times a second.
+These extra heartbeats, called *details*, are meant for monitors such as the dashboard. They are
+sent to the repair port, on which voters also listen. Without the filter, a voter would wake up
+about 17 times a second just to decrypt and drop one.
 """
 
 from __future__ import annotations

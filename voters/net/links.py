@@ -1,7 +1,8 @@
-"""TLS links between voters: one connection in each direction, always open.
+"""Maintains the TLS connections between voters, one in each direction, and keeps them open.
 
-A link first carries the secret that the sender's datagrams are sealed with, and then messages that
-do not go by UDP (see ``peers``). Links open and close as the voters in the address book change.
+Such a connection is called a *link*. It first carries the secret that encrypts the sender's
+datagrams, and then any messages that are not sent by UDP (see ``peers``). Links are opened and
+closed as the voters in the address book change.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Comparing a voter's state machine with the cluster's state machine.
+"""Stops a voter from taking part in a cluster that runs a different state machine.
 
-A voter is *settled* once it knows that it runs the cluster's machine. Only then is the machine's
-name written to disk, so a start with the wrong machine leaves no trace. The rules:
+A voter is *settled* once it knows that it runs the same machine as the cluster. Only then does it
+write the machine's name to disk, so starting it with the wrong machine leaves no trace. The rules:
 
 M1  A voter settles if the voter's own data shows the same machine, if a settled voter runs the same
     machine, or by taking part in the first election. That election needs every voter, so by M2 all
@@ -12,7 +12,8 @@ M3  A voter that is not settled stops if a settled voter has another machine, or
 M4  A voter answers no query until the voter is settled, or holds data that does not contradict the
     voter's machine.
 
-Older voters give no name. The feature levels that they know, and their data, stand in for the name.
+Older voters do not report their machine's name. It is inferred from the feature levels that they
+support, and from their data.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The requests and connections that a voter has recently refused or delayed for lack of capacity,
-and the client that caused most of them.
+"""Records the requests and connections that a voter recently rejected or delayed due to overload.
+
+It also identifies the client that caused most of them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Relays: a follower carries the connection of a client that cannot reach the leader.
+"""Lets a follower relay the connection of a client that cannot reach the leader directly.
 
-The client asks at the follower's client port. The follower opens a connection to the leader's peer
-port, and copies bytes. Inside these two connections, the client and the leader make a handshake of
-their own. So the follower reads nothing, and the leader judges the client as on its client port.
+The client sends its request to the follower's client port. The follower opens a connection to the
+leader's peer port, and copies bytes between the two. The client and the leader then perform their
+own TLS handshake through this tunnel. So the follower cannot read the traffic, and the leader
+checks the client exactly as it would on its client port.
 
 A relay opens in this order, so that frames and the bytes of the inner session never mix:
 

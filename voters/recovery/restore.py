@@ -1,10 +1,11 @@
-"""Restoring: building a new cluster's initial snapshot (its *life*) from the data of an old
-cluster.
+"""Builds the initial snapshot of a new cluster from the data of an old one.
 
-The snapshot holds the old cluster's state and sessions, so a retried command is still applied only
-once. The snapshot's slot is above every slot that the old cluster can have reported. The chain is
-computed from the new cluster's id, that slot and the data, so voters that start with different data
-cannot form a cluster.
+The code calls this snapshot the new cluster's *life*.
+
+The snapshot contains the old cluster's state and sessions, so a retried command is still applied
+only once. Its slot is higher than any slot that the old cluster can have reported. Its hash chain
+is computed from the new cluster's id, that slot and the data, so voters that start with different
+data cannot form a cluster.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Salvaging: saving the data in a voter's files as a seed for a new cluster.
+"""Salvages the data in a voter's files, and saves it as a *seed* from which a new cluster can
+start.
 
-The voter must be stopped. The voter's folders are not changed, so a read-only copy is enough. The
-seed includes the values accepted above the newest committed slot. ``trex_core.seed`` merges them
-with the values that other voters accepted. Without the class of a service or of a user's
-``Machine``, the seed also includes the committed values above the newest snapshot, which the
-restore then applies. These values are also included if the class is given, but the resulting state
-cannot be written.
+The voter must be stopped. Its directories are not modified, so a read-only copy is enough. The seed
+includes the values that the voter accepted after its newest committed slot. ``trex_core.seed``
+merges them with the values that other voters accepted.
+
+Applying commands to a service, or to a user's ``Machine``, requires its class. If the class is not
+provided, or if the resulting state cannot be written, the seed also includes the values that were
+committed after the newest snapshot. The restore then applies them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Loading the user's state machine that an option of a command names."""
+"""Loads a user's state machine from the ``MODULE:CLASS`` given in a command-line option."""
 
 from __future__ import annotations
 

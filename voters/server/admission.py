@@ -1,5 +1,4 @@
-"""A voter's part in admitting a fleet: the rules for other authorities, and the keys that it gives
-to listeners."""
+"""Enforces a voter's trust rules for external CAs, and hands the stream keys to listeners."""
 
 from __future__ import annotations
 

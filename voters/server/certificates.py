@@ -1,8 +1,8 @@
-"""The certificates of clients and listeners that expire soon, as one voter knows them.
+"""Tracks which clients and listeners have certificates that are about to expire.
 
-A client asks for a status on connecting, and then at intervals. Only these requests are looked at,
-so other requests cost nothing. The voters pass the recorded uses of certificates on to each other,
-so that a change of leader or a restart loses none.
+A client requests the voter's status when it connects, and periodically after that. Certificates are
+examined only on those requests, which keeps this work off all others. The voters share what they
+have recorded with each other, so that it survives a restart or a change of leader.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The trace that long syncs leave: a line in the log, and the longest recent one in the status.
+"""Reports slow disk syncs: logs a warning, and shows the longest recent one in the voter's status.
 
-A percentile misses a disk that stands still now and then, because each stall is only one sync among
-thousands. Times are counted in ticks, so that a pause of this voter is not blamed on its disk.
+A latency percentile would miss a disk that stalls occasionally, because each stall is only one sync
+among thousands. Time is counted in ticks, so that a pause of the voter's process is not blamed on
+its disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A voter's answers to ``trex listeners``: its roster in pages, so that no answer delays votes."""
+"""Serves the voter's list of listeners to ``trex listeners``.
+
+The list is paginated, so that building a response does not delay votes.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Requests that wait until certain listeners have applied a slot.
+"""Holds requests that are waiting until certain listeners have applied a slot.
 
-A voter learns the listeners' progress from their reports. Many clients often wait for the same
-thing: after a plan of the ring, every node that lost ranges does. Identical requests form a group,
-which is indexed under one listener that is behind. Only when that listener catches up is the next
-listener looked for. No work is done per tick or per slot.
+A voter learns each listener's progress from its reports. Many clients often wait for the same
+thing. For example, after a planned change to a ring, every node that lost ranges does. So identical
+requests are grouped, and each group is indexed under one listener that is still behind. The voter
+looks for the next such listener only when that one catches up. No work is done per tick or per
+slot.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Feeds a voter's record of the members (``core.monitoring.members``), and reports from it."""
+"""Tracks changes to the members as a voter applies slots, and reports statistics and problems.
+
+The bookkeeping itself is in ``core.monitoring.members``.
+"""
 
 from __future__ import annotations
 

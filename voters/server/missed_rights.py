@@ -1,8 +1,9 @@
-"""Whether a follower's disk may have kept a revocation from it.
+"""Detects when a disk problem may have caused a follower to miss a certificate's revocation.
 
-Revocations and shut-outs come with the log, and a follower with a backlog or a full disk takes no
-new slots. It would serve a revoked certificate for as long as that lasts. So it answers no local
-read, and its clients go on to the next voter.
+Revocations, and bans on names from external CAs, arrive through the log. A follower whose disk is
+full or has a backlog takes no new slots, so it would keep serving a revoked certificate for as long
+as the problem lasts. To prevent that, it rejects local reads, and its clients move on to the next
+voter.
 """
 
 from __future__ import annotations

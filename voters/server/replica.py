@@ -1,8 +1,8 @@
 """A voter's replica of the state machine.
 
-``core.replica`` applies the log. This module adds what only a voter needs: logging the exceptions
-of a user's machine, feature levels, the memory of members' marks, and the leader's lookups of rows,
-sessions and leases.
+``core.replica`` applies the log. This module adds what only a voter needs. It logs the exceptions
+of a user's machine, handles feature levels, remembers members' ``trex.*`` attributes (their
+*marks*), and lets the leader look up rows, sessions and leases.
 """
 
 from __future__ import annotations

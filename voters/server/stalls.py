@@ -1,11 +1,11 @@
-"""Stalls: for how long a voter has waited for a commit, for the disk, and for other voters' votes.
+"""Measures how long a voter has been waiting for a commit, for its disk, and for others' votes.
 
-Heartbeats are small and need no disk, so they can pass while no proposal does. A follower that
-misses proposals does not even fall behind, because that follower fetches the slots once the others
-have committed them. So a leader keeps the largest proposal that a follower has not answered, and
-repeats that proposal until the follower answers. This is safe: any network may repeat a message. A
-follower that has committed these slots meanwhile answers with a refusal, which shows just as well
-that the proposal has arrived.
+Heartbeats are small and need no disk, so they may get through when proposals do not. A follower
+that misses proposals does not even fall behind, because it fetches the slots once the other voters
+have committed them. To detect this, the leader keeps the largest proposal that a follower has not
+answered, and resends it until the follower responds. This is safe, because any network may
+duplicate a message. If the follower has committed those slots in the meantime, it responds with a
+rejection, which equally shows that the proposal arrived.
 
 Times are counted in ticks, so that a pause of this voter is not blamed on another.
 """

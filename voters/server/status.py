@@ -1,7 +1,8 @@
-"""A voter's status: the reply to status requests, the short status in the stream's heartbeats
-(tips), and the reasons for role changes.
+"""Builds a voter's status reports.
 
-:class:`StatusReporter` only counts and measures, and makes no decisions and sends no messages.
+These are the response to a status request, the short status in the stream's heartbeats (tips), and
+the reasons for changes of role. :class:`StatusReporter` only counts and measures. It makes no
+decisions and sends no messages.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The age of a voter's copy of the log, which the voter passes on to followers and listeners.
-``core.stream.freshness`` has the rules.
+"""Computes how stale a voter's copy of the log may be, which is called its *age*.
 
-Paxos counts time in ticks, and a voter that hangs makes no ticks. So this module keeps the real
-time of the recent ticks. Pure: the caller passes the time.
+The voter passes this age on to followers and listeners. ``core.stream.freshness`` has the rules.
+Paxos counts time in ticks, but a voter that hangs does not tick, so this module records the real
+time of each recent tick. It does no I/O: the caller passes in the time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The system calls of journal and snapshots, in one class that tests replace to inject faults."""
+"""Wraps the system calls for the journal and snapshots, so that tests can inject faults."""
 
 from __future__ import annotations
 

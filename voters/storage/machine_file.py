@@ -1,8 +1,8 @@
-"""The state machine that a voter's data belongs to: the file that names the machine, and how to
-infer the machine from the data if there is no such file.
+"""Records which state machine a voter's data belongs to.
 
-The file has the name (``core.machine``) on the first line. An optional second line has the
-incarnation of the journal, so that the file no longer counts after the journal is formatted again.
+The machine's name (``core.machine``) is stored on the first line of a file. An optional second line
+holds the journal's incarnation, so that the file is ignored after the journal is reformatted. If
+there is no such file, the machine is inferred from the data.
 """
 
 from __future__ import annotations

@@ -1,17 +1,20 @@
-"""The files in which a voter records a checksum of each slot's result.
+"""Stores a checksum of each slot's result, so that a voter can check the results when it replays
+the log.
 
-The folder ``results`` has one file for every FILE_SLOTS slots, named by the first of them. Each
-slot has 16 bytes at a fixed place, big endian::
+The ``results`` directory has one file for every FILE_SLOTS slots, named after the first of them.
+Each slot has 16 big-endian bytes at a fixed offset::
 
     8 the start of the hash chain at the slot, 4 checksum of the result,
     4 CRC-32 of these 12 bytes, started from the journal's incarnation
 
-The files are never synced. They survive the end of the process, but a power failure may lose or
-tear any part. An entry that is missing, damaged, or of another log or journal counts as unknown.
-So a failed read or write is only logged, and the voter does not wait for a write that hangs.
+The files are never synced. They survive a crash of the process, but a power failure may lose or
+tear any part of them. An entry counts as unknown if it is missing, corrupt, or from another log or
+journal. So a failed read or write is only logged, and the voter does not wait for a write that
+hangs.
 
-Three *notes* lie beside these files: ``meaning`` describes the class of the last run, ``versions``
-that run's Python and libraries, and ``code`` the code that ran each slot. See ``service.calls``.
+Three small files, called *notes*, are stored alongside: ``meaning`` describes the class that was
+used in the last run, ``versions`` lists that run's Python and library versions, and ``code``
+identifies the code that ran each slot. See ``service.calls``.
 """
 
 from __future__ import annotations

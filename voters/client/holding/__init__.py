@@ -1,4 +1,5 @@
-"""Keeps the member of ``Client.registered``, in one of two forms that differ in what a loss is.
+"""Implements ``Client.registered``, which keeps a member registered in the cluster.
 
-``holder`` is for a member with a check or a grace time, and ``plain`` for any other.
+There are two implementations, which differ in when they consider the member lost. ``holder``
+handles a member that has a health check or a grace period, and ``plain`` handles all others.
 """

@@ -1,4 +1,8 @@
-"""The holder of an agent's member. It can relist the member, and its state survives an ``exec``."""
+"""Keeps a member registered on behalf of the agent.
+
+In addition to what ``holder`` does, it can put an unlisted member back into service, and it can
+pass its state to the new program when the agent reloads with ``exec``.
+"""
 
 from __future__ import annotations
 

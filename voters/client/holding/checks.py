@@ -1,4 +1,4 @@
-"""Runs the check of a member: a function, a URL, or a command."""
+"""Runs a member's health check, which is a function, a URL or a command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What the holder of a member writes, and when it may. These functions are pure.
+"""Decides what a member's holder writes to the cluster, and when it may write.
+
+The *holder* is the process that renews the member's lease and runs its health check. It records the
+results in the member's ``trex.*`` attributes, which are called *marks*. These functions are pure.
 
 - H1. The marks say what the checks of the holder's own process have shown (``health``).
 - H2. A write compares the member's slot, that the holder's lease lives, and that the lease of the

@@ -1,4 +1,6 @@
-"""Finds a check that fails often, even if too few times in a row to take its member down."""
+"""Detects a flaky health check: one that fails often, even if too few times in a row to mark its
+member as down.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What follows from the results of a member's check. These functions are pure.
+"""Derives a member's health from the results of its health check.
+
+The *holder* is the process that runs the check and writes the member's state. These functions are
+pure.
 
 - C1. A member comes up after one pass, and goes down after ``failures`` failures in a row.
 - C2. Until its process has passed once, a member is starting. After OVERDUE_S it is overdue.

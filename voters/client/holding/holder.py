@@ -1,7 +1,9 @@
-"""Holds a member with a check or a grace time: reads it, writes what differs, and waits.
+"""Keeps a member that has a health check or a grace period registered.
 
-Checks and callbacks run in tasks of their own, and the client's keeper renews the lease. The lease
-is lost only when the voters say so: while they are silent, nobody can tell that the member is out.
+The holder runs a loop: it reads the member, writes whatever differs from the desired state, and
+waits for a change. Checks and callbacks run in separate tasks, and the client renews the lease in
+the background. The lease counts as lost only when the voters say so, because nobody can tell that
+the member is out of service while the voters are not responding.
 """
 
 from __future__ import annotations

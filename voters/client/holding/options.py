@@ -1,4 +1,4 @@
-"""How a program wants its member to be kept."""
+"""The options that control how a member is kept registered, and their validation."""
 
 import re
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The pauses between a member's attempts to join."""
+"""The randomized backoff between a member's attempts to join the cluster."""
 
 import random
 from typing import Final

@@ -1,9 +1,9 @@
-"""Holds a member without a check or a grace time, which joins again when its lease is lost.
+"""Keeps a member registered when it has neither a health check nor a grace period.
 
-A registration only ever changes a member that is on one of the registration's own leases. So two
-programs with the same id never take the member from each other: the second program waits. The lease
-is granted by a separate command, so that the lease is known before a join whose outcome may stay
-unknown.
+The member joins again whenever its lease is lost. A registration only ever changes a member that is
+attached to one of its own leases. So two programs that use the same id never take the member from
+each other: the second one waits. The lease is granted by a separate command, so that the client
+knows the lease even if it never learns the outcome of the join.
 """
 
 from __future__ import annotations

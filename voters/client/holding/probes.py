@@ -1,4 +1,4 @@
-"""The checks that TRex brings: a URL and a command."""
+"""The built-in health checks, which probe a URL or run a command."""
 
 from __future__ import annotations
 

@@ -1,14 +1,16 @@
-"""The addresses of listeners' ports, and the check of who answers there.
+"""Parses the addresses of listeners' ports, and verifies the server that responds at each.
 
-=======================================  ==========================================================
-the server's certificate                 it is accepted
-=======================================  ==========================================================
-of this cluster, and holds the stream    at any address: its holder has all data anyway
-of a writer of this cluster              for the hosts that it names, as an etcd endpoint's does
-of no cluster                            for the hosts that it names, if this machine trusts it
-=======================================  ==========================================================
+A watch accepts three kinds of server certificate:
 
-Any other certificate of the cluster is an application's, which must not pose as a listener.
+- A certificate from this cluster that may receive the stream is accepted at any address, because
+  its owner has all the data anyway.
+- A writer's certificate from this cluster, such as an etcd endpoint's, is accepted for the hosts
+  that it lists.
+- A certificate that belongs to no cluster is accepted for the hosts that it lists, if this machine
+  trusts it.
+
+Any other certificate from the cluster belongs to an application, which must not be able to pose as
+a listener.
 """
 
 from __future__ import annotations

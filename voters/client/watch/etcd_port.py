@@ -1,5 +1,7 @@
-"""Following a listener's etcd port, through the port's JSON gateway. A revision is the slot of a
-write."""
+"""Watches for changes through the JSON gateway of a listener's etcd port.
+
+What etcd calls a revision is the slot of a write.
+"""
 
 from __future__ import annotations
 

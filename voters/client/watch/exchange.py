@@ -1,4 +1,6 @@
-"""HTTP/1 on one connection to a listener's port. Every wait for the server has a limit."""
+"""An HTTP/1 client for one connection to a listener's port. Every wait for the server has a
+timeout.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The work of a watch: finding a port that serves, and going on at another port after a failure."""
+"""Keeps a watch running by finding a listener's port that works, and failing over if needed."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The position of a watch: turning what ports send into deliveries, each change once.
+"""Tracks how far a watch has got, so that it delivers each change only once.
 
-A port that lacks the changes since a slot sends the whole state instead. A subscriber expects the
-difference to what was delivered so far, so a watch keeps a copy of the followed rows.
+If a listener's port no longer has the changes since the requested slot, it sends the whole state
+instead. The subscriber expects only the difference from what it has already received, so the watch
+keeps a copy of the rows that it follows.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A watch as programs see it: an iterator of deliveries, for asyncio and for threads.
+"""The iterators through which programs read a watch, for asyncio and for threads.
 
-A task reads the port and stays a few deliveries ahead. So a read that is cancelled loses nothing,
-and a slow reader holds the port back instead of filling memory.
+A background task reads from the listener's port, and buffers a few items ahead. So a cancelled read
+loses nothing, and a slow reader applies backpressure to the port instead of filling memory.
 """
 
 from __future__ import annotations

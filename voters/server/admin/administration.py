@@ -1,6 +1,4 @@
-"""The changes that an operator can request: of the voters, of the feature level, and of the
-leader.
-"""
+"""Coordinates the changes that an operator can request: to the voters, feature level or leader."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A leader's test of the voters' disks, before a change that depends on them.
+"""Lets the leader test the voters' disks before it makes a change that depends on them.
 
-Heartbeats cannot tell which disks work. In an idle cluster, a stalled disk has no sync to wait for,
-and so reports none. A slow disk reports a stall during each sync, although it works. So the leader
-proposes a no-op, and sees whose syncs finish.
+Heartbeats cannot show which disks work. In an idle cluster, a stalled disk has no sync in progress,
+so its voter reports no stall. A slow disk is reported as stalled during every sync, even though it
+works. So the leader runs a *trial*: it proposes a no-op, and sees which voters finish syncing it.
 """
 
 from __future__ import annotations

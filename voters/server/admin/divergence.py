@@ -1,7 +1,7 @@
-"""Noticing that this voter's results or state differ from the other voters'.
+"""Detects when this voter's command results or state differ from those of the other voters.
 
-``core.monitoring.comparison`` decides. This module sends and receives the comparison's messages,
-logs the alarm, and gives the findings to the status.
+``core.monitoring.comparison`` does the comparing. This module sends and receives its messages, logs
+the alert, and passes the findings to the voter's status.
 """
 
 from __future__ import annotations

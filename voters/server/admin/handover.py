@@ -1,8 +1,9 @@
-"""Leadership hand-over: on request, when a voter stops, or when a leader resigns.
+"""Hands leadership over to another voter: on request, at shutdown, or when the leader resigns.
 
-A leader resigns when new clients cannot connect, or when the leader's results or state differ from
-a majority's. This module does not run the algorithm, but returns the event that starts a hand-over,
-and the voter's loop applies that event. For a leader's disk and links, see ``loop.sickness``.
+A leader resigns when new clients cannot connect to it, or when its results or state differ from
+those of a majority. For resignations caused by its disk or network links, see ``loop.sickness``.
+This module does not run the algorithm. It returns the event that starts a hand-over, and the
+voter's loop applies it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""An admin's requests for a hand-over, which wait for a trial of the disks.
+"""Holds an admin's request to hand over leadership until the voters' disks have been tested.
 
-A hand-over ends this leadership before the next begins, and an election needs the disks of the
-successor and of a majority. If those have stalled, reads and leases would stop as well as writes.
+In a hand-over, the old leader steps down before the new one is elected, and the election needs
+working disks on the successor and on a majority. If those disks had stalled, a hand-over would stop
+reads and lease renewals as well as writes. ``disk_trial`` performs the test.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Checking that a command gives the same result when applied again after a restart.
+"""Checks that commands produce the same results when they are replayed after a restart.
 
-Only results that come from a user's code are compared, and without the texts of exceptions. Equal
-results do not prove an equal state, so a replay under changed code gives a warning in any case.
+Only results that come from a user's code are compared, ignoring the messages of exceptions. Equal
+results do not prove that the state is equal, so replaying with changed code always causes a
+warning.
 """
 
 from __future__ import annotations

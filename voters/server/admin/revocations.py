@@ -1,9 +1,11 @@
-"""The list of revoked certificates of a voter that runs a ``Machine`` of the user's.
+"""Stores the list of revoked certificates in a cluster that runs a user's own ``Machine``.
 
-The log of such a cluster belongs to that machine, so each voter keeps the list in a file. Voters
-need not agree on an order: each adds what an admin sends, and what the other voters have. A serial
-is in force only after being written to disk. An admin tells each voter which serials have expired.
-If a voter misses that, they may come back to the others, which does no harm.
+The log of such a cluster belongs to that machine, so each voter keeps the list in a file instead.
+The voters need not agree on an order: each adds the serial numbers that an admin sends, and those
+that the other voters have. A revocation takes effect only after it has been written to disk.
+
+An admin tells each voter which serial numbers have expired. If one voter misses that message, it
+may pass them back to the others, which is harmless.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Applying committed slots to the state, and starting the snapshots and hashes of that state."""
+"""Applies committed slots to the voter's state, and triggers snapshots and state hashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The periodic work of a voter: checks, sweeps, and what the archive process must know."""
+"""Runs a voter's periodic work: checks, cleanup, and updates for its archive process."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""When a calm voter may sleep through ticks.
+"""Lets an idle voter sleep through timer ticks, to save CPU time.
 
-Waking up costs an idle voter more than the ticks themselves. So it leaves out the timer of those
-that would only count, and counts them at the start of its next turn, before any input. The
-algorithm thus gets the same events in the same order, and no tick before its time.
+For an idle voter, waking up costs more than processing a tick. So a voter that has had no work for
+a while, which the code calls *calm*, sets no timer for ticks that would only advance a counter. It
+processes those ticks at the start of its next loop iteration, before any input. The algorithm
+therefore sees the same events in the same order, and never sees a tick early.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The log entries that tell a voter's operator about elections."""
+"""Logs elections and changes of role for a voter's operator."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Scheduling the voter's turns (the passes of its main loop), and recording the reasons for each
-turn."""
+"""Schedules the iterations (*turns*) of the voter's main loop, and records why each one runs."""
 
 from __future__ import annotations
 

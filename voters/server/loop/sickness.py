@@ -1,6 +1,8 @@
-"""A voter's own sick parts: a stalled disk, and links that carry no values.
+"""Detects when a voter's disk has stalled, or its TCP links to other voters have stopped
+delivering.
 
-This module measures and reports them. ``core.paxos.resigning`` decides when a leader resigns.
+This module only measures and reports these faults. ``core.paxos.resigning`` decides when a leader
+resigns because of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tasks that wait in ``Voter.until``."""
+"""Implements ``Voter.until``, which lets a task wait for a condition without polling the voter."""
 
 from __future__ import annotations
 

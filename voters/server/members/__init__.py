@@ -1,1 +1,1 @@
-"""What a leader does for members beside running their controller: rights, and its log."""
+"""The leader's extra duties for members: protecting their leases, and logging mass expiries."""

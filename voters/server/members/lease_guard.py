@@ -1,8 +1,12 @@
-"""Keeps a writer with prefixes from making other writers' kept members silent.
+"""Stops a writer that is restricted to prefixes from revoking the leases of members outside them.
 
-Through every port, such a writer ends a lease by a ``KvRevoke`` with its prefixes. The state
-machine checks what is on the lease, but a kept member only names its lease in a mark. A logged
-command must keep its result, so the leader refuses the command before proposing it.
+Whichever port it uses, such a writer revokes a lease with a ``KvRevoke`` command that carries its
+prefixes. The state machine checks everything that is attached to the lease. But a *kept* member,
+one with a grace period, is not attached: it only records its lease in a ``trex.*`` attribute,
+called a *mark*. Revoking that lease would make another writer's member ``silent``.
+
+The check cannot be added to the state machine, because the result of a logged command must never
+change. So the leader rejects the command before proposing it.
 """
 
 from __future__ import annotations

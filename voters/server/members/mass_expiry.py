@@ -1,4 +1,4 @@
-"""One line in the leader's log when the leases of many members of a ring run out together."""
+"""Logs a single warning on the leader when the leases of many members of a ring expire together."""
 
 from __future__ import annotations
 

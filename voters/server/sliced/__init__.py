@@ -1,4 +1,4 @@
-"""Work that may take longer than a heartbeat, and is therefore spread over several turns.
+"""Splits work that may take longer than a heartbeat over several iterations of the voter's loop.
 
 Start with ``applier``, which applies committed slots in slices.
 """

@@ -1,8 +1,9 @@
-"""Queries for the owner of a key, which wait while the ring is brought up to date in slices.
+"""Answers queries for the owner of a key, while the ring is being updated in short time slices.
 
-Building a ring of a million tokens takes seconds. A query is answered from the first ring that is
-at least as new as the state in which the query was ready to be answered. That keeps the query
-linearizable, and ensures an answer however often the members change meanwhile.
+Building a ring with a million tokens takes seconds, so such queries have to wait. Each is answered
+from the first ring that is at least as new as the state at the moment when the query became ready.
+This keeps the query linearizable, and guarantees a response however often the members change in the
+meantime.
 """
 
 from __future__ import annotations

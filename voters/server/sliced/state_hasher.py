@@ -1,8 +1,8 @@
-"""Hashing the state between snapshots, so that a difference is seen long before the next snapshot.
+"""Hashes the state between snapshots, so that voters detect divergence long before the next one.
 
-Hashes are comparable only at equal slots. So a voter hashes at slots where the other voters are
-likely to hash too: at the end of a span of results, and while the cluster is quiet. No file is
-written.
+Two hashes can be compared only if they are for the same slot. So a voter hashes at slots that the
+other voters are likely to choose too: at the end of each *span*, a range of slots whose results are
+compared together, and while the cluster is idle. No file is written.
 """
 
 from __future__ import annotations
