@@ -154,7 +154,7 @@ def _locked(folder: Path) -> Iterator[None]:
             if time.monotonic() >= ends_s:
                 raise ConfigError(
                     f"another `trex` command has been changing {folder} for {LOCK_WAIT_S:.0f} s. "
-                    "End that command if it hangs, and repeat this one"
+                    "If that command is stuck, stop it and try again"
                 )
             time.sleep(LOCK_RETRY_S)
         yield
@@ -269,8 +269,8 @@ class Authority:
         """
         if "/" in grant.name:
             raise ConfigError(
-                f"the name {grant.name!r} has a slash, which marks the holders of another "
-                "authority. Choose another name"
+                f"the name {grant.name!r} contains a slash, which is reserved for certificates "
+                "from an external CA. Choose another name"
             )
         with self._turn():
             return self._issue(grant, folder, days, new_key=new_key, for_etcd=for_etcd, hosts=hosts)
@@ -292,8 +292,8 @@ class Authority:
             raise ConfigError(f"a certificate is valid for 1 to {AUTHORITY_DAYS} days, not {days}")
         if len(os.fsencode(folder.name)) > FILE_NAME_BYTES_MAX:
             raise ConfigError(
-                f"the name of its folder is longer than {FILE_NAME_BYTES_MAX} bytes. Choose a "
-                "shorter name, or another folder with --out"
+                f"the name of the credentials directory is longer than {FILE_NAME_BYTES_MAX} "
+                "bytes. Choose a shorter name, or another directory with --out"
             )
         why = _why_reserved(grant) or self._why_taken(grant, folder)
         if why:
@@ -304,7 +304,9 @@ class Authority:
                 raise ConfigError(f"a voter is called voter-N, N being its id, not {grant.name!r}")
             self._ensure_signing_key(voter, folder, new_key=new_key)
         elif new_key:
-            raise ConfigError(f"{grant.name!r} is no voter, so it signs nothing. Omit --new-key")
+            raise ConfigError(
+                f"{grant.name!r} is not a voter, so it has no signing key. Omit --new-key"
+            )
         key = ec.generate_private_key(ec.SECP256R1()) if for_etcd else Ed25519PrivateKey.generate()
         now = dt.datetime.now(dt.UTC)
         ends = now + (self._lifetime(grant) if days is None else days * DAY)
@@ -520,8 +522,9 @@ class Authority:
             if not signing or Signer(signing, self._cluster_id, voter).public != keys.public[voter]:
                 raise ConfigError(
                     f"{folder / KEYS_FILE} does not hold the key that voter {voter} signs with. "
-                    "The only copy is in the folder that it was first issued into. Issue into that "
-                    "folder. If it is lost with the disk of the voter, --new-key makes another"
+                    "The only copy is in the directory where the voter's credentials were first "
+                    "issued, so use that directory. If the key was lost with the voter's disk, "
+                    "pass --new-key to create a new one"
                 )
             return replace(keys, signing=signing)
         if grant.has_stream:
@@ -545,7 +548,8 @@ class Authority:
             return (
                 "a folder of credentials did not have the current keys (an earlier step was "
                 "interrupted, or an old copy was put there). It has them now, and no step was "
-                "taken. Copy the folders as after a step, then give this command again"
+                "taken. Copy the directories to their machines as you would after a step, then "
+                "run this command again"
             )
         keys = self.keys
         steps: list[str] = []

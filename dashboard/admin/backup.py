@@ -47,8 +47,8 @@ TRIES: Final = 3
 because newer snapshots exist; the next attempt takes the newest.
 """
 IF_OWN: Final = (
-    ". If it is from a `Machine` of your own whose bytes begin like those of the built-in one, "
-    "restore it with `trex init --seed FILE --machine MODULE:CLASS`"
+    ". If the file is from a `Machine` of your own whose state begins with the same bytes as the "
+    "built-in one, restore it with `trex init --seed FILE --machine MODULE:CLASS`"
 )
 """Advice that is added to an error about a state, if the type of the state machine was only guessed
 from the first bytes of the state.
@@ -119,9 +119,9 @@ def take_stored(cluster: ClusterConfig, directory: Path, name: str) -> bytes:
         raise ConfigError(f"{path} is empty")
     if is_more_than_metadata(held.machine):
         raise ConfigError(
-            f"{path} is no backup: the cluster runs {machines.in_words(held.machine)}, whose state "
-            "a listener does not store. Use a file from the `snapshots` folder of a voter, or "
-            "`trex-voter salvage`"
+            f"{path} cannot be used as a backup: the cluster runs "
+            f"{machines.in_words(held.machine)}, whose state a listener does not store. Use a "
+            "file from the `snapshots` folder of a voter, or `trex-voter salvage`"
         )
     machine = state_chunks(held.metadata)
     pieces = encode_snapshot(held.slot, held.chain, held.genesis, held.sessions, machine, held.eras)
@@ -171,7 +171,7 @@ def read_seeds(files: Sequence[Path]) -> Merged:
         except OSError as error:
             raise ConfigError(f"cannot read the seed {name}: {error.strerror}") from error
         except SnapshotError as error:
-            raise ConfigError(f"{name} is no intact seed: {error}") from error
+            raise ConfigError(f"{name} is not an intact backup or salvage file: {error}") from error
     try:
         return merge(seeds)
     except SeedError as error:
@@ -183,10 +183,11 @@ def slots_in_words(merged: Merged) -> str:
     that slot is too low.
     """
     return (
-        f"Its slots, and so its versions and fencing tokens, go on above {merged.first_slot}. If "
-        "an earlier restore got that far, they would be given out twice: then do not start this "
-        "cluster, and make it again with --after-slot N, the highest slot that you know of. To "
-        f"restore the same data once more, add --after-slot {merged.first_slot}."
+        "Its slots, and therefore its versions and fencing tokens, continue above "
+        f"{merged.first_slot}. If an earlier restore got that far, they would be issued twice. In "
+        "that case, do not start this cluster: create it again with --after-slot N, where N is "
+        "the highest slot that you know of. To restore the same data once more, add --after-slot "
+        f"{merged.first_slot}."
     )
 
 

@@ -278,7 +278,7 @@ def init_cluster(
             raise ConfigError(f"--host {host!r} {why}")
     if data is not None and not data.is_absolute():
         raise ConfigError(
-            f"--data-dir {data} is a relative path. Give the whole path that the folder has on the "
+            f"--data-dir {data} is a relative path. Pass the directory's absolute path on the "
             "voters' machines, such as /var/lib/trex"
         )
     places = list(hosts) * (voters if len(hosts) == 1 else 1) or ["127.0.0.1"] * voters

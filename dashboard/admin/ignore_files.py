@@ -79,7 +79,10 @@ def keep_from_images(folder: Path, names: Sequence[str], *, may_be_context: bool
             paths = [folder.relative_to(root) / name for name in names]
             for file in sorted({root / _FOR_IMAGES, *filter(_is_ignore_file, found)}):
                 if _exclude(file, root, paths) and found:
-                    sys.stderr.write(f"Added rules to {file}, so that no image gets the keys.\n")
+                    sys.stderr.write(
+                        f"Added rules to {file}, to keep the private keys out of container "
+                        "images.\n"
+                    )
         is_repository = any(os.path.lexists(root / name) for name in _SIGNS_OF_A_REPOSITORY)
         if is_repository and not _is_submodule(root):
             break  # the folders above belong to another project
@@ -136,8 +139,8 @@ def _exclude(file: Path, root: Path, paths: Sequence[Path]) -> bool:
     has_changed = _edit(file, add, [rule_for(path) for path in paths])
     for negation, key in leaks.items():
         sys.stderr.write(
-            f"Warning: images get {key}, because of the line {negation!r} in {file}. "
-            "Negate only what an image needs, such as the folder of one holder.\n"
+            f"Warning: images get {key}, because of the line {negation!r} in {file}. Negate only "
+            "what a container image needs, such as a single credentials directory.\n"
         )
     return has_changed and not leaks
 

@@ -55,13 +55,15 @@ class Usage:
                 yield from self._if_used(name, loss, "Move them to another rule first")
             for authority in dropped_authorities(old, new, now_s) if new else ():
                 loss = f"the authority {subject_of(authority)!r}"
-                cure = "Keep it in the file of --ca until all machines have new certificates"
+                cure = "Keep it in the --ca file until all machines have new certificates"
                 yield from self._if_used(name, loss, cure, authority)
         for first, later in sorted(_competing(after) - _competing(self._rules)):
             had, has = self._rules.rules.get(later), after.rules[first]
             if had and (right := _lost_right(_any_grant(had), _any_grant(has))):
                 loss = f"{right} (the rule {first!r} would decide first)"
-                yield from self._if_used(later, loss, "Let the two patterns fit different names")
+                yield from self._if_used(
+                    later, loss, "Change the two patterns so that they match different names"
+                )
 
     def _if_used(self, name: str, loss: str, cure: str, authority: bytes = b"") -> Iterator[str]:
         in_use = self._authorities_in_use(name)
@@ -69,8 +71,8 @@ class Usage:
             yield f"machines that use the rule {name!r} may lose {loss}. {cure}."
         elif why := self._why_unknown(name, is_seen=bool(in_use)):
             yield (
-                f"it is not known whether machines of the rule {name!r} need {loss}, because "
-                f"{why}. Check that at the issuer."
+                f"it is not known whether machines that use the rule {name!r} need {loss}, "
+                f"because {why}. Check with the certificates' issuer."
             )
 
     def _authorities_in_use(self, name: str) -> set[str]:

@@ -138,7 +138,7 @@ def read_old(place: Path) -> OldCluster:
         revoked |= revoked_here(folder)
     except (OSError, ConfigError) as error:
         raise ConfigError(
-            f"{path}: {error}. Nothing was written. Bring an intact copy of the old cluster's files"
+            f"{path}: {error}. Nothing was written. Use an intact copy of the old cluster's files"
         ) from error
     if not found:
         raise ConfigError(
@@ -214,8 +214,9 @@ def init_like(
     revoked = old.revoked.union(*(each.revoked or () for each in knowing))
     sources = " and ".join((str(old.base / AUTHORITY_FOLDER), *(each.name for each in knowing)))
     notes.append(
-        f"Revocations were taken from {sources}{'' if knowing else ' ONLY'}. If a holder was "
-        f"revoked {'later ' if knowing else ''}from another machine, do not hand out its folder"
+        f"Revocations were taken from {sources}{'' if knowing else ' ONLY'}. If a certificate was "
+        f"revoked {'later ' if knowing else ''}from another machine, do not hand out the new "
+        "credentials for that name"
     )
 
     def issue(authority: Authority) -> None:
@@ -300,8 +301,8 @@ def _reissue(
     is_standard = is_needed or grant.name == grant.role == LISTENER
     if is_needed and is_revoked:
         notes.append(
-            f"{grant.name!r} was REVOKED, but the cluster needs one. Do not give its new folder to "
-            "the old holder"
+            f"{grant.name!r} was REVOKED, but the cluster needs a certificate with that name. Do "
+            "not give the new credentials to whoever had the revoked one"
         )
         return False
     if is_revoked:
@@ -311,7 +312,7 @@ def _reissue(
             shutil.rmtree(folder)
         why = "it was revoked"
     elif grant.role == "voter" and not is_needed:
-        why = "it is no voter of the cluster"
+        why = "it is not a voter of the cluster"
     elif holder.not_after_s <= time.time() and not is_standard:
         why = f"it expired on {date(holder.not_after_s)}. To let it in: `{issue_command(grant)}`"
     elif is_standard and old.hosts is None:
@@ -395,8 +396,8 @@ def _others(
     notes = []
     if last is not chosen and last.holder.serial in revoked:
         notes.append(
-            f"{name!r} had a certificate that was REVOKED, and another that was not. Give its new "
-            "folder only to the holder of that other one"
+            f"{name!r} had a certificate that was REVOKED, and another that was not. Give the new "
+            "credentials only to the owner of the one that was not revoked"
         )
     if commands:
         notes.append(

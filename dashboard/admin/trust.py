@@ -31,7 +31,8 @@ def bundle_in(file: Path, own: Collection[bytes], now_s: float) -> str:
         if len(bundle) > BUNDLE_BYTES_MAX:
             raise ConfigError(
                 f"its certificates have {len(bundle):,} bytes, and a rule takes at most "
-                f"{BUNDLE_BYTES_MAX:,}. Give only the authorities that issue to your machines"
+                f"{BUNDLE_BYTES_MAX:,}. Include only the CAs that issue your machines' "
+                "certificates"
             )
         last_s = max(_checked_until_s(each, own) for each in found)
         if last_s <= now_s:
@@ -50,17 +51,17 @@ def _checked_until_s(der: bytes, own: Collection[bytes]) -> int:
     subject = subject_of(der)
     if der in own:
         raise ConfigError(
-            "it has the cluster's own authority, whose certificates need no rule. Give only the "
-            "certificates of the other authority"
+            "it has the cluster's own authority, whose certificates need no rule. Include only "
+            "the external CA's certificates"
         )
     if subject in map(subject_of, own):
         raise ConfigError(
-            f"{subject!r} is also the name of the cluster's own authority, so TLS could take one "
-            "for the other. Give an authority with another name"
+            f"{subject!r} is also the name of the cluster's own authority, so TLS could confuse "
+            "the two. Use a CA with a different name"
         )
     if not certificate.is_authority:
         raise ConfigError(
-            f"the certificate {subject!r} is not that of an authority (it lacks CA:TRUE). Give "
+            f"the certificate {subject!r} is not a CA certificate (it lacks CA:TRUE). Include "
             "only the certificates of its issuers"
         )
     return certificate.not_after_s
@@ -93,21 +94,23 @@ def why_no_holder(name: str, rules: OutsideRules, *, force: bool) -> str:
     if any(fits(rule.match, name) for rule in rules.rules.values()):
         return ""
     if "~" in name:
-        return f"the history has shortened the name {name!r}. Give the certificate's whole name"
+        return (
+            f"the history has shortened the name {name!r}. Pass the full name from the certificate"
+        )
     if "*" in name:
         return (
-            "NAME is one whole name, without *. To refuse all holders of a rule, run "
-            "`trex cert trust RULE --remove`"
+            "NAME must be one whole name, without *. To reject all certificates that a rule "
+            "accepts, run `trex cert trust RULE --remove`"
         )
     if force and name and name.isprintable():
         return ""
-    forced = "For a caller of --client-ca, add --force"
+    forced = "If a listener accepts this name through --client-ca, add --force"
     if rules.rules:
         patterns = ", ".join(f"{rule.match} ({each})" for each, rule in rules.rules.items())
         return (
-            f"the name {name!r} fits no rule. Give the whole name in the certificate, which fits "
-            f"one of: {patterns}. {forced}. For a certificate of the cluster, use "
-            "`trex cert revoke`"
+            f"the name {name!r} fits no rule. Pass the certificate's full name, which must match "
+            f"one of: {patterns}. {forced}. For a certificate of the cluster, use `trex cert "
+            "revoke`"
         )
     if why_no_pattern(name):
         return f"{name!r} is neither a host name nor a SPIFFE URI. {forced}"

@@ -51,8 +51,10 @@ Credentials = Annotated[
     typer.Option(
         "--credentials",
         envvar="TREX_CREDENTIALS",
-        help="Folder of your certificate and keys (default: credentials/admin beside the cluster "
-        "file). Without that folder, commands that only show something use this machine's own.",
+        help=(
+            "Folder of your certificate and keys (default: credentials/admin beside the cluster "
+            "file). If that does not exist, read-only commands use this machine's own credentials."
+        ),
     ),
 ]
 GroupFiles = Annotated[
@@ -61,8 +63,10 @@ GroupFiles = Annotated[
         "--group",
         envvar="TREX_GROUP",
         metavar="FILE",
-        help="The cluster file of a group of a sharded service. Give it once for each group. In "
-        "the variable, put `:` between the files.",
+        help=(
+            "The cluster file of a group of a sharded service. Pass it once for each group. In "
+            "the environment variable, separate the files with `:`."
+        ),
     ),
 ]
 GroupFolders = Annotated[
@@ -217,7 +221,7 @@ def exit_if_expected(error: Exception) -> None:
         case UnicodeEncodeError():
             end(USAGE, "An argument is not text in UTF-8")
         case MemoryError():
-            end(BROKEN, "Out of memory. Give a smaller file, or more memory")
+            end(BROKEN, "Out of memory. Use a smaller file, or make more memory available")
         case OSError():
             drop_output()
             if error.errno == errno.EPIPE:
@@ -563,7 +567,7 @@ def given_value(what: str, text: str | None, file: Path | None = None) -> str | 
             end(
                 REFUSED,
                 f"{input_name(file)} is too large: a value has at most {COMMAND_BYTES_MAX} bytes. "
-                "Split it, or store the place of the file instead",
+                "Split it, or store the file's path instead",
             )
         code = USAGE if error.errno == errno.EBADF else REFUSED
         end(code, f"{input_name(file)} cannot be read: {error.strerror or error}")
@@ -583,7 +587,7 @@ ListenerName = Annotated[
     typer.Option(
         "--listener",
         envvar="TREX_LISTENER",
-        help="Ask this listener: the name of its folder beside the cluster file.",
+        help="The listener to query, given as the name of its directory next to the cluster file.",
     ),
 ]
 
@@ -648,4 +652,4 @@ def if_readable(client: Client, nothing: str, prefix: str = "") -> str:
     if may_read(grant, prefix):
         return nothing
     reach = ", ".join(map(repr, grant.readable or ()))
-    return f"{nothing}, as far as this certificate may read: what begins with {reach}"
+    return f"{nothing}, as far as this certificate may read: only names that begin with {reach}"

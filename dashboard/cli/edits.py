@@ -28,7 +28,7 @@ from trex_paxos.voters.client import Client, NoQuorum, OutcomeUnknown, TrexError
 
 DIFFERENT: Final = 1
 """Exit code of ``--dry-run`` when something would change."""
-COMPLETES: Final = "The same command completes it"
+COMPLETES: Final = "Run the same command again to finish"
 PROGRESS_KEYS: Final = 1000
 """Minimum number of keys for a progress bar. Fewer keys are written too quickly to read a bar."""
 
@@ -79,7 +79,7 @@ def carry_out(
             end(
                 REFUSED,
                 "Somebody changed these keys meanwhile, so they stay as they are: "
-                f"{listed(passed)}. {so_far()}. Give the same command again to see what still "
+                f"{listed(passed)}. {so_far()}. Run the same command again to see what still "
                 "differs",
             )
         if unseen is not None:

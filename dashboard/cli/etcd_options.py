@@ -18,7 +18,9 @@ FromEtcd = Annotated[
         "--from-etcd",
         envvar="TREX_CONFIG_IMPORT_FROM_ETCD",
         metavar="URL",
-        help="Copy the etcd that has a member at this address, such as https://etcd-1:2379.",
+        help=(
+            "Copy the etcd cluster that has a member at this address, such as https://etcd-1:2379."
+        ),
     ),
 ]
 Overwrite = Annotated[
@@ -48,7 +50,11 @@ KeepOthers = Annotated[
 ]
 Cacert = Annotated[
     Path | None,
-    typer.Option("--cacert", envvar="ETCDCTL_CACERT", help="The authority of etcd's certificate."),
+    typer.Option(
+        "--cacert",
+        envvar="ETCDCTL_CACERT",
+        help=("The CA certificate for verifying etcd's certificate."),
+    ),
 ]
 Cert = Annotated[
     Path | None, typer.Option("--cert", envvar="ETCDCTL_CERT", help="Your certificate for etcd.")

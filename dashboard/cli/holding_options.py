@@ -20,7 +20,9 @@ def seconds(text: str, option: str) -> float:
 
 
 def _seconds_above_0(text: str, option: str) -> float:
-    return seconds(text, option) or end(USAGE, f"{option} must be above 0. Give more, or omit it")
+    return seconds(text, option) or end(
+        USAGE, f"{option} must be above 0. Pass a longer duration, or omit the option"
+    )
 
 
 def _check(url: str | None, command: str | None) -> object:
@@ -66,7 +68,10 @@ def holding_options(
         end(USAGE, "--strict and a check's settings need a check. Add --check or --check-command")
     if grace is not None:
         if strict:
-            why = "A strict member has no grace time, because a silent member may get requests"
+            why = (
+                "--strict cannot be combined with a grace period, because during that period a "
+                "silent member may still get requests"
+            )
             end(USAGE, f"{why}. Omit --grace")
         options["grace_s"] = _seconds_above_0(grace, "--grace")
     if linger is not None:

@@ -128,7 +128,9 @@ def _listener_gap(
     if report.stream_epochs == ring.epochs:
         return None
     if report.stream_epochs:
-        advice = "It fetches keys from the leader. If it is revoked or shut out, go on without it"
+        advice = (
+            "It fetches keys from the leader. If it is revoked or shut out, continue without it"
+        )
         return "lacks", f"{_in_words(report.stream_epochs)}. {advice}"
     # An older listener shows only the key with which it has encrypted its report.
     sent, other = report.sent_epoch, ring.epochs[-1]

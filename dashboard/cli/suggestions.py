@@ -127,4 +127,4 @@ def _advice(at: typer.Context, option: str) -> str:
     if option.startswith("--") or option[1:].isdecimal():
         value = option  # of "-Xmx2g", only "-X" is known here
     example = " ".join([at.command_path, *names, "--", value])
-    return f". If it is no option but a value, put -- before it: {example}"
+    return f". If it is a value and not an option, put -- before it: {example}"

@@ -29,7 +29,7 @@ def edited_users(given: Path) -> Iterator[dict[str, User]]:
 
     file = Path(os.path.realpath(given))
     if is_stream(given) or not file.parent.is_dir():
-        end(USAGE, f"--users {given}: name a regular file, in a folder that exists")
+        end(USAGE, f"--users {given}: must be a regular file in a directory that exists")
     folder = os.open(file.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)

@@ -146,8 +146,8 @@ def demo(
         if len(bytes(place / OBSERVER / SOCKET_FILE)) > SOCKET_PATH_BYTES_MAX:
             return _refused(
                 1,
-                f"{place} is too deep a place: the path of a socket in it would be over "
-                f"{SOCKET_PATH_BYTES_MAX} bytes; name a shorter one with --dir",
+                f"{place} is too long a path: the path of a socket in it would exceed "
+                f"{SOCKET_PATH_BYTES_MAX} bytes; choose a shorter one with --dir",
             )
         try:
             return anyio.run(_Scenario(console, place, voters, members, trace, keep, store).run)

@@ -82,22 +82,22 @@ def kept_folder(folder: Path) -> Iterator[Path]:
     if len(bytes(folder)) > PATH_BYTES_MAX:
         raise ConfigError(
             f"the path {folder} has more than {PATH_BYTES_MAX} bytes, which is too long for the "
-            "listener's socket. Name a shorter one with --dir"
+            "listener's socket. Choose a shorter one with --dir"
         )
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise ConfigError(
-            f"{folder} cannot be used as a folder: {error.strerror}. Name another with --dir"
+            f"{folder} cannot be used as a folder: {error.strerror}. Choose another with --dir"
         ) from error
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise ConfigError(
-                f"another `trex dev` runs in {folder}. Use that cluster, stop it, or name another "
-                "folder with --dir"
+                f"another `trex dev` runs in {folder}. Use that cluster, stop it, or choose "
+                "another directory with --dir"
             ) from None
         _prepare(folder)
         yield folder
@@ -125,8 +125,8 @@ def _prepare(folder: Path) -> None:
             shutil.rmtree(path, ignore_errors=True)
     elif names:
         raise ConfigError(
-            f"{folder} is not empty, and has no cluster that `trex dev` made. Nothing was changed. "
-            "Name a new or empty folder with --dir"
+            f"{folder} is not empty, and has no cluster that `trex dev` made. Nothing was "
+            "changed. Choose a new or empty directory with --dir"
         )
     (folder / DRAFT_FILE).touch()
     (folder / MARK_FILE).touch()

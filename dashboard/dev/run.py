@@ -98,7 +98,7 @@ class DevCluster(LocalCluster):
         if voters not in (None, len(self.voter_ids)):
             raise ConfigError(
                 f"the cluster in {directory} was made with --voters {len(self.voter_ids)}. Leave "
-                "out --voters, or name another folder with --dir"
+                "out --voters, or choose another directory with --dir"
             )
 
     def __enter__(self) -> Self:

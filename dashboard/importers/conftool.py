@@ -164,7 +164,7 @@ def _event(number: int, line: bytes) -> tuple[str, RowChange]:
         after = None if value is msgspec.UNSET else _text(value)
         before = None if prev is msgspec.UNSET else _text(prev)
     except (msgspec.MsgspecError, UnicodeError, OverflowError, RecursionError) as error:
-        raise ValueError(f"this is no event of conftool: {error}") from error
+        raise ValueError(f"this is not a conftool event: {error}") from error
     guard: ConfigCompare | MemberCompare
     write: Operation
     if isinstance(found, _Node):
@@ -202,15 +202,18 @@ def examine(path: Path, name: str = "") -> EventFile:
         try:
             commit, event = _event(number, line)
             if commit != last and commit in commits:
-                raise ValueError(f"the events of commit {commit} do not stand together")
+                raise ValueError(f"the events of commit {commit} are not on consecutive lines")
             earlier = latest.get(event.row)
             if earlier is not None and earlier.after != event.before:
-                raise ValueError(f"its `prev` is not what line {earlier.line} made of {event.row}")
+                raise ValueError(
+                    f"its `prev` differs from the value that line {earlier.line} set for "
+                    f"{event.row}"
+                )
             if earlier is not None and commit == last and earlier in commits[commit]:
                 raise ValueError(f"commit {commit} has changed {event.row} in line {earlier.line}")
         except ValueError as error:
             raise ImportRefusedError(
-                f"{name}, line {number}: {error}. Correct the file and give the same command "
+                f"{name}, line {number}: {error}. Correct the file and run the same command "
                 "again. Nothing was sent"
             ) from error
         commits.setdefault(commit, []).append(event)
@@ -291,8 +294,8 @@ def _refused(history: EventFile, number: int, error: Rejected) -> ImportRefusedE
 def _stopped_at(number: int) -> str:
     before = {0: "No commit is imported", 1: "The commit before it is imported"}
     return (
-        f"{before.get(number, f'The {number} commits before it are imported')}. When the reason is "
-        "gone, give the same command again: it goes on with this commit"
+        f"{before.get(number, f'The {number} commits before it are imported')}. Fix the problem, "
+        "and run the same command again to continue with this commit"
     )
 
 
@@ -373,6 +376,6 @@ async def import_history(
             else f"after {imported} of {total} commits"
         )
         raise ImportStoppedError(
-            f"The import stopped {where}: {error}. The same command goes on where it stopped, "
+            f"The import stopped {where}: {error}. Run the same command again to continue, "
             "without repeating or losing a commit"
         ) from error

@@ -132,7 +132,7 @@ def _rows(
             event = _event(fields)
         except ValueError as error:
             raise ImportRefusedError(
-                f"{name}, line {number}: {error}. Correct the file and give the same command "
+                f"{name}, line {number}: {error}. Correct the file and run the same command "
                 "again. Nothing was sent"
             ) from error
         begun = True
@@ -159,7 +159,7 @@ def _fields(line: bytes) -> list[str]:
     try:
         fields = next(csv.reader([text], strict=True, skipinitialspace=True), [])
     except csv.Error as error:
-        raise ValueError(f"a quotation mark has no partner or a wrong place ({error})") from error
+        raise ValueError(f"a quotation mark is unmatched or misplaced ({error})") from error
     if len(fields) != len(COLUMNS) and any(fields):
         for mark, marks in ((";", "semicolons"), ("\t", "tabs"), ("|", "vertical bars")):
             if text.count(mark) == len(COLUMNS) - 1:
@@ -178,7 +178,7 @@ def _is_header(fields: list[str]) -> bool:
     for name, heading, field in zip(COLUMNS, _HEADINGS, fields, strict=True):
         if heading not in field.lower():
             raise ValueError(
-                f"the heading {field!r} stands where {name!r} was expected; the columns are "
+                f"the heading {field!r} appears where {name!r} was expected; the columns are "
                 f"{', '.join(COLUMNS)}"
             )
     return True
@@ -243,7 +243,7 @@ async def _settle(driver: Driver, source: TraceFile, row: int, ticket: Ticket) -
         raise ImportRefusedError(
             f"{source.name}, line {line}: the cluster refused the change of member {event.id}: "
             f"{error}. The rows after it that were already sent are imported. Make this change "
-            "yourself with `trex members`, and give the same command again: it goes on after them"
+            "yourself with `trex members`, and run the same command again to continue after them"
         ) from error
 
 
@@ -367,7 +367,7 @@ async def _check(source: TraceFile, imported: int, members: dict[str, Member]) -
                 else "Correct the line"
             )
             raise ImportRefusedError(
-                f"{source.name}, line {line}: machine {event.id} {what}. {advice}, and give the "
+                f"{source.name}, line {line}: machine {event.id} {what}. {advice}, and run the "
                 "same command again. Nothing was sent"
             )
         (alive.discard if isinstance(event, MemberLeave) else alive.add)(event.id)
@@ -496,6 +496,6 @@ async def import_file(
             )
         where = "before its first row" if row is None else f"after {row} of {source.rows} rows"
         raise ImportStoppedError(
-            f"The import stopped {where}: {error}. The same command goes on where it stopped, "
+            f"The import stopped {where}: {error}. Run the same command again to continue, "
             "without repeating or losing a row"
         ) from error

@@ -149,8 +149,8 @@ def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
     limit = KV_COMMAND_BYTES_MAX if of_etcd and level >= ETCD_LEVEL else COMMAND_BYTES_MAX
     if size > limit:
         return (
-            f"{key!r} and its value have {size} bytes together. The limit is {limit}. "
-            "Split the value, or store the place of a file instead"
+            f"{key!r} and its value have {size} bytes together. The limit is {limit}. Split the "
+            "value, or store the path of a file instead"
         )
     if of_etcd:
         return (
@@ -163,12 +163,12 @@ def fault(edit: Edit, level: int = ETCD_LEVEL) -> str:
         )
     if key.startswith(BYTES_PREFIX) and level >= ETCD_LEVEL:
         return (
-            f"{key!r} stands for no key of etcd's clients. After {BYTES_PREFIX} comes a key that "
-            "is not text in UTF-8, in lower-case hexadecimal"
+            f"{key!r} is not a valid encoded etcd key. {BYTES_PREFIX} must be followed by the "
+            "lower-case hexadecimal form of a key that is not UTF-8 text"
         )
     if isinstance(edit.value, bytes):
         if key.startswith(TEXT_PREFIXES):
-            return f"{key!r} means something to the cluster itself, so its value must be text"
+            return f"{key!r} is read by the cluster itself, so its value must be text"
         return ""
     if level < RINGS_LEVEL and parts_of(key):
         return (
@@ -264,7 +264,7 @@ async def refusal(client: Client, planned: Sequence[Edit]) -> str:
         return ""
     return (
         f"values that are not text in UTF-8 need feature level {BYTES_LEVEL}, and the cluster has "
-        f"{level} (`trex upgrade`). These keys have some: {listed(binary)}"
+        f"{level} (`trex upgrade`). These keys have such values: {listed(binary)}"
     )
 
 

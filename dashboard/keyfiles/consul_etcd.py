@@ -74,7 +74,7 @@ def read(text: str, format_: str, name: str) -> Exported:
 
 def _each_once(pairs: list[tuple[str, object]]) -> None:
     if len(dict(pairs)) < len(pairs):
-        raise FileFaultError("a field stands twice in one object. Export the keys again")
+        raise FileFaultError("a field appears twice in one object. Export the keys again")
 
 
 def _consul(text: str) -> Exported:
@@ -92,18 +92,18 @@ def _etcd(text: str) -> Exported:
     answer = msgspec.json.decode(text, type=_EtcdAnswer, strict=False)
     if answer.more or answer.count > len(answer.kvs):
         raise FileFaultError(
-            "it holds only some of the keys. Write it again, without --limit and --count-only, so "
-            "that none is lost"
+            "it holds only some of the keys. Export them again without --limit and --count-only, "
+            "so that none is lost"
         )
     if answer.kvs and all(pair.value is None for pair in answer.kvs):
         raise FileFaultError(
-            "no key in it has a value. Write it again, without --keys-only. If all values are "
-            'really empty, add "value": "" to one key'
+            "no key in it has a value. Export the keys again without --keys-only. If all values "
+            'are really empty, add "value": "" to one key'
         )
     leased = [pair.key.decode(errors="replace") for pair in answer.kvs if pair.lease]
     return _exported(
         ((pair.key, pair.value or b"") for pair in answer.kvs),
-        _remark(leased, "had a lease in etcd. Here nothing removes them by itself"),
+        _remark(leased, "had a lease in etcd. They will not expire in TRex"),
     )
 
 

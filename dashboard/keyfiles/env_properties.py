@@ -44,18 +44,21 @@ def env(text: str) -> Iterator[tuple[str, str]]:
             return _ENV_ESCAPES.get(found[0][1], found[0])
         if found["name"] not in known:
             raise fault(
-                f"{found[0]!r} begins a variable, and only ${{NAME}} of an earlier line is known. "
-                "Write the value itself, or put it in single quotes to keep the $"
+                f"{found[0]!r} begins a variable, but only ${{NAME}} is supported, with a NAME "
+                "from an earlier line. Write the value itself, or put it in single quotes to keep "
+                "the $"
             )
         expanded += len(known[found["name"]])
         if expanded > EXPANDED_CHARS_MAX:
             limit = EXPANDED_CHARS_MAX >> 20
-            raise fault(f"its variables repeat too much. The limit is {limit} MiB")
+            raise fault(f"its variables expand to too much text. The limit is {limit} MiB")
         return known[found["name"]]
 
     while (gap := _GAP.match(text, at)) and (at := gap.end()) < len(text):
         if not (name := _NAME.match(text, at)):
-            raise fault("it is not NAME=VALUE. Put # before a comment, and quotes around lines")
+            raise fault(
+                "it is not NAME=VALUE. Put # before a comment, and quotes around a multi-line value"
+            )
         if found := _QUOTED.match(text, name.end()):
             value = found[1] or re.sub(rf"\\[\s\S]|{_VARIABLE}", replaced, found[2] or "")
         elif found := _UNQUOTED.match(text, name.end()):

@@ -40,7 +40,7 @@ TOML_PARTS_MAX: Final = 10 * CONFIG_KEYS_MAX
 FILE_BYTES_MAX: Final = 512 << 20
 """Maximum size of a file: twice the largest state, so that an export in base64 fits."""
 _SUFFIXES: Final = {f".{each}": each for each in READ_FORMATS} | {".yml": "yaml"}
-_ASK_FORMAT: Final = "Name its format with --format: toml, json, yaml, env or properties"
+_ASK_FORMAT: Final = "Specify the format with --format: toml, json, yaml, env or properties"
 _JSON_WORD: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false")
 _RESPELLED: Final = re.compile(r"=[ \t]*(\+\d+|0[xob]\w+|[+-]?\d+_[\d_]+|-0)(?![\w.])")
 """Matches a whole number whose spelling the TOML parser does not keep."""
@@ -123,7 +123,7 @@ def from_base64(text: object, name: str) -> str | bytes:
             raise ValueError("it must be text")  # noqa: TRY004 - reported like the other faults
         return text_or_bytes(base64.b64decode("".join(text.split()), validate=True))
     except ValueError as error:
-        raise FileFaultError(f"{name} is no base64: {error}") from error
+        raise FileFaultError(f"{name} is not valid base64: {error}") from error
 
 
 def format_of(name: str, text: str) -> str | None:
@@ -164,8 +164,8 @@ def read(
         raise FileFaultError(f"{name}: {error}{_unseen_cause(text, str(error))}") from error
     if empty:
         remark(
-            f"{name}: these tables are empty, and so give no key: {listed(empty)}. To store one, "
-            'write "{}" in quotes'
+            f"{name}: these tables are empty, so no key is stored for them: {listed(empty)}. To "
+            'store one, write "{}" in quotes'
         )
     return values
 
@@ -190,8 +190,9 @@ def _merged(documents: Iterable[object], empty: list[str]) -> Values:
         for key, value in found.items():
             if whole.setdefault(key, value) != value:
                 raise FileFaultError(
-                    f"document {number} gives the key {key!r} another value than an earlier one. "
-                    "Choose a document with --document N, or put each under a name of its own"
+                    f"document {number} gives the key {key!r} a different value than an earlier "
+                    "document does. Choose a document with --document N, or put each one under "
+                    "its own top-level name"
                 )
     return whole
 
@@ -210,7 +211,7 @@ def unique(pairs: Iterable[tuple[str, str | bytes]]) -> Values:
                 f"the key {key!r} or its value holds half a character (a lone surrogate). Remove it"
             ) from error
         if key in found:
-            raise FileFaultError(f"the key {key!r} stands in it twice. Remove one")
+            raise FileFaultError(f"the key {key!r} appears twice. Remove one")
         if len(found) == CONFIG_KEYS_MAX:
             raise FileFaultError(f"it has more keys than a cluster can hold: {CONFIG_KEYS_MAX:,}")
         found[key] = value
@@ -234,7 +235,7 @@ def _flat(
     for name, value in table:
         key = before + name
         if name in names:
-            raise FileFaultError(f"the key {key!r} stands in it twice. Remove one")
+            raise FileFaultError(f"the key {key!r} appears twice. Remove one")
         names.add(name)
         match value:
             case str():
@@ -254,7 +255,7 @@ def _flat(
                     empty.append(key)
             case None:
                 raise FileFaultError(
-                    f'the key {key!r} has no value. Write "" for an empty text, or remove the key'
+                    f'the key {key!r} has no value. Write "" for an empty string, or remove the key'
                 )
             case _:
                 yield key, _json_text(value, key)
@@ -279,7 +280,7 @@ def _json_text(value: object, key: str) -> str:
         case Table() | dict():
             pairs = _pairs(value)
             if len(dict(pairs)) < len(pairs):
-                raise FileFaultError(f"a name stands twice in a table of {key!r}. Remove one")
+                raise FileFaultError(f"a name appears twice in a table of {key!r}. Remove one")
             entries = (f"{_json_text(name, key)}:{_json_text(each, key)}" for name, each in pairs)
             return f"{{{','.join(entries)}}}"
         case _:
@@ -297,7 +298,7 @@ def _toml(text: str) -> Table:
         return Table(tomllib.loads(text, parse_float=Bare).items())
     except tomllib.TOMLDecodeError as error:
         why = explain_syntax(error, text)
-        plain = why.replace("Cannot overwrite a value", "a key stands in it twice")
+        plain = why.replace("Cannot overwrite a value", "a key appears twice")
         raise FileFaultError(plain) from error
 
 
@@ -308,7 +309,7 @@ def _surely_toml(text: str) -> Table:
         table = _toml(text)
     except ValueError as error:
         raise FileFaultError(
-            f"its name does not tell its format, and it is not TOML: {error}. {_ASK_FORMAT}"
+            f"the file name does not indicate a format, and it is not TOML: {error}. {_ASK_FORMAT}"
         ) from error
     try:
         lines = dict(env_properties.env(text))
@@ -322,8 +323,8 @@ def _surely_toml(text: str) -> Table:
     ]
     if doubts := doubts or _RESPELLED.findall(syntax_of(text)):
         raise FileFaultError(
-            f"its name does not tell its format, and TOML reads {doubts[0]!r} differently from "
-            f"other formats. {_ASK_FORMAT}"
+            f"the file name does not indicate a format, and TOML reads {doubts[0]!r} differently "
+            f"from other formats. {_ASK_FORMAT}"
         )
     return table
 
@@ -351,9 +352,9 @@ def _top(found: object) -> Table:
     if isinstance(found, Table) and not names >= _ETCD:
         return found
     raise FileFaultError(
-        "it must hold one table of keys and values, as `trex config export` writes it. What other "
-        "programs exported is read by `trex config import`. To store the whole file at one key, "
-        "use `trex config put KEY --file FILE`"
+        "it must hold one table of keys and values, as `trex config export` writes it. To read an "
+        "export from Consul or etcd, use `trex config import`. To store the whole file at one "
+        "key, use `trex config put KEY --file FILE`"
     )
 
 

@@ -93,7 +93,7 @@ class _Builder:
         into = self.open[-1]
         is_name = into.is_table and len(into.parts) % 2 == 0
         if is_name and not isinstance(value, str):
-            raise FileFaultError("a list or table stands where a key was expected")
+            raise FileFaultError("found a list or table where a key was expected")
         is_null = not is_name and isinstance(value, Bare) and value in _NOTHING
         into.parts.append(None if is_null else value)
         into.size += size
@@ -101,13 +101,13 @@ class _Builder:
     def _repeated(self, anchor: str) -> tuple[object, int]:
         if anchor not in self._anchors:
             raise FileFaultError(
-                f"*{anchor} repeats nothing that is complete before it. If it is text, put it in "
-                "quotes"
+                f"*{anchor} does not refer to an anchor that is fully defined before it. If it is "
+                "text, put it in quotes"
             )
         self._expanded += self._anchors[anchor][1]
         if self._expanded > EXPANDED_CHARS_MAX:
             raise FileFaultError(
-                f"its aliases repeat too much. The limit is {EXPANDED_CHARS_MAX >> 20} MiB"
+                f"its aliases expand to too much text. The limit is {EXPANDED_CHARS_MAX >> 20} MiB"
             )
         return self._anchors[anchor]
 
@@ -120,7 +120,7 @@ def _table(parts: list[Any]) -> Table:
     for name, value in zip(parts[::2], parts[1::2], strict=True):
         if name == "<<" and isinstance(name, Bare):
             if sources:
-                raise FileFaultError("<< stands twice in a table. Write <<: [*first, *second]")
+                raise FileFaultError("<< appears twice in a table. Write <<: [*first, *second]")
             sources = value if isinstance(value, list) else [value]
         else:
             own.append((str(name), value))

@@ -89,7 +89,7 @@ PANES: Final[tuple[Callable[[], Pane], ...]] = (
 )
 """The tabs, in order."""
 READ_ONLY: Final = "read-only: start with --admin to do this"
-A_RECORDING: Final = "this is a recording: nothing can be done to what it shows"
+A_RECORDING: Final = "this is a recording: actions work only on a live cluster"
 
 KEYS: Final = """
 | Key | What it does |

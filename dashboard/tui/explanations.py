@@ -129,7 +129,9 @@ def _restart_words(judged: Health, voter: int) -> str:
             "that no write waits for an election."
         )
     if is_safe:
-        return "**Safe to restart?** Yes: a majority of the others is well."
+        return (
+            "**Safe to restart?** Yes: enough of the other voters are healthy to form a majority."
+        )
     return f"**Safe to restart?** No. {as_markdown(judged.advice)}"
 
 
@@ -221,7 +223,9 @@ def explain_listener(view: View, name: str, instance: int) -> str:
     lines = [f"# Listener {as_markdown(name)}"]
     known = view.listeners.get((name, instance))
     if known is None:
-        lines.append("It is not known any more: it left, or was silent for long.")
+        lines.append(
+            "This listener is no longer known: it has stopped, or has not reported for a long time."
+        )
         return "\n\n".join(lines)
     report = known.report
     lag = lag_slots(view, known)
@@ -230,7 +234,13 @@ def explain_listener(view: View, name: str, instance: int) -> str:
     found = findings(replace(view, listeners=Map(same)))
     own = [each for each in found if each.subject == f"listener {name}"]
     if report.gaps >= GAPS_MANY and report.gaps * 100 > report.applied:
-        words, advice = "has had many gaps for the slots that it applied", GAPS_ADVICE
+        words, advice = (
+            (
+                "has missed parts of the stream often, relative to the number of slots that it has "
+                "applied"
+            ),
+            GAPS_ADVICE,
+        )
         own.append(Finding("listeners", "note", f"listener {name}", words, advice, "gaps"))
     lines.append(_list(own))
     ago = fmt.age(view.now_ms - known.heard_ms)

@@ -285,7 +285,9 @@ async def following(
             if not is_open:
                 raise
             why = str(error) or type(error).__name__
-            inbox.trouble("listener", f"nothing new is taken in: {why}")
+            inbox.trouble(
+                "listener", f"the dashboard's listener has stopped receiving updates: {why}"
+            )
         finally:
             stopped.set()
 

@@ -77,7 +77,10 @@ def dash(
         typer.Option(
             "--name",
             envvar="TREX_DASH_NAME",
-            help="Its name as a listener (default: dash-HOST-PID; with --dir: dash-HOST).",
+            help=(
+                "The dashboard's name as a listener (default: dash-HOST-PID; with --dir: "
+                "dash-HOST)."
+            ),
         ),
     ] = None,
     directory: Annotated[
@@ -85,19 +88,27 @@ def dash(
         typer.Option(
             "--dir",
             envvar="TREX_DASH_DIR",
-            help="Keep its store here, and fetch all history that the voters have (default: a "
-            "temporary store with only the recent history).",
+            help=(
+                "Keep the dashboard's DuckDB store in this directory, and fetch all history that "
+                "the voters have (default: a temporary store with only the recent history)."
+            ),
         ),
     ] = None,
     record: Annotated[
         Path | None,
         typer.Option(
-            "--record", envvar="TREX_DASH_RECORD", help="Write all that is heard to this new file."
+            "--record",
+            envvar="TREX_DASH_RECORD",
+            help=("Record everything that the dashboard receives to this new file."),
         ),
     ] = None,
     replay: Annotated[
         Path | None,
-        typer.Option("--replay", envvar="TREX_DASH_REPLAY", help="Show this recording instead."),
+        typer.Option(
+            "--replay",
+            envvar="TREX_DASH_REPLAY",
+            help=("Replay this recording instead of showing the live cluster."),
+        ),
     ] = None,
     speed: Annotated[
         float | None,
@@ -106,7 +117,7 @@ def dash(
             envvar="TREX_DASH_SPEED",
             min=0,
             max=1000,
-            help="Of a replay, times real time; 0: paused (default: 1).",
+            help="Replay speed as a multiple of real time, or 0 to start paused (default: 1).",
         ),
     ] = None,
     at: Annotated[
@@ -149,9 +160,9 @@ def dash(
     """Show the cluster live until q is pressed. The dashboard runs as a listener."""
     del version
     if replay is None and not (speed is None and at is None):
-        _end(USAGE, "--speed and --at are of a replay: name a recording with --replay")
+        _end(USAGE, "--speed and --at apply only to a replay. Choose a recording with --replay")
     if replay is not None and record is not None:
-        _end(USAGE, "--record and --replay: a replay is recorded already")
+        _end(USAGE, "--record and --replay: a replay is recorded already, so omit one of them")
     if replay is not None and admin:
         _end(
             USAGE,
@@ -159,7 +170,7 @@ def dash(
         )
     known = themes()
     if theme not in known:
-        _end(USAGE, f"--theme {theme}: there are {', '.join(known)}")
+        _end(USAGE, f"--theme {theme}: there is no such theme. Choose one of {', '.join(known)}")
     if directory is not None and files.is_standard(directory):
         _end(USAGE, "--dir: `-` is standard input or output, and a folder is needed here")
     piped = files.is_standard(replay or config or Path())
@@ -202,13 +213,14 @@ def no_terminal(*, keys_from_stdin: bool = True) -> str:
         return ""
     if not ((not keys_from_stdin or sys.stdin.isatty()) and sys.stderr.isatty()):
         return (
-            "the dashboard needs a terminal for its keys (stdin) and its screen (stderr); without "
-            "one, `trex doctor` and `trex status` tell the same in lines"
+            "the dashboard needs a terminal for keyboard input (stdin) and for its screen "
+            "(stderr). Without one, use `trex doctor` or `trex status`"
         )
     if os.environ.get("TERM", "dumb") == "dumb":
         return (
-            f"the terminal says it can do nothing (TERM={os.environ.get('TERM', '')}): set TERM, "
-            "or use `trex doctor` and `trex status`"
+            "the terminal type does not support the dashboard "
+            f"(TERM={os.environ.get('TERM', '')}): set TERM, or use `trex doctor` and `trex "
+            "status`"
         )
     return ""
 
@@ -365,8 +377,8 @@ def _place(directory: Path | None) -> Iterator[Path]:
         temporary = tempfile.TemporaryDirectory(prefix="trex-dash-", ignore_cleanup_errors=True)
     except OSError as error:
         raise ConfigError(
-            f"no temporary folder can be made ({error.strerror}), and the tab SQL needs a store. "
-            "Name a folder that you may write with --dir"
+            f"no temporary folder can be made ({error.strerror}), and the SQL tab needs one for "
+            "its store. Pass a writable directory with --dir"
         ) from error
     with temporary as place:
         yield Path(place)

@@ -413,10 +413,12 @@ def ranges_of(member: Member, ring: Ring) -> tuple[Range, ...]:
 
 MEANING: Final = {
     "up": "It owns ranges of the ring, and gets requests.",
-    "down": "It is known not to work, but **still owns its ranges**: the ring does not move for a "
-    "short outage. If it will not come back, let it leave, so that others take over.",
-    "standby": "Its strict check says no, so it gets no requests.",
-    "joining": "It owns nothing yet. Once it says that it is up, it takes its ranges.",
+    "down": (
+        "It is known not to work, but **still owns its ranges**: the ring does not move for a "
+        "short outage. If it will not come back, remove it, so that others take over."
+    ),
+    "standby": "Its strict health check is failing, so it gets no requests.",
+    "joining": "It owns nothing yet. Once it reports that it is up, it takes its ranges.",
     "draining": "It owns nothing any more, and gets no new requests: others took its ranges. Once "
     "it has finished its work, it can stop or leave.",
 }
@@ -439,8 +441,8 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     name = as_markdown(member_id)
     if member is None:
         return (
-            f"# member {name}\n\nThere is no such member now: it left, or never joined. "
-            "The SQL tab knows its past: `SELECT * FROM history WHERE key = …`."
+            f"# member {name}\n\nThere is no such member now: it left, or never joined. You can "
+            "query its history in the SQL tab: `SELECT * FROM history WHERE key = …`."
         )
     status, meanings = shown_state(member), NODE_MEANING if member.node else MEANING
     lines = [f"# member {name}: {status}", meanings.get(status, ""), "## What it owns"]
@@ -462,9 +464,9 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     )
     if ring.members and owned > 2 * SPACE // ring.members and member.weight == 1:
         lines.append(
-            "That is more than twice an equal share. Randomness does that with few tokens; a "
-            f"higher `{key_of(ring_name, 'tokens_per_weight')}` evens the shares out (and gives "
-            "most keys other owners once)."
+            "That is more than twice an equal share. This can happen by chance when there are few "
+            f"tokens. A higher `{key_of(ring_name, 'tokens_per_weight')}` evens the shares out "
+            "(but changing it moves most keys to other owners)."
         )
     partners: dict[str, int] = {}
     for row in rows:
@@ -489,15 +491,18 @@ def explain_member(state: MetadataState, ring: Ring, member_id: str) -> str:
     if status == "down" and member.node:
         lines.append("If it will not come back, use `trex ring replace` or `trex ring leave`.")
     elif status == "down":
-        lines.append(f"To let it leave: `trex members leave` with its id ({name}).")
+        lines.append(f"To remove it, run `trex members leave` with its id ({name}).")
     return "\n\n".join(line for line in lines if line)
 
 
 def _its_lease(member: Member) -> str:
     if (marks := marks_of(member)) and marks.grace_ms:
-        return f"It outlives its process by a grace time of {age(marks.grace_ms)}."
+        return (
+            "After its process stops, it keeps its place for a grace period of "
+            f"{age(marks.grace_ms)}."
+        )
     if not member.lease:
-        return "It lives on no lease: it stays until somebody lets it leave."
+        return "It has no lease, so it stays until somebody removes it."
     if member.node and member.state != "joining":
-        return f"It lives on lease {member.lease}: if that expires, it is down."
-    return f"It lives on lease {member.lease}: if that expires, it leaves by itself."
+        return f"It is on lease {member.lease}: if that expires, it is marked as down."
+    return f"It is on lease {member.lease}: if that expires, it is removed automatically."

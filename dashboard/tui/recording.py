@@ -161,7 +161,7 @@ class Recorder:
                 handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError as error:
             raise RecordingError(
-                f"{path} is there already and is not overwritten: name another file to record to"
+                f"{path} already exists and is not overwritten: choose another file to record to"
             ) from error
         except (OSError, ValueError) as error:
             raise RecordingError(f"cannot record to {path}: {_why(error)}") from error
@@ -300,7 +300,7 @@ def _bodies(path: Path) -> _Bodies:
 def _bodies_of(path: Path, file: BinaryIO | gzip.GzipFile) -> _Bodies:
     head = _read(path, file, _HEAD.size)
     if not head or head[: len(MAGIC)] != MAGIC[: len(head)]:
-        raise RecordingError(f"{path} is no recording of trex-dash")
+        raise RecordingError(f"{path} is not a trex-dash recording")
     if len(head) < _HEAD.size:
         return
     _, version = _HEAD.unpack(head)

@@ -306,8 +306,8 @@ class _Replay:
         await self._tape.settle(self._start_ms + at_ms)
         if self.listener.applied < self._delivered:
             raise RecordingError(
-                f"{self._recording.path} does not fit together: slot {self.listener.applied + 1}"
-                " does not follow from the one before"
+                f"{self._recording.path} is inconsistent: slot {self.listener.applied + 1} does "
+                "not follow from the one before"
             )
         self._inbox.look(self.listener)
         self._inbox.add(Clock(self._tape.now_ms))  # so that silence is noticed at the recorded time

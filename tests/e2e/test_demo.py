@@ -116,7 +116,7 @@ def test_a_demo_that_cannot_be_is_refused_in_words(tmp_path):
         (["--voters", "4"], "3, 5 or 7"),
         (["--members", "1"], "at least 2"),
         (["--import", "no-such-file"], "no-such-file"),
-        (["--dir", str(tmp_path / ("deep" * 30))], "too deep"),
+        (["--dir", str(tmp_path / ("deep" * 30))], "too long a path"),
         (["--dir", __file__], "cannot be used"),
         (["--dir", str(ROOT)], "not empty"),
     ):

@@ -125,7 +125,9 @@ class Subcommand(PlainCommand):
         rest = super().parse_args(ctx, args)
         named = [ctx.params.get(name) for name in FOLDERS] + list(ctx.params.get("folders") or ())
         if "-" in map(str, named):
-            ctx.fail("`-` is standard input or output, and a folder is needed here. Name a folder")
+            ctx.fail(
+                "`-` means standard input or output, but a folder is needed here. Pass its path"
+            )
         return rest
 
 

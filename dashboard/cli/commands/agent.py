@@ -147,7 +147,8 @@ def run(call: Call, file: File, directory: RunDir = RUN_DIR) -> None:
     """Run an agent configured by FILE, which may be a directory of *.toml files. See docs/agent.md.
 
     The agent waits for the cluster file, its certificate and the voters. SIGHUP reloads it. On
-    SIGTERM, it takes all of its members out of service, waits for their linger period, and exits.
+    SIGTERM, it takes all of its members out of service, waits for traffic to move away (their
+    linger period), and exits.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])  # until there is a handler
     from trex_paxos.agent.life import run_agent
@@ -230,7 +231,10 @@ def reload(
     asked = {"try_first": fail_on_warning, "after_file": os.environ.get("TREX_FILE")}
     begun = _ask(directory, "reload", RELOAD_S + (TRIAL_S if fail_on_warning else 0), **asked)
     if begun.get("is_current"):
-        say("The agent has started since that file was written, so it needs no reload")
+        say(
+            "The agent has started or reloaded since the file in $TREX_FILE was written, so it "
+            "needs no reload"
+        )
         return
     done = _ask(directory, "reloaded", RELOAD_S)
     lingers_until_s = time.monotonic() + done["linger_s"]
@@ -306,7 +310,8 @@ def unlist(
         which = f"the ring {ring}" if ring else "the default ring"
         say(
             f"Warning: the unlisting has made {which} fail open. Two thirds or more of the "
-            "remaining members are silent or failing, so those get requests again. Repair them"
+            "remaining members are silent or failing, so those members get requests again. Repair "
+            "them"
         )
     time.sleep(answer["linger_s"])
     has_old_file = _warn(_file_warnings(directory))
@@ -328,7 +333,9 @@ def relist(name: Name = None, directory: RunDir = RUN_DIR) -> None:
     elif "error" in answer:
         end(REFUSED, answer["error"])
     if name and control.is_unlisted(directory, name):
-        say(f"{name} stays unlisted, because the whole machine is. Run `trex agent relist`")
+        say(
+            f"{name} stays unlisted, because the whole machine is unlisted. Run `trex agent relist`"
+        )
 
 
 @agent_app.command()

@@ -46,7 +46,10 @@ Days = Annotated[
 def cert_issue(
     call: Call,
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="Name of the holder (voters: voter-N).")
+        str,
+        typer.Argument(
+            metavar="NAME", help=("The name to put in the certificate (voter-N for a voter).")
+        ),
     ],
     role: Annotated[
         str,
@@ -77,8 +80,10 @@ def cert_issue(
         typer.Option(
             "--follow",
             envvar="TREX_CERT_FOLLOW",
-            help="A writer may also receive the stream, as a listener does. The stream holds all "
-            "data, so this excludes --read-prefix.",
+            help=(
+                "A writer may also receive the stream, as a listener does. The stream holds all "
+                "data, so this cannot be combined with --read-prefix."
+            ),
         ),
     ] = False,
     days: Days = None,
@@ -113,8 +118,10 @@ def cert_issue(
         typer.Option(
             "--host",
             envvar="TREX_CERT_HOST",
-            help="With --for-etcd: a name or address by which clients reach the endpoint that "
-            "shows this certificate. May be repeated.",
+            help=(
+                "With --for-etcd: a name or address by which clients reach the endpoint that "
+                "presents this certificate. May be repeated."
+            ),
         ),
     ] = None,
 ) -> None:
@@ -146,11 +153,11 @@ def cert_issue(
 
     known = next((each for each in ROLES if each == role), None)
     if known is None:
-        end(USAGE, f"unknown role {role!r}. --role is {', '.join(ROLES)}")
+        end(USAGE, f"unknown role {role!r}. --role must be one of {', '.join(ROLES)}")
     if "/" in name or name in (".", ".."):
         end(USAGE, "NAME is also the name of a folder, so it must not contain a slash")
     if host and not for_etcd:
-        end(USAGE, "only the certificate of an etcd endpoint names hosts. Add --for-etcd")
+        end(USAGE, "--host applies only to the certificate of an etcd endpoint. Add --for-etcd")
     cluster, base = call.read_cluster()
     folder = out or base / FOLDER / name
     grant = Grant(name, known, tuple(prefix or ()), tuple(read_prefix or ()), follow)
@@ -168,8 +175,8 @@ def cert_issue(
         say(_new_key_steps(cluster, voter_of(grant), folder))
     if before is not None and before != grant:
         say(
-            f"The rights in {folder} have changed. The old certificate keeps its own until it "
-            f"expires or is revoked. It was made by: {issue_command(before)}"
+            f"The rights in {folder} have changed. The old certificate keeps its old permissions "
+            f"until it expires or is revoked. It was made by: {issue_command(before)}"
         )
     if for_etcd and not host:
         files = {"--cacert": AUTHORITY_FILE, "--cert": CERTIFICATE_FILE, "--key": PRIVATE_FILE}
@@ -196,14 +203,15 @@ def _new_key_steps(cluster: ClusterConfig, voter: int, folder: Path) -> str:
 def cert_renew(
     call: Call,
     names: Annotated[
-        list[str] | None, typer.Argument(metavar="[NAME]...", help="Folders in `credentials`.")
+        list[str] | None,
+        typer.Argument(metavar="[NAME]...", help=("Names of directories in `credentials`.")),
     ] = None,
     everybody: Annotated[
         bool, typer.Option("--all", help="All unrevoked certificates in `credentials`.")
     ] = False,
     days: Days = None,
 ) -> None:
-    """Issue new certificates for the same holders and roles. Run this where `trex init` made the
+    """Issue new certificates with the same names and roles. Run this where `trex init` made the
     cluster. The cluster need not run, and its certificates may have expired.
 
     Without --days, a certificate keeps a lifetime that is longer than the default. A shorter one
@@ -217,7 +225,7 @@ def cert_renew(
     from trex_paxos.dashboard.fmt import plural
 
     if bool(names) == everybody:
-        end(USAGE, "name the certificates to renew, or give --all")
+        end(USAGE, "list the certificates to renew, or pass --all")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
     before = {path.parent: old for path, old in read_holders(base, cluster.cluster_id_bytes)}
@@ -256,7 +264,8 @@ def cert_renew(
 def cert_show(
     call: Call,
     name: Annotated[
-        str | None, typer.Argument(metavar="[NAME]", help="Only the certificate of this holder.")
+        str | None,
+        typer.Argument(metavar="[NAME]", help=("Show only the certificate with this name.")),
     ] = None,
 ) -> None:
     """List the certificates in the credentials folder: holder, role, and until when each is valid.
@@ -359,11 +368,11 @@ cert_app.command("shut-out")(cert_shut_out)
 @keys_app.command("show")
 @on_cluster(deadline=None)
 def keys_show(call: Call) -> None:
-    """List the encryption keys of voters and of the stream, and which one encrypts. Shows no
-    secrets.
+    """List the encryption keys of voters and of the stream, and which key is used to encrypt. Shows
+    no secrets.
 
-    If the cluster answers, this also lists the running voters and listeners that lack the newest
-    step of a rotation.
+    If the cluster answers, this also lists the running voters and listeners that have not received
+    the latest step of a rotation.
     """
     import anyio
 
@@ -415,7 +424,10 @@ def _key_rows(call: Call, keys: Keys) -> list[dict[str, object]]:
 def keys_rotate(
     call: Call,
     ring: Annotated[
-        str, typer.Option("--ring", envvar="TREX_RING", help="voter, stream or both.")
+        str,
+        typer.Option(
+            "--ring", envvar="TREX_RING", help=("Which key to rotate: voter, stream or both.")
+        ),
     ] = "both",
 ) -> None:
     """Take the next of the three steps of a key rotation. The cluster keeps running.
@@ -424,8 +436,8 @@ def keys_rotate(
     3: the old key is removed. Each step writes the folders in `credentials`. Copy the voters'
     folders to their machines, and those of processes of 0.5.0 or older. Newer listeners fetch the
     key from the voters. Take the next step when `trex keys show` lists no process that lacks this
-    one. Folders that were issued elsewhere with --out are not written: if one needs the copy, issue
-    into it again after each step.
+    one. Directories that were issued elsewhere with --out are not updated. If one of them needs the
+    new keys, issue its certificate again after each step.
 
     If a running voter lacks the previous step, the command warns you, but still takes the step.
     """
@@ -436,7 +448,7 @@ def keys_rotate(
     from trex_paxos.dashboard.cli.key_steps import rotation_warning
 
     if ring not in ("voter", "stream", "both"):
-        end(USAGE, "--ring is voter, stream or both")
+        end(USAGE, "--ring must be voter, stream or both")
     cluster, base = call.read_cluster()
     authority = read_authority(base, cluster)
     before = authority.keys
@@ -445,9 +457,9 @@ def keys_rotate(
     say(step)
     say(
         f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "
-        "machines, and those of processes of 0.5.0 or older. Issue again into folders that were "
-        "made with --out, if they are among these. Before the next step, check with "
-        "`trex keys show` that no process lacks this one, except a stolen one."
+        "machines, and those of processes of 0.5.0 or older. If one of those was created with "
+        "--out, issue its certificate again. Before the next step, check with `trex keys show` "
+        "that every process has this one, except any whose credentials were stolen."
     )
     folder = call.credentials_folder(base)
     if warning := anyio.run(rotation_warning, cluster, folder, before, authority.keys):

@@ -80,15 +80,20 @@ def init(
     host: Annotated[
         list[str] | None,
         typer.Option(
-            "--host", envvar="TREX_HOST", help="Host of all voters, or repeated for each."
+            "--host", envvar="TREX_HOST", help=(
+                "Host name or address of the voters. Pass it once for all of them, or once for "
+                "each."
+            )
         ),
     ] = None,
     listen_host: Annotated[
         str,
         typer.Option(
             "--listen-host", envvar="TREX_INIT_LISTEN_HOST", show_default=False,
-            help="The address on which each voter listens, such as 0.0.0.0 for all (default: that "
-            "of its host).",
+            help=(
+                "The address on which each voter listens, such as 0.0.0.0 for all interfaces "
+                "(default: the address of its --host)."
+            ),
         ),
     ] = "",
     data_dir: Annotated[
@@ -120,53 +125,69 @@ def init(
     format_: Annotated[
         bool,
         typer.Option(
-            "--format", envvar="TREX_INIT_FORMAT", help="Also format the voters' journals."
+            "--format", envvar="TREX_INIT_FORMAT", help=(
+                "Also format (initialize) the voters' journals."
+            )
         ),
     ] = False,
     seed: Annotated[
         list[Path] | None,
         typer.Option(
             "--seed", envvar="TREX_INIT_SEED", dir_okay=False,
-            help="Begin with the data in this backup, or in these files of `trex-voter salvage`.",
+            help=(
+                "Start with the data in this backup. To use files from `trex-voter salvage`, "
+                "repeat the option."
+            ),
         ),
     ] = None,
     like: Annotated[
         Path | None,
         typer.Option(
             "--like", envvar="TREX_INIT_LIKE", metavar="OLD",
-            help="Take the addresses and settings of the cluster in this folder, and issue the "
-            "certificates of its authority again, except revoked ones.",
+            help=(
+                "Copy the addresses and settings of the cluster in this directory, and reissue "
+                "its certificates, except revoked ones."
+            ),
         ),
     ] = None,
     after_slot: Annotated[
         int,
         typer.Option(
             "--after-slot", envvar="TREX_INIT_AFTER_SLOT", min=0,
-            help="With --seed: go on above this slot, the highest that you know of. Give this "
-            "option if the data was restored before, so that no fencing token is given out twice.",
+            help=(
+                "With --seed: continue above this slot. If the data has been restored before, "
+                "pass the highest slot that you know of, so that no fencing token is issued twice."
+            ),
         ),
     ] = 0,
     accept_loss: Annotated[
         bool,
         typer.Option(
             "--accept-loss", envvar="TREX_INIT_ACCEPT_LOSS",
-            help="Do not ask for confirmation if the seeds may lack acknowledged writes.",
+            help=(
+                "Do not ask for confirmation if the --seed files may be missing acknowledged "
+                "writes."
+            ),
         ),
     ] = False,
     service: Annotated[
         str | None,
         typer.Option(
             "--service", envvar="TREX_INIT_SERVICE", metavar="MODULE:CLASS",
-            help="With salvaged seeds of a service: its class, to apply the calls that no snapshot "
-            "holds yet. A backup needs none.",
+            help=(
+                "When restoring a service from salvaged files: its class, which is needed to "
+                "apply the calls that are not in a snapshot yet. Not needed for a backup."
+            ),
         ),
     ] = None,
     machine: Annotated[
         str | None,
         typer.Option(
             "--machine", envvar="TREX_INIT_MACHINE", metavar="MODULE:CLASS",
-            help="The same for a `Machine` of your own: a class or a function that makes the "
-            "machine without arguments.",
+            help=(
+                "Like --service, but for a `Machine` of your own: a class or function that "
+                "creates the machine when called without arguments."
+            ),
         ),
     ] = None,
     # For deploy/install/repair, which chooses the voters and takes the next steps itself.
@@ -209,8 +230,8 @@ def init(
     if (service or machine) and not seed:
         end(
             USAGE,
-            "--service and --machine are for a restore with --seed. A new cluster gets its machine "
-            "from its voters: `trex-voter run --service MODULE:CLASS`",
+            "--service and --machine are for a restore with --seed. For a new cluster, choose the "
+            "state machine when you start its voters: `trex-voter run --service MODULE:CLASS`",
         )
     sources = {each: context.get_parameter_source(each) for each in context.params}
     typed = {each for each, source in sources.items() if source and source.name == "COMMANDLINE"}
@@ -245,9 +266,10 @@ def init(
         path, config = _init_like(directory, old, witnesses, running, renamed, life, format_)
     print(path)
     typer.echo(
-        f"Certificates and keys are in {path.parent / FOLDER}, a folder for each holder. Copy each "
-        f"folder to its machine and keep it secret. Keep {path.parent / AUTHORITY_FOLDER} offline: "
-        "it can issue new credentials, and no running process needs it.",
+        f"Certificates and keys are in {path.parent / FOLDER}, with one directory for each "
+        "certificate. Copy each directory to its machine and keep it secret. Keep "
+        f"{path.parent / AUTHORITY_FOLDER} offline: it can issue new credentials, and no running "
+        "process needs it.",
         err=True,
     )
     if format_:
@@ -391,7 +413,7 @@ def _seed_encoder(
         witnesses = [] if old is None else [witness_of(replica)]
         rules = rules_in(replica)
     if old is not None and merged.newest.tail.cluster_id not in (b"", old.config.cluster_id_bytes):
-        say(f"The data is of another cluster than that in {old.base}.")
+        say(f"The data comes from a different cluster than the one in {old.base}.")
         witnesses = []
     typer.echo(backup.in_words(merged), err=True)
     if not is_scripted:  # it advises options that the script's user cannot pass
@@ -405,7 +427,10 @@ def _seed_encoder(
 
 def _confirm_loss() -> None:
     if not sys.stdin.isatty():
-        end(REFUSED, "Nothing was written. To continue where nobody can answer, add --accept-loss")
+        end(
+            REFUSED,
+            "Nothing was written. To continue without a confirmation prompt, add --accept-loss",
+        )
     typer.echo("Type LOST to continue: ", nl=False, err=True)
     if sys.stdin.readline().strip() != "LOST":
         end(REFUSED, "Nothing was written")
@@ -434,9 +459,10 @@ def status(
     """Show the cluster's health, its leader, and which voters are safe to stop.
 
     Exit code 0: writes succeed; 1: your certificate was revoked; 4: writes fail, or the leader does
-    not answer. The exit code is about the voters only; that of `trex doctor` counts the rings too.
+    not answer. The exit code covers only the voters. That of `trex doctor` also covers the rings.
 
-    Without credentials/admin, the credentials of this machine's voter or listener are used.
+    If credentials/admin does not exist, the credentials of this machine's voter or listener are
+    used.
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service.
@@ -599,7 +625,8 @@ def doctor(
     With --json, each finding has the keys check, level (ok, note, warn or bad), subject, words and
     advice. The last finding is the overall verdict.
 
-    Without credentials/admin, the credentials of this machine's voter or listener are used.
+    If credentials/admin does not exist, the credentials of this machine's voter or listener are
+    used.
 
     With --group, or with TREX_GROUP and no other cluster file, the command covers each group of a
     sharded service.

@@ -74,8 +74,8 @@ def _given(value: str | None, file: Path | None) -> str | bytes | None:
 
     if is_utf_16(given):
         typer.echo(
-            "VALUE is text in UTF-16, which is kept byte for byte and is no text to those who read "
-            "it. To store a text, save the file in UTF-8",
+            "VALUE is text in UTF-16, so it is stored as raw bytes and clients will not read it "
+            "as text. To store text, save the file in UTF-8",
             err=True,
         )
     return given
@@ -154,7 +154,7 @@ def config_delete(
     continue.
     """
     if (key is None) == (prefix is None):
-        end(USAGE, "Give a KEY, or --prefix PREFIX for all keys that begin so")
+        end(USAGE, "Pass either a KEY, or --prefix PREFIX to delete all keys with that prefix")
     if key is None:
         from trex_paxos.dashboard.cli.edits import carry_out
 
@@ -256,9 +256,9 @@ def config_export(
     """Print all keys and values as a file that `trex config apply` reads.
 
     The cluster's internal keys (those that begin with trex/, the progress of imports, and plans of
-    the ring) are left out, unless --prefix names them. The keys of etcd's clients below trex/bytes/
-    are included. Leases, slots and versions are not, nor the owners, workers and assignments of
-    groups of partitions.
+    the ring) are left out, unless --prefix selects them. The keys of etcd's clients below
+    trex/bytes/ are included. Leases, slots and versions are not exported, and neither are the
+    owners, workers and assignments of partition groups.
     """
     from trex_paxos.core.metadata.commands import text_or_bytes
     from trex_paxos.dashboard.keyfiles import bulk, formats
@@ -288,7 +288,7 @@ def config_apply(
         typer.Option(
             "--prune",
             envvar="TREX_CONFIG_APPLY_PRUNE",
-            help="Also remove the keys that FILE does not name. Settings of the ring stay.",
+            help="Also remove the keys that are not in FILE. The ring's settings are kept.",
         ),
     ] = False,
     prefix: Annotated[
@@ -296,7 +296,10 @@ def config_apply(
         typer.Option(
             "--prefix",
             envvar="TREX_CONFIG_APPLY_PREFIX",
-            help="Change only keys that begin with PREFIX. A FILE that names others is refused.",
+            help=(
+                "Change only keys that begin with PREFIX. FILE is rejected if it contains other "
+                "keys."
+            ),
             metavar="PREFIX",
         ),
     ] = None,
@@ -306,8 +309,10 @@ def config_apply(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_APPLY_FORMAT",
-            help="toml, json, yaml, env or properties (default: by the name of FILE; otherwise "
-            "JSON or TOML, if FILE can mean nothing else).",
+            help=(
+                "toml, json, yaml, env or properties (default: inferred from the file name, or "
+                "else JSON or TOML if the content is unambiguous)."
+            ),
         ),
     ] = None,
     document: Annotated[
@@ -347,8 +352,8 @@ def config_apply(
         outside = [key for key in wanted if not key.startswith(prefix or "")]
         if outside:
             raise formats.FileFaultError(
-                f"{name} names keys that do not begin with {prefix!r}: "
-                f"{formats.listed(outside)}. Remove them, or give another --prefix"
+                f"{name} names keys that do not begin with {prefix!r}: {formats.listed(outside)}. "
+                "Remove them, or use a different --prefix"
             )
         if prune and not wanted:
             raise formats.FileFaultError(
@@ -372,8 +377,10 @@ def config_import(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_IMPORT_FORMAT",
-            help="Of FILE. consul: what `consul kv export` writes. etcd: what `etcdctl get "
-            "--prefix PREFIX -w json` writes.",
+            help=(
+                "The format of FILE: consul (the output of `consul kv export`) or etcd (the "
+                "output of `etcdctl get --prefix PREFIX -w json`)."
+            ),
         ),
     ] = None,
     skip_binary: Annotated[
@@ -470,4 +477,4 @@ def _check_format(given: str, known: tuple[str, ...]) -> None:
 def _not_empty(prefix: str | None) -> None:
     """Refuse an empty prefix, which may come from an unset shell variable."""
     if prefix == "":
-        end(USAGE, "--prefix is empty, and every key begins so. Say how the keys begin")
+        end(USAGE, "--prefix is empty, so it would match every key. Pass a non-empty prefix")

@@ -109,7 +109,8 @@ def import_(
     except KeyboardInterrupt:
         end(
             INTERRUPTED,
-            f"interrupted. The same command goes on, without repeating or losing a {unit}",
+            "interrupted. Run the same command again to continue without repeating or losing a "
+            f"{unit}",
         )
     sent = imported.rows - imported.first_row + 1
     again = f", {sent} of them now" if imported.first_row > 1 else ""
@@ -281,8 +282,10 @@ def dev(
         typer.Option(
             "--dir",
             envvar="TREX_DEV_DIR",
-            help="Keep the data in this folder, and use the data next time. A new cluster can be "
-            "used as soon as DIR/cluster.toml exists.",
+            help=(
+                "Keep the data in this directory, and reuse it next time. A new cluster can be "
+                "used as soon as DIR/cluster.toml exists."
+            ),
         ),
     ] = None,
     voters: Annotated[
@@ -324,8 +327,10 @@ def dev(
         typer.Option(
             "--accept-new-results",
             envvar="TREX_ACCEPT_NEW_RESULTS",
-            help="Start from --dir although logged commands now give other results than the first "
-            "time.",
+            help=(
+                "Start from --dir even if replaying the logged commands now produces different "
+                "results."
+            ),
         ),
     ] = False,
 ) -> None:

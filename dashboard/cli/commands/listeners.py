@@ -51,13 +51,14 @@ def listeners(
 ) -> None:
     """List the listeners, or wait until a write has reached all of them.
 
-    A row shows a listener's last report. The age of the ring includes the age of that report.
+    Each row shows a listener's last report. The ring age says how stale the listener's data may be,
+    including the time since that report.
 
     A wait includes every listener that has reported in the last minute and has not shut down
     cleanly, so a killed listener delays it by a minute or more, even if it has been replaced.
 
-    Exit code of a wait: 0 if all listeners have the slot, 1 if some have not reported it, and 4 if
-    the answer cannot be known. --deadline limits each request to a voter, not the wait.
+    When waiting, the exit code is 0 if all listeners have the slot, 1 if some have not reported it,
+    and 4 if the answer cannot be known. --deadline limits each request to a voter, not the wait.
 
     A name like render-HOST-... belongs to `trex render`. If it has a problem, read that process's
     log.

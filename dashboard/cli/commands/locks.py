@@ -51,8 +51,10 @@ KillAfter = Annotated[
         "--kill-after",
         envvar="TREX_LOCK_KILL_AFTER",
         min=0,
-        help="Seconds from SIGTERM to SIGKILL when COMMAND must end, as when the lock is lost "
-        "(inf: never).",
+        help=(
+            "Seconds from SIGTERM to SIGKILL when COMMAND must be stopped, for example because "
+            "the lock was lost (inf: never)."
+        ),
     ),
 ]
 LeaveBackground = Annotated[
@@ -82,8 +84,9 @@ def lock(
     terminal of `trex`. The lock is released when COMMAND and all processes that it started have
     ended.
 
-    Exit code: that of COMMAND. 118: the lock was lost, and COMMAND was ended. 4: COMMAND was
-    not started, because the lock was not free in time or too few voters answer.
+    The exit code is normally that of COMMAND. It is 118 if the lock was lost and COMMAND was
+    terminated, and 4 if COMMAND was not started because the lock was not free in time or too few
+    voters responded.
     """
     from trex_paxos.voters.client.base import keeper_of
     from trex_paxos.voters.client.locks import hold, holder_text
@@ -168,7 +171,11 @@ def _run(
 
 
 lease_app = typer.Typer(
-    help="Grant, renew and revoke leases. A member can depend on one.", no_args_is_help=True
+    help=(
+        "Grant, renew and revoke leases. A member that is on a lease is removed when the lease "
+        "expires."
+    ),
+    no_args_is_help=True,
 )
 
 
@@ -190,7 +197,8 @@ async def lease_grant(
         ),
     ] = False,
 ) -> None:
-    """Grant a lease of TTL seconds. The slot of the grant is the lease's id and fencing token."""
+    """Grant a lease of TTL seconds. The slot in which it is granted serves as the lease's id and
+    fencing token."""
     ttl_ms = round(ttl * 1000)
     if not keep:
         done = await client.grant(ttl_ms)

@@ -60,16 +60,23 @@ FLAGS: Final = {
     "lease": "The member leaves when this lease ends.",
     "check": "With --keep: MEMBER is up only while this URL answers: http://, https:// or "
     "tcp://HOST:PORT. A hung server still passes tcp://.",
-    "check-command": "With --keep: MEMBER is up only while this shell command ends with 0.",
+    "check-command": "With --keep: MEMBER is up only while this shell command exits with 0.",
     "check-interval": "The time from the start of one check to the next (default: 1s).",
     "check-timeout": "A check that takes longer has failed (default: 1.25s).",
     "check-failures": "MEMBER goes down after this many failed checks in a row (default: 3).",
-    "strict": "MEMBER gets no requests while it is down, even if most of its ring is. For a check "
-    "of a role, such as a database's primary. Not with --grace.",
-    "grace": "With --keep: after a stop or a crash, MEMBER is down and keeps its place for this "
-    "time, such as 2m.",
-    "linger": "With a check or --grace: after a signal, MEMBER goes down, and the command ends "
-    "this much later (default: 3s). Stop the server after that.",
+    "strict": (
+        "MEMBER gets no requests while it is down, even if most of its ring is down too. Use this "
+        "for a check that tests a role, such as being a database's primary. Cannot be combined "
+        "with --grace."
+    ),
+    "grace": (
+        "With --keep: after a stop or a crash, MEMBER is marked as down but keeps its place on "
+        "the ring for this long, such as 2m."
+    ),
+    "linger": (
+        "With a check or --grace: after a signal, mark MEMBER as down and wait this long before "
+        "exiting (default: 3s). Stop the server after that."
+    ),
 }
 """The options of `members join` and `members update`, with their help."""
 
@@ -111,7 +118,7 @@ async def no_members(client: Client, name: str | None) -> str:
     with suppress(TrexError):  # the other rings are only a hint
         rings = await client.rings.list(linearizable=False)
         if others := [each.name for each in rings if each.name and each.members]:
-            text += f". Choose one that has some with --ring: {', '.join(others)}"
+            text += f". Use --ring to choose a ring that has members: {', '.join(others)}"
     return text
 
 
@@ -132,7 +139,7 @@ async def check_ring(client: Client, member: str, name: str | None) -> None:
             if name
             else f"it belongs to the ring {its}"
         )
-        end(REFUSED, f"{member} is not for this ring: {why}. Nothing was changed")
+        end(REFUSED, f"{member} does not belong to this ring: {why}. Nothing was changed")
 
 
 async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None:
@@ -159,7 +166,8 @@ async def _warn_of_moved_ranges(client: Client, member: str, state: str) -> None
         if owners > ring.replication_factor:
             say(
                 f"Warning: {member} has taken ranges from other members at once. That is fine for "
-                "web servers and caches. Whatever the others keep for those keys stays with them"
+                "web servers and caches. Anything that the other members keep for those keys "
+                "stays on those members"
             )
 
 
@@ -171,11 +179,12 @@ async def members_list(
 ) -> None:
     """List the members, of all rings or of one.
 
-    A member that does not serve is starting, standby, stopped, silent, failing, drained or set
-    down. In JSON that is why, beside since_ms, the check's error, and process_gone.
+    For a member that is not serving, the reason is shown: starting, standby, stopped, silent,
+    failing, drained or set down. In JSON, the reason is in `why`, along with `since_ms`, the health
+    check's `error`, and `process_gone`.
 
-    A node of a data store is joining, current, down or returning. In JSON that is its status, and
-    node.since_ms says since when.
+    A node of a data store is joining, current, down or returning. In JSON, this is in `status`, and
+    `node.since_ms` says since when.
     """
     from trex_paxos.dashboard.cli.member_rows import member_rows
     from trex_paxos.dashboard.health.gather.holders import without_process
@@ -238,22 +247,24 @@ def members_join(
 ) -> None:
     """Add MEMBER, by default in state up with weight 1.
 
-    MEMBER takes its ranges from other members at once, and no data is copied. A warning says when
-    that has happened. For a data store, use nodes instead: they copy first.
+    MEMBER immediately takes over its key ranges from other members, and no data is copied. The
+    command warns you when that happens. For a data store, use storage nodes instead, which copy the
+    data first.
 
     With --keep, MEMBER joins again whenever its lease was lost, and each join prints a row. If an
-    earlier process left MEMBER behind, the command first waits for the end of that lease. Without
-    --deadline, it waits up to two minutes for voters to which a whole fleet is connecting.
+    earlier process left MEMBER behind, the command first waits for that process's lease to expire.
+    Without --deadline, it waits up to two minutes if the voters are busy because many clients are
+    connecting.
 
-    Exit code with --keep: 0: MEMBER has left after a signal; 1: the id is in use, another client
-    removed the member, or the certificate is refused; 4 or 5: too few voters answered to join at
-    first, or to leave. While the command holds a member with a check or a grace time, it prints a
-    refusal of its certificate, and keeps trying.
+    With --keep, the exit code is 0 if MEMBER left after a signal. It is 1 if the id is in use,
+    another client removed the member, or the certificate is rejected. It is 4 or 5 if too few
+    voters responded for the first join or for leaving. Once a member with a health check or a grace
+    period has joined, a rejected certificate is only reported, and the command keeps trying.
     """
     if keep and lease:
         end(USAGE, "--keep grants its own leases. Omit --lease")
     if ttl is not None and not keep:
-        end(USAGE, "--ttl is for a member that this command keeps. Add --keep")
+        end(USAGE, "--ttl applies only while this command keeps the member registered. Add --keep")
     if ttl is not None and not 0 < ttl < float("inf"):
         end(USAGE, "--ttl must be a number of seconds above 0")
     holding = holding_options(
@@ -267,9 +278,15 @@ def members_join(
         linger=linger,
     )
     if holding and not keep:
-        end(USAGE, "A check or a grace time is for a member that this command keeps. Add --keep")
+        end(
+            USAGE,
+            "A health check or a grace period applies only while this command keeps the member "
+            "registered. Add --keep",
+        )
     if holding and state not in (None, "up"):
-        end(USAGE, "A member with a check or a grace time sets its own state. Omit --state")
+        end(
+            USAGE, "A member with a health check or a grace period sets its own state. Omit --state"
+        )
     fields: dict[str, Any] = {
         "address": address,
         "zone": zone,
@@ -387,24 +404,28 @@ def members_drain(
         str | None,
         typer.Option(
             "--linger",
-            help="If a MEMBER was serving, wait this long after the drain, so that proxies and "
-            "routers learn of it (default: 3s). Stop the server after that.",
+            help=(
+                "If a MEMBER was serving, wait this long after the drain, so that proxies and "
+                "routers notice the change (default: 3s). Stop the server after that."
+            ),
         ),
     ] = None,
     fail_on_warning: Annotated[
         bool,
         typer.Option(
             "--fail-on-warning",
-            help="If the drain would take a ring's last member that is up, or make a ring fail "
-            "open, change nothing and exit with 1. Other warnings do not count.",
+            help=(
+                "If the drain would leave a ring with no member that is up, or make a ring fail "
+                "open, change nothing and exit with 1. Other warnings do not count."
+            ),
         ),
     ] = False,
     ring: RingName = None,
 ) -> None:
-    """Give the requests and keys of each MEMBER to the others, until --undo.
+    """Move each MEMBER's requests and keys to the other members, until you run this with --undo.
 
-    With a grace time, the drain lasts through restarts, and MEMBER is never removed by itself.
-    To remove a machine, only stop it.
+    If MEMBER has a grace period, the drain survives restarts, and MEMBER is never removed
+    automatically. To remove a machine, stop it without draining it.
     """
     from trex_paxos.dashboard.admin.draining import Drain
     from trex_paxos.voters.client.marked import LINGER_S
@@ -435,7 +456,10 @@ def members_drain(
         try:
             time.sleep(linger_s)
         except KeyboardInterrupt:
-            end(INTERRUPTED, "interrupted. The drain holds, but a proxy may not know of it yet")
+            end(
+                INTERRUPTED,
+                "interrupted. The drain is in effect, but proxies may not have noticed it yet",
+            )
     call.show(rows)  # only now, because a script may take the output for "done"
 
 
@@ -449,7 +473,7 @@ def _warn_of(harm: Harm) -> None:
     if harm.opened:
         say(
             f"Warning: the drain has made {harm.opened} fail open. Two thirds or more of the "
-            f"remaining members are silent or failing, so those get requests again. {undo}"
+            f"remaining members are silent or failing, so those members get requests again. {undo}"
         )
 
 
@@ -489,7 +513,7 @@ def members_leave(
 ) -> None:
     """Remove each MEMBER. For a node of a data store, use `trex ring leave`."""
     if silent == bool(members):
-        end(USAGE, "Give either MEMBER or --silent")
+        end(USAGE, "Pass either MEMBER or --silent")
 
     async def leave(client: Client) -> Rows | None:
         if not members:

@@ -45,8 +45,9 @@ async def warnings_after_change(driver: Driver, slot: int) -> list[str]:
 async def warnings_after_removal(driver: Driver) -> list[str]:
     """The warning about listeners that may still admit the holders of a removed rule."""
     words = (
-        "has --client-ca without --users. If that file covers the rule's holders, they still have "
-        "all rights of its write credentials. Then restart it without that option, or add --users."
+        "has --client-ca without --users. If that file covers the certificates that the rule "
+        "accepted, they still have all the permissions of the listener's write credentials. In "
+        "that case, restart it without that option, or add --users."
     )
     return _warning(await _with_client_ca(driver), words)
 
@@ -65,5 +66,5 @@ async def _with_client_ca(driver: Driver) -> list[ListenerReport]:
 def _warning(reports: list[ListenerReport], words: str) -> list[str]:
     lines = [f"Warning: the listener {each.name!r} {words}" for each in reports[:NAMES_SHOWN]]
     if len(reports) > NAMES_SHOWN:
-        lines.append(f"The same holds for {len(reports) - NAMES_SHOWN:,} more.")
+        lines.append(f"The same applies to {len(reports) - NAMES_SHOWN:,} more.")
     return lines

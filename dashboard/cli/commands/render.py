@@ -45,7 +45,7 @@ def render(
             help="The file to write. It keeps its mode and owner. A symbolic link is followed.",
         ),
     ],
-    once: Annotated[bool, typer.Option("--once", help="Write the file and end.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Write the file once and exit.")] = False,
     check: Annotated[
         str | None,
         typer.Option(
@@ -57,16 +57,20 @@ def render(
         str | None,
         typer.Option(
             "--then", envvar="TREX_RENDER_THEN", metavar="COMMAND",
-            help="A shell command to run after each change of FILE. It is tried until it succeeds, "
-            "also after a restart.",
+            help=(
+                "A shell command to run after each change of FILE. It is retried until it "
+                "succeeds, even after a restart."
+            ),
         ),
     ] = None,
     pause: Annotated[
         str,
         typer.Option(
             "--pause", envvar="TREX_RENDER_PAUSE", metavar="TIME",
-            help="After a change of FILE and its --then, wait this long before the next, such as "
-            "5s. Add the same time to the --linger of each holder.",
+            help=(
+                "After a change of FILE and its --then, wait this long before the next change, "
+                "for example 5s. Add the same time to each member's --linger."
+            ),
         ),
     ] = "0s",
     var: Annotated[
@@ -92,15 +96,15 @@ def render(
     below a prefix. Members are sorted by id, and have id, address, host, port, ip (the host, unless
     that is a name), zone, weight, state, attributes and number (a hash of the id).
 
-    A member is left out, with a warning, if the template prints text of it that is not one plain
-    word, or a field that it lacks. Keys and variables are written as they are. They are text, so
+    A member is left out, with a warning, if the template prints one of its fields that is missing
+    or is not a single plain word. Keys and variables are written as they are. They are text, so
     read a flag with the filter `bool`, and JSON with `from_json`.
 
     SIGHUP makes the command read TEMPLATE again.
 
-    After any error the last good file stays. --deadline limits each command, and the wait of --once
-    for the cluster. --once ends with 1 if the template or a command fails, with 3 if the file
-    cannot be written, and with 4 if the voters do not confirm the state.
+    After any error the last good file stays. --deadline limits each shell command, and how long
+    --once waits for the cluster. --once exits with 1 if the template or a command fails, with 3 if
+    the file cannot be written, and with 4 if the voters do not confirm the state.
     """
     if not once:
         outlast_hangup()
@@ -120,7 +124,7 @@ def render(
 
     queue_log()
     if is_standard(to):
-        end(USAGE, "--to needs a file, because the file is replaced whole. Give a path")
+        end(USAGE, "--to needs a file, because the whole file is replaced. Pass a path")
     options = FileOptions(
         template,
         to,

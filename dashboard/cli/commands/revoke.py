@@ -37,7 +37,9 @@ def cert_revoke(
     call: Call,
     who: Annotated[
         str,
-        typer.Argument(metavar="NAME|SERIAL", help="Name of the holder, or one serial number."),
+        typer.Argument(
+            metavar="NAME|SERIAL", help=("The name in the certificate, or one serial number.")
+        ),
     ],
 ) -> None:
     """Revoke a certificate. All voters reject it within seconds. This cannot be undone.
@@ -52,12 +54,13 @@ def cert_revoke(
     key: replace that, too (`trex keys rotate`). A thief's members may get requests until you
     remove them (`trex members leave`).
 
-    Where the authority is, this also takes certificates off the list that expired over a week ago.
-    That needs all voters to respond, and their clocks to agree. `authority/revoked.json` keeps the
-    removed certificates, so that no renewal or restore undoes a revocation.
+    On the machine that has the `authority` directory, this also removes certificates that expired
+    over a week ago from the revocation list. That needs all voters to respond, and their clocks to
+    agree. `authority/revoked.json` keeps the removed certificates, so that no renewal or restore
+    undoes a revocation.
 
-    With a `Machine` of your own, each voter must confirm. Exit code 4 names the voters that have
-    not.
+    With a `Machine` of your own, each voter must confirm. Otherwise, the command lists those that
+    have not, and exits with 4 if one of them is unreachable.
     """
     import anyio
 
@@ -76,8 +79,8 @@ def cert_revoke(
     if not serials:
         end(
             REFUSED,
-            f"no certificate was issued here to {who!r}, none is in {base / FOLDER}, and it is no "
-            "serial number (32 to 40 hexadecimal digits). `trex cert show` lists names and "
+            f"no certificate was issued here to {who!r}, none is in {base / FOLDER}, and it is "
+            "not a serial number (32 to 40 hexadecimal digits). `trex cert show` lists names and "
             "serials. For a certificate of another authority, use `trex cert shut-out`",
         )
     authority_is_here = (base / AUTHORITY_FOLDER / ISSUED_FOLDER).is_dir()
@@ -188,8 +191,9 @@ def _save(base: Path, cluster: ClusterConfig, listed: frozenset[str], now_s: int
         read_authority(base, cluster).save_revoked(listed, now_s)
     except (ConfigError, OSError):
         say(
-            "The voters have the revocation, but the authority's folder has not. Mend the "
-            "following fault and repeat this command, or a renewal lets the holder in again."
+            "The voters have the revocation, but it could not be saved in the `authority` "
+            "directory. Fix the following error and repeat this command. Otherwise, a renewal "
+            "would restore the certificate owner's access."
         )
         raise
 

@@ -74,7 +74,11 @@ def save(
     sharded service. Then FILE is a new folder, which gets a backup of each group.
     """
     if call.groups and (stored or str(file) == "-"):
-        end(USAGE, "Groups are saved from their voters into a folder. For one, give --config")
+        end(
+            USAGE,
+            "Groups are saved from their voters into a folder. To save a single cluster, pass "
+            "--config",
+        )
     elif call.groups:
         from trex_paxos.add_ons import load_add_on
 
@@ -82,7 +86,11 @@ def save(
         save_groups = load_add_on("service.cli.backups").save_groups
         save_groups(call, file, lambda one, its_file: _save(one, its_file, voter))
     elif str(file) != "-" and os.path.isdir(file):  # noqa: PTH112 - it never raises
-        end(USAGE, f"{file} is a directory. Name a file, or give --group for each group")
+        end(
+            USAGE,
+            f"{file} is a directory. Pass a file name, or --group for each group of a sharded "
+            "service",
+        )
     else:
         _save(call, file, voter, stored, directory)
 
@@ -143,5 +151,5 @@ def verify(file: File, as_json: Json = False) -> None:
     except OSError as error:
         end(BROKEN, f"{input_name(file)} cannot be read: {error.strerror}")
     except SnapshotError as error:
-        end(BROKEN, f"{input_name(file)} is damaged, or no snapshot: {error}")
+        end(BROKEN, f"{input_name(file)} is damaged, or is not a snapshot: {error}")
     show([msgspec.structs.asdict(found)], as_json)

@@ -88,7 +88,7 @@ def sql(
     from trex_paxos.listeners.sql.unix_socket import PauseRequest, Request, reply_from
 
     if (query is None) == (save is None):
-        end(USAGE, "give either one SELECT, or --save FILE")
+        end(USAGE, "pass either one SELECT, or --save FILE")
     path = listener_socket(call, listener, directory or _folder_of_unit(call, listener))
     deadline_ms = max(1, round(call.deadline_s * 1000))
     text = ""
@@ -122,7 +122,9 @@ def _warn_about_zones(query: str, zones: dict[str, str]) -> None:
     for short, zone in zones.items():
         if re.search(rf"(?i)(\d:\d\d[:.\d]*\s*|time\s*zone[\s(]*'){short}\b", query):
             why = f"{short} is ambiguous, and is read as {zone}"
-            typer.echo(f"warning: {why}. For another zone, give its offset or name", err=True)
+            typer.echo(
+                f"warning: {why}. For a different time zone, use its offset or full name", err=True
+            )
 
 
 def _save(call: Call, socket: Path, target: Path, request: PauseRequest) -> None:
@@ -208,8 +210,9 @@ def _folder_of_unit(call: Call, name: str | None) -> Path | None:
     if name is not None or len(running) != 1:
         end(
             REFUSED,
-            f"The listeners of systemd that run on this machine: {', '.join(running) or 'none'}. "
-            "Name one with --listener NAME, or start one with `systemctl start trex-listener@NAME`",
+            f"Listeners running under systemd on this machine: {', '.join(running) or 'none'}. "
+            "Choose one with --listener NAME, or start one with `systemctl start "
+            "trex-listener@NAME`",
         )
     return folders[running[0]]
 

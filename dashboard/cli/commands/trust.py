@@ -39,8 +39,10 @@ def cert_trust(
         typer.Option(
             "--ca",
             metavar="FILE",
-            help="The certificates of the other authority, as PEM. Alone, this replaces only the "
-            "rule's authorities.",
+            help=(
+                "The external CA's certificates, in PEM format. Without the rule's other options, "
+                "this replaces only its CA certificates."
+            ),
         ),
     ] = None,
     match: Annotated[
@@ -60,8 +62,11 @@ def cert_trust(
         list[str] | None,
         typer.Option(
             "--prefix",
-            help="A writer may only change keys and member ids that begin with this (default: "
-            "all). {name}/ stands for the part that fits the *. May be repeated.",
+            help=(
+                "A writer may only change keys and member ids that begin with this (default: "
+                "all). {name}/ stands for the part of the name that matches the *. May be "
+                "repeated."
+            ),
         ),
     ] = None,
     read_prefix: Annotated[
@@ -81,7 +86,7 @@ def cert_trust(
     ] = False,
     common_name: Annotated[
         bool,
-        typer.Option("--common-name", help="PATTERN is for the common name."),
+        typer.Option("--common-name", help="Match PATTERN against the certificate's common name."),
     ] = False,
     confirm: Annotated[
         bool, typer.Option("--confirm", help="Turn the rule on again after a restore.")
@@ -89,21 +94,26 @@ def cert_trust(
     remove: Annotated[bool, typer.Option("--remove", help="Remove the rule.")] = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Go on although one rule's authority hides another's."),
+        typer.Option(
+            "--force",
+            help=("Continue even if one rule's CA may lock out the certificates of another rule."),
+        ),
     ] = False,
     fail_on_warning: Annotated[
         bool,
         typer.Option(
             "--fail-on-warning",
-            help="Change nothing, and exit with 1, if working machines may lose their access or a "
-            "right. Any other warning also gives 1.",
+            help=(
+                "Change nothing, and exit with 1, if working machines may lose their access or a "
+                "permission. Any other warning also causes exit code 1."
+            ),
         ),
     ] = False,
 ) -> None:
-    """Give rights to the certificates of another authority, such as Vault or cert-manager.
+    """Grant permissions to certificates from an external CA, such as Vault or cert-manager.
 
-    With --ca, --match and --role, this makes or replaces the rule. A holder is then called
-    RULE/NAME. After a restore, a rule stays off until you give --confirm.
+    With --ca, --match and --role, this creates or replaces the rule. A client that it accepts is
+    called RULE/NAME. After a restore, a rule stays off until you pass --confirm.
 
     Exactly one name in a certificate must match, and wildcard certificates are rejected. If several
     rules match, the first applies: rules without * come first, and each group is sorted by name. A
@@ -124,7 +134,7 @@ def cert_trust(
         (match is not None, role is not None, prefix, read_prefix, follow, common_name)
     )
     if [ca is not None or has_rights, confirm, remove].count(True) != 1:
-        end(USAGE, "give --ca with the rule's options, or only --confirm, or only --remove")
+        end(USAGE, "pass --ca with the rule's options, or only --confirm, or only --remove")
     if remove:  # also a key whose name is not that of a rule
         call.run(lambda client: _remove(call, client, name, is_strict=fail_on_warning))
         return
@@ -137,7 +147,7 @@ def cert_trust(
         change(lambda old: replace(_existing(name, old), cluster=here))
         return
     if ca is None or (has_rights and (match is None or role is None)):
-        end(USAGE, "a rule is always written whole. Give --ca, --match and --role")
+        end(USAGE, "a rule is always replaced as a whole. Pass --ca, --match and --role")
     own = Credentials(call.credentials_folder(base), cluster.cluster_id_bytes).authorities
     bundle = bundle_in(ca, own, time.time())
     if match is None:
@@ -145,7 +155,7 @@ def cert_trust(
         return
     known = next((each for each in RULE_ROLES if each == role), None)
     if known is None:
-        end(USAGE, f"--role of a rule is reader, writer or listener, not {role!r}")
+        end(USAGE, f"--role of a rule must be reader, writer or listener, not {role!r}")
     prefixes, read_prefixes = tuple(prefix or ()), tuple(read_prefix or ())
     try:
         new = Rule(here, bundle, match, known, prefixes, read_prefixes, follow, common_name)
@@ -159,8 +169,8 @@ def _existing(name: str, rule: Rule | None) -> Rule:
     if rule is None:
         end(
             REFUSED,
-            f"there is no readable rule {name!r}. `trex cert rules` lists the rules. To make one, "
-            "give --ca, --match and --role",
+            f"there is no readable rule {name!r}. `trex cert rules` lists the rules. To create "
+            "one, pass --ca, --match and --role",
         )
     return rule
 
@@ -245,7 +255,10 @@ async def _dangers(
 
     answered = {voter: each for voter, each in found.items() if isinstance(each, Status)}
     if silent := sorted(found.keys() - answered.keys()):
-        why = "did not answer, so it is not known which machines work. Repeat this when it runs."
+        why = (
+            "did not answer, so it is not known which machines work. Run this command again when "
+            "that voter is back."
+        )
         return [f"Warning: voter {voter} {why}" for voter in silent]
     usage = Usage(before, answered.values(), await running_listeners(client.driver))
     return [f"Warning: {danger}" for danger in usage.dangers(name, after, time.time())]
@@ -278,13 +291,15 @@ async def _voters_for_admin(call: Call, client: Client) -> dict[int, Status | Un
 
     # A certificate with read prefixes would get an empty list, and no refusal.
     if (grant := grant_held_by(client.driver)).role != "admin":
-        end(REFUSED, f"{grant.name!r} is no admin. Give an admin's folder with --credentials")
+        end(
+            REFUSED, f"{grant.name!r} is not an admin. Pass an admin's directory with --credentials"
+        )
     found = await ask_statuses(client.driver, call.deadline_s)
     if has_own_machine(found.values()):
         end(
             REFUSED,
-            "rules for other authorities are keys, and these voters run a `Machine` of your own, "
-            "which has no keys. Use `trex cert issue` and `trex cert revoke`",
+            "rules for external CAs are stored as keys, and these voters run a `Machine` of your "
+            "own, which has no keys. Use `trex cert issue` and `trex cert revoke`",
         )
     return found
 
@@ -323,7 +338,7 @@ def _refuse_hiding(
         is_new = hiding not in known and hiding.hidden in before.rules
         if is_new and is_proven(hiding, after, in_use, time.time()):
             danger, cure = hiding_in_words(hiding)
-            end(REFUSED, f"nothing was changed: {danger}. {cure} To go on anyway, give --force")
+            end(REFUSED, f"nothing was changed: {danger}. {cure} To continue anyway, pass --force")
 
 
 def _hiding_warnings(rules: OutsideRules) -> list[str]:
@@ -364,8 +379,8 @@ def _say_competitors(name: str, rules: OutsideRules) -> None:
         if other != name and may_compete(rule, rules.rules[name]):
             first, second = sorted((name, other), key=order.index)
             say(
-                f"The rule {first!r} decides before {second!r}. A certificate that fits both gets "
-                f"only the rights of {first!r}."
+                f"The rule {first!r} decides before {second!r}. A certificate that matches both "
+                f"gets only the permissions of {first!r}."
             )
 
 
@@ -377,7 +392,7 @@ def _say_dropped(old: Rule, new: Rule) -> None:
     for subject in map(subject_of, dropped_authorities(old, new, time.time())):
         say(
             f"Warning: the rule has lost the authority {subject!r}. A machine whose certificate "
-            "leads only to that one is refused from now on. To keep such machines, repeat this "
+            "chains only to that CA is rejected from now on. To keep such machines, repeat this "
             "command with both the old and the new authority in the file."
         )
 
@@ -410,9 +425,15 @@ async def _remove(call: Call, client: Client, name: str, *, is_strict: bool) -> 
     slot = (await client.delete(RULE_PREFIX + name)).slot
     warnings += await _who_lacks(client, slot) + await warnings_after_removal(client.driver)
     if removed and removed.role == "writer":
-        say("The holders' members may still get requests. Look for them with `trex members`.")
+        say(
+            "Members that were registered under this rule may still get requests. Look for them "
+            "with `trex members`."
+        )
     if removed and _follows(removed):
-        say("The holders keep the stream key. To replace it: `trex keys rotate --ring stream`.")
+        say(
+            "Machines that used this rule still have the stream key. To replace it: `trex keys "
+            "rotate --ring stream`."
+        )
     _warn(warnings, is_strict=is_strict)
     return [{"removed": name, "slot": slot}]
 
@@ -445,8 +466,8 @@ def _follows(rule: Rule) -> bool:
 
 @on_cluster(only_reads=True)
 async def cert_rules(client: Client, call: Call) -> None:
-    """List the rules for other authorities, in the order in which they decide, and the names that
-    are shut out."""
+    """List the trust rules for external CAs in order of precedence, and the names that are shut
+    out."""
     from trex_paxos.dashboard.health.gather.trust_rules import read_rules, read_shut_out
 
     await _voters_for_admin(call, client)
@@ -511,12 +532,19 @@ async def cert_shut_out(
     ],
     undo: Annotated[bool, typer.Option("--undo", help="Admit the name again.")] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Accept a name that fits no rule, as for --client-ca.")
+        bool,
+        typer.Option(
+            "--force",
+            help=(
+                "Accept a name that matches no rule, such as one that a listener admits through "
+                "--client-ca."
+            ),
+        ),
     ] = False,
 ) -> Rows:
-    """Refuse every certificate of another authority that has this name, under all rules.
+    """Reject every certificate from an external CA that has this name, under all rules.
 
-    After a theft: end the machine's login at the issuer, shut its name out, remove the members
+    After a theft, disable the machine's login at the issuer, shut its name out, remove the members
     that this command lists, and replace the stream key (`trex keys rotate --ring stream`).
     """
     from trex_paxos.core.access.outside import SHUT_OUT_PREFIX
@@ -532,9 +560,10 @@ async def cert_shut_out(
     slot = await _shut_out(client, name, force=force) if held is None else held.slot
     _warn(await _who_lacks(client, slot), is_strict=False)
     say(
-        "Still to do after a theft: end the machine's login at the issuer, or the thief may get "
-        "another name. Check the keys and members that the machine could write. If the machine "
-        "could receive the stream, then replace the stream key: `trex keys rotate --ring stream`."
+        "Still to do after a theft: disable the machine's login at the issuer, or the thief may "
+        "get another name. Check the keys and members that the machine could write. If the "
+        "machine could receive the stream, then replace the stream key: `trex keys rotate --ring "
+        "stream`."
     )
     await _say_left_behind(client, name)
     return [_shut_out_row(name, slot)]
@@ -572,8 +601,9 @@ async def _shut_out(client: Client, name: str, *, force: bool) -> int:
     if len(await read_shut_out(client)) >= SHUT_OUTS_MAX:
         end(
             REFUSED,
-            f"nobody was shut out: the list is full, with {SHUT_OUTS_MAX:,} names. Take off a name "
-            "whose login and certificates have ended: `trex cert shut-out NAME --undo`",
+            f"nobody was shut out: the list is full, with {SHUT_OUTS_MAX:,} names. Remove a name "
+            "whose login is disabled and whose certificates have expired: `trex cert shut-out "
+            "NAME --undo`",
         )
     slot = (await client.put(SHUT_OUT_PREFIX + name, "")).slot
     if not rules.rules:

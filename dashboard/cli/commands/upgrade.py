@@ -137,8 +137,10 @@ def raise_(
         typer.Argument(
             metavar="[LEVEL]",
             min=1,
-            help="Raise only the feature level, to this one. Default: the highest that a voter "
-            "supports.",
+            help=(
+                "Raise the feature level to LEVEL, and leave a service's level unchanged. "
+                "Default: the highest that a voter supports."
+            ),
         ),
     ] = None,
 ) -> None:
@@ -179,9 +181,9 @@ async def _raise(client: Client, call: Call, level: int | None) -> None:
     if level is None and before.machine == METADATA and before.level == reached < LEVEL:
         end(
             REFUSED,
-            f"Nothing was raised: the voters know feature levels up to {reached}, and this `trex` "
-            f"knows {LEVEL}. Install the new version on their machines, and restart them one by "
-            "one. `trex upgrade` shows what runs",
+            f"Nothing was raised: the voters support feature levels up to {reached}, and this "
+            f"`trex` supports {LEVEL}. Install the new version on their machines, and restart "
+            "them one by one. `trex upgrade` shows which versions are running",
         )
     service = await _service_level(client, call.deadline_s)
     if call.as_json:

@@ -34,7 +34,10 @@ Name = Annotated[
 File = Annotated[
     Path,
     typer.Option(
-        "--users", envvar="TREX_USERS", metavar="FILE", help="The file of a listener's --users."
+        "--users",
+        envvar="TREX_USERS",
+        metavar="FILE",
+        help=("The file that the listener reads with --users."),
     ),
 ]
 
@@ -95,7 +98,10 @@ def user_add(
 
     known = next((each for each in get_args(UserRole) if each == role), None)
     if password_stdin and no_password:
-        end(USAGE, "--password-stdin sets a password, and --no-password removes it. Give one")
+        end(
+            USAGE,
+            "--password-stdin sets a password, and --no-password removes it. Pass only one of them",
+        )
     sets_password = password_stdin or no_password
     if known is None and (role or prefix or read_prefix or not sets_password):
         end(USAGE, "--role must be reader, writer or admin")
@@ -103,7 +109,11 @@ def user_add(
     if wanted:
         wanted.grant(name)
     if password_stdin and ":" in name:
-        end(USAGE, "a user with a password cannot have a colon in its name: clients split there")
+        end(
+            USAGE,
+            "a user with a password cannot have a colon in its name, because clients use a colon "
+            "to separate the name from the password",
+        )
     given = _read_password() if password_stdin else None
     with edited_users(file) as users:
         before = users.get(name)
@@ -112,8 +122,9 @@ def user_add(
         if before and _loses_a_limit(before, user):
             end(
                 REFUSED,
-                f"{name} has prefixes, and would have none. Give them again, or leave --role out "
-                "to keep its rights. To lift the limit, first run `trex user remove`",
+                f"{name} has prefixes, and this change would remove that restriction. Pass them "
+                "again, or omit --role to keep the user's permissions. To lift the restriction, "
+                "first run `trex user remove`",
             )
         password = before.password if before and not no_password else None
         if given is not None:

@@ -49,7 +49,7 @@ def voters(
         typer.Option(
             "--toml",
             envvar="TREX_VOTERS_TOML",
-            help="Print the voters as tables for a cluster file.",
+            help="Print the voters as TOML tables for a cluster file.",
         ),
     ] = False,
 ) -> None:

@@ -37,12 +37,16 @@ def watch(
         int | None,
         typer.Option(
             "--since", envvar="TREX_SINCE", min=0,
-            help="Begin after this slot; 0: with the whole state (default: from now on).",
+            help=(
+                "Start after this slot, or with the whole state if it is 0 (default: from now on)."
+            ),
         ),
     ] = None,
     kind: Annotated[
         str | None,
-        typer.Option("--kind", envvar="TREX_KIND", help="Only config, member, lease or claim."),
+        typer.Option("--kind", envvar="TREX_KIND", help=(
+            "Show only changes of this kind: config, member, lease or claim."
+        )),
     ] = None,
     prefix: Annotated[
         str,
@@ -58,10 +62,11 @@ def watch(
 ) -> None:  # fmt: skip
     """Print changes as they are committed, until Ctrl-C. With --json, each line is one object.
 
-    The changes come from the multicast stream. Voters are only asked for what was missed. A
-    reader or writer, which has no stream, follows a listener with --via. An etcd port shows only
-    keys: no members, leases or locks, and not who wrote. Pass --kind config to fail over between
-    HTTP and etcd ports. With --via and --credentials, no cluster file is needed.
+    The changes come from the multicast stream. Voters are only asked for what was missed. With a
+    reader's or writer's certificate that cannot receive the stream, use --via to follow a listener.
+    An etcd port shows only keys: no members, leases or locks, and not who wrote. Pass --kind config
+    to fail over between HTTP and etcd ports. With --via and --credentials, no cluster file is
+    needed.
 
     Exit code 4: no --via address responded within --deadline (by default 5 seconds at the start,
     and 60 later). 1: a certificate was rejected, or the changes after --since are no longer kept.

@@ -168,7 +168,10 @@ def check_startable(command: list[str]) -> None:
         first_line = file.readline(_FIRST_LINE_BYTES_MAX)
     named = re.match(rb"#![ \t]*([^ \t\n\0]+)", first_line)
     if named and not os.access(named[1], os.X_OK):
-        why = f"its first line names {os.fsdecode(named[1])!r}, which is no program here"
+        why = (
+            f"its first line names {os.fsdecode(named[1])!r}, which is not an executable program "
+            "on this machine"
+        )
         raise OSError(errno.ENOENT, why)
 
 

@@ -185,7 +185,7 @@ def _seen_causes(view: Heard, voter: VoterView) -> Iterator[Cause]:
             "boot_loop",
             "restarts again and again",
             f"restarted {recent} times within a minute",
-            f"Its log says why it ends: `journalctl -u trex-voter@{voter.voter}`.",
+            f"Its log says why it exits: `journalctl -u trex-voter@{voter.voter}`.",
         )
 
 

@@ -375,7 +375,10 @@ class _Judge:
             if self.has_majority:
                 advice = f"Next: {_replace(voter.voter)}."
             elif self.is_majority_lost:
-                advice = "It cannot get a vote, because that takes a majority of the old disks."
+                advice = (
+                    "It cannot get a vote, because that needs a majority of the voters to run on "
+                    "their old disks."
+                )
             words = "has a new disk: it copies the log and does not vote yet"
             yield Cause("voter_learns", "does not vote", words, advice)
             return
@@ -408,8 +411,9 @@ class _Judge:
                     "promised a higher ballot",
                     f"has promised ballot {voter.promised} and so accepts nothing from voter "
                     f"{self.leader}, which leads under the lower ballot {self.ballot}",
-                    "This takes about a second: the leader stands for election again, or another "
-                    "voter leads. If it lasts, check the network between the two.",
+                    "This normally clears in about a second: the leader stands for election "
+                    "again, or another voter leads. If it lasts, check the network between the "
+                    "two.",
                 )
         yield from _own_causes(voter)
 
@@ -669,7 +673,7 @@ def _replace(voter: int) -> str:
 
 def _if_lost(voter: int, *, has_majority: bool, knows_eras: bool) -> str:
     if not has_majority:
-        return " Format no disk now: what is on it may be needed."
+        return " Format no disk now: the data on it may still be needed."
     return f" If its disk or machine is lost, replace it: {_replace(voter)}." if knows_eras else ""
 
 
@@ -772,9 +776,11 @@ _LISTENS: Final[Mapping[Silence | None, str]] = {
     "credentials on the machine that still has the old ones. Otherwise, check the address.",
     "certificate": "A process is running there, but TLS failed. Check the clocks of both machines, "
     "and the certificates: `trex cert show` says when they end.",
-    "closed": "A process accepts connections there. Possible causes are a clock on that machine by "
-    "which your certificate is not valid, too many connections, and a proxy in front of a stopped "
-    "voter. Check that clock, and read the voter's log.",
+    "closed": (
+        "A process accepts connections there. Possible causes are a clock on that machine that "
+        "makes your certificate appear invalid, too many connections, and a proxy in front of a "
+        "stopped voter. Check that clock, and read the voter's log."
+    ),
 }
 """Advice for each kind of failure that shows that a process listens at the voter's address."""
 
@@ -785,12 +791,12 @@ BACK_UP_FIRST: Final = (
 )
 FREE_SPACE: Final = (
     "Free some space on that disk, but delete no file of a voter. If a listener keeps its "
-    "store.duckdb there, restart that listener with a lower --history. What runs there then "
-    "continues by itself."
+    "store.duckdb there, restart that listener with a lower --history. The processes there then "
+    "resume automatically."
 )
 RENEW: Final = (
-    "Renew it with `trex cert renew` and copy its folder to that machine. A running process reads "
-    "it by itself."
+    "Renew it with `trex cert renew` and copy its folder to that machine. A running process picks "
+    "up the new files automatically."
 )
 
 

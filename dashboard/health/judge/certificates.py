@@ -35,18 +35,29 @@ NEW_ROOT_S: Final = 30 * 86_400
 """After this time, a root that only some rules have is taken as intended."""
 UNUSED_S_MIN: Final = 60
 """If a certificate has been unused for this long, the text says when it was last used."""
-_COPY: Final = "A running process reads the new files by itself."
+_COPY: Final = "A running process picks up the new files automatically."
 _ADVICE: Final = {
-    "client": "Run `trex cert renew {name}` where the authority is, and copy the folder to every "
-    f"program that has this name. {_COPY}",
-    "listener": "Run the `trex cert renew` that `listener.certificate.ends` in the listener's log "
-    f"gives, and copy the folder to that machine. {_COPY}",
-    "port": "Replace the file that `port.certificate.ends` or `port.certificate.invalid` in the "
-    "listener's log names. The new file is used without a restart.",
-    "caller": "Run `trex cert renew {name}`, or ask the authority of --client-ca that has issued "
-    "the certificate. Then the caller must connect with the new one.",
-    "authority": "Machines still have it in their chain, and are refused from then on. Renew or "
-    "replace it at the issuer. If a rule has it (`trex cert rules`), first add the new one there.",
+    "client": (
+        "Run `trex cert renew {name}` on the machine that has the `authority` directory, and copy "
+        f"the credentials to every program that has this name. {_COPY}"
+    ),
+    "listener": (
+        "Run the `trex cert renew` command shown by `listener.certificate.ends` in the listener's "
+        f"log, and copy the folder to that machine. {_COPY}"
+    ),
+    "port": (
+        "Replace the file shown by `port.certificate.ends` or `port.certificate.invalid` in the "
+        "listener's log. The new file is used without a restart."
+    ),
+    "caller": (
+        "Run `trex cert renew {name}`, or, if a CA in --client-ca issued the certificate, renew "
+        "it there. The client must then connect with the new one."
+    ),
+    "authority": (
+        "Machines still have it in their certificate chain, and are rejected once it has expired. "
+        "Renew or replace it at the issuer. If a rule has it (`trex cert rules`), first add the "
+        "new one there."
+    ),
 }
 _OUTSIDE_ADVICE: Final = (
     "Another authority issues it. Check the program that renews it on that machine. The event "
@@ -172,10 +183,11 @@ def revocations(evidence: Evidence) -> Iterator[Finding]:
     yield Finding(
         "certificates", "warn", "cluster",
         f"has {len(serials):,} of at most {most:,} revoked certificates on its list",
-        "Nothing can be revoked once the list is full. Each revocation takes the expired ones off, "
-        "if it runs where the authority is and all voters answer. To do that now, repeat one: "
-        f"`trex cert revoke {quoted(min(serials))}`. Certificates with fewer --days leave sooner, "
-        "and all leave after a restore.",
+        "Nothing can be revoked once the list is full. Each revocation removes expired "
+        "certificates from the list, if you run it on the machine that has the `authority` "
+        "directory and all voters respond. To do that now, repeat one: `trex cert revoke "
+        f"{quoted(min(serials))}`. Certificates with fewer --days are removed sooner, and all are "
+        "removed after a restore.",
         "many_revoked", "the list of revocations is filling up",
     )  # fmt: skip
 
@@ -213,12 +225,12 @@ def missing_roots(rules: OutsideRules, now_s: float) -> Iterator[tuple[str, str,
             if is_later and now_s - issued_s < NEW_ROOT_S:
                 danger = (
                     f"the rule {name!r} lacks the new root {subject!r}, which the rule {other!r} "
-                    "has beside the same old root"
+                    "has in addition to the same old root"
                 )
                 cure = (
-                    f"If holders of {name!r} get certificates below the new root, they are "
-                    "refused. Before that, put the rule's authorities and the new root in one "
-                    f"file, and run `trex cert trust {name} --ca FILE`."
+                    f"If machines that use {name!r} get certificates from the new root, they will "
+                    "be rejected. Before that happens, put the rule's authorities and the new "
+                    f"root in one file, and run `trex cert trust {name} --ca FILE`."
                 )
                 yield name, danger, cure
                 break
@@ -233,8 +245,8 @@ def _roots_of(rule: Rule, now_s: float) -> dict[str, tuple[int, str]]:
 def how_to_confirm(name: str) -> str:
     """What to do about the rule ``name``, which is off since a restore."""
     return (
-        "Shut out again each name that was shut out after the backup (`trex cert shut-out NAME`). "
-        f"Then run `trex cert trust {name} --confirm`."
+        "If you shut out any names after the backup was taken, shut them out again (`trex cert "
+        f"shut-out NAME`). Then run `trex cert trust {name} --confirm`."
     )
 
 
@@ -266,8 +278,8 @@ def authorities(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 CHECK, "warn" if left_s > 0 else "bad", f"rule {name}",
                 f"its last authority, {last.subject}, {verb} on {date(last.not_after_s)}",
-                "From then on its holders are refused. Get the issuer's new bundle, and run "
-                f"`trex cert trust {name} --ca FILE`.",
+                "After that date, machines that use this rule are rejected. Get the issuer's new "
+                f"bundle, and run `trex cert trust {name} --ca FILE`.",
                 "authority_ends", f"authority {verb}",
             )  # fmt: skip
     for hiding in hidings(rules, now_s):
@@ -284,7 +296,8 @@ def authorities(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 CHECK, "warn", f"voter {voter}",
                 f"it runs {status.version}, which refuses the certificates of other authorities",
-                "While it leads, their holders cannot write. Upgrade this voter.",
+                "While it is the leader, clients with such certificates cannot write. Upgrade "
+                "this voter.",
                 "voter_without_rules", "refuses other authorities",
             )  # fmt: skip
 

@@ -38,7 +38,7 @@ JOURNAL_TIMES: Final = 3
 """A journal is too large above this multiple of the size that the settings allow."""
 _SLOW_ADVICE: Final = (
     "Commits wait for it whenever it is needed for a majority. Check whether another program "
-    "writes to that disk. A disk of its own for the journal helps (`journal_directory`)."
+    "writes to that disk. A dedicated disk for the journal helps (`journal_directory`)."
 )
 
 
@@ -59,7 +59,7 @@ def _low_space(
         yield Finding(
             "disk room", "warn", subject,
             f"{words}; below {least} a voter stops accepting writes",
-            "Free some space soon, or keep less: [journal] retain_bytes, snapshots_kept.",
+            "Free some space soon, or lower retain_bytes or snapshots_kept in [journal].",
             "disk_low", "disk nearly full",
         )  # fmt: skip
     elif free_bytes < FREE_BYTES_LOW:
@@ -151,8 +151,8 @@ def speed(evidence: Evidence) -> Iterator[Finding]:
         if place.sync_p50_us > PROBED_US_MAX:
             yield Finding(
                 "disk speed", "warn", place.subject,
-                f"a sync in {place.directory} takes {micros(place.sync_p50_us)}, the slowest of a "
-                f"few {micros(place.sync_p99_us)}",
+                f"a sync in {place.directory} takes {micros(place.sync_p50_us)}, and the slowest "
+                f"test sync took {micros(place.sync_p99_us)}",
                 "This was measured just now. Check whether another program writes to that disk.",
                 "slow_disk", "slow disk",
             )  # fmt: skip

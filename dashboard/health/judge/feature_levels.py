@@ -53,8 +53,8 @@ class Upgrade(msgspec.Struct, frozen=True):
         if self.newest <= self.level and silent:
             return (
                 f"The cluster is at feature level {self.level}. It is not known what "
-                f"{' and '.join(silent)} run, because they do not answer. Start them, then ask "
-                "again."
+                f"{' and '.join(silent)} run, because they do not answer. Start them, then run "
+                "this command again."
             )
         if self.newest <= self.level:
             return f"The cluster is at feature level {self.level}. There is nothing to do."

@@ -70,7 +70,8 @@ def quorum(evidence: Evidence) -> Iterator[Finding]:
 def _how_to_write_again(judged: Health) -> str:
     if judged.state == "disks stalled":
         return (
-            "Nothing is lost. Clients' reads and leases go on. Check those disks. Restart no voter."
+            "Nothing is lost. Clients' reads and leases still work. Check those disks, and do not "
+            "restart any voter."
         )
     if not judged.has_majority:
         return NEW_DISKS if judged.is_majority_lost else NO_MAJORITY
@@ -151,8 +152,9 @@ def heartbeats(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "leader", "warn", "cluster",
             judged.why,
-            "The other voters are heard here. It may have just stopped, or the fault may be in "
-            "its address, its credentials, its [stream] interface or ttl, or the switches between.",
+            "This machine hears the other voters. The leader may have just stopped, or the fault "
+            "may be in its address, its credentials, its [stream] interface or ttl, or the "
+            "switches between.",
             "leader_unheard",
         )  # fmt: skip
     if leader.stuck_ms is not None and heard_now(view, leader):

@@ -85,14 +85,15 @@ TEXTS: Final = {
     Fault.STORE_STOPPED: Text(
         "without a working store",
         "has a store that has stopped, so its SQL queries fail",
-        "For an agent, `trex agent status` on its machine gives the cause and the cure. For "
-        "another listener, free space on its disk, or repair the disk. That store then goes on by "
-        "itself.",
+        "For an agent, `trex agent status` on its machine shows the cause and how to fix it. For "
+        "another listener, free space on its disk, or repair the disk. That store then resumes "
+        "automatically.",
     ),
     Fault.OLD_FILE: Text(
         "using an old cluster file",
-        "has a cluster file that names too few of today's voters, and may find none at a restart",
-        "Bring the listener the new cluster file and new credentials, and restart it.",
+        "has a cluster file that lists too few of the current voters, so it may find none after a "
+        "restart",
+        "Copy the new cluster file and new credentials to the listener, and restart it.",
     ),
     Fault.OVERRIDES_RULE: Text("overriding a rule by --client-ca", OVERRIDE_WORDS, OVERRIDE_ADVICE),
     Fault.VANISHED: Text(
@@ -113,14 +114,14 @@ TEXTS: Final = {
     Fault.IDLE_RING: Text(
         "keeping a file for an idle ring",
         "keeps the last file, because its ring is idle",
-        "The file follows again when a member of the ring is up.",
+        "The file is updated again when a member of the ring is up.",
         level="note",
     ),
     Fault.SILENT_AGENT: Text(
         "silent with files or DNS",
         "has fallen silent without a clean stop, so its files or its DNS may be out of date",
-        "Start its agent or `trex render` again, or repair its network. If the machine is gone "
-        f"for good, this ends after {VANISHED_MS // 60_000} minutes.",
+        "Start its agent or `trex render` again, or repair its network. If the machine is "
+        f"permanently gone, this warning clears after {VANISHED_MS // 60_000} minutes.",
     ),
 }
 NOT_STARTED: Final = Text(
@@ -174,8 +175,8 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
             f"is stuck at slot {fmt.count(each.report.applied)}: its keys.toml lacks the keys of "
             "today's voters"
         ),
-        "Copy the folder of its credentials again from where the authority is. It then continues "
-        "by itself.",
+        "Copy its credentials again from the machine that has the `authority` directory. It then "
+        "resumes automatically.",
     )
     yield from _listeners(
         [each for each in lost if not each.report.lacks_keys],
@@ -183,7 +184,7 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
         "stuck",
         lambda each: f"is stuck at slot {fmt.count(each.report.applied)}: it can follow no voter",
         "Its log and `trouble` in its status.json say why. If the voters were changed or moved, "
-        "bring it the new cluster file and new credentials, and restart it.",
+        "give it the new cluster file and new credentials, and restart it.",
     )
     for port, child in (("etcd", "etcd endpoint"), ("http", "HTTP service")):
         for state, (words, advice) in ETCD_TROUBLES.items():
@@ -203,9 +204,9 @@ def troubles(evidence: Evidence) -> Iterator[Finding]:
             f"is {fmt.plural(lag_slots(view, each), 'slot')} behind, for "
             f"{fmt.age(each.report.behind_ms)}"
         ),
-        "It catches up by itself, and no commit waits for it. If it stays behind, its machine may "
-        "be overloaded or losing packets: check its CPU and net.core.rmem_max. If all listeners "
-        f"are behind, check first whether the leader's link is full. {FULL_LINK_ADVICE}",
+        "It catches up automatically, and no commit waits for it. If it stays behind, its machine "
+        "may be overloaded or losing packets: check its CPU and net.core.rmem_max. If all "
+        f"listeners are behind, check first whether the leader's link is full. {FULL_LINK_ADVICE}",
     )
 
 
@@ -221,10 +222,10 @@ def losses(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "listeners", "note", f"listener {each.report.name}",
             f"loses packets: {fmt.count(each.asks_per_min)} repair requests a minute",
-            "It keeps up by these repairs. Run `trex doctor` on its machine: either the network "
-            "loses packets, or the machine drops them because net.core.rmem_max is too small. "
-            "If all listeners lose packets, check first whether the leader's link is full. "
-            f"{FULL_LINK_ADVICE}",
+            "It keeps up by requesting the lost packets again. Run `trex doctor` on its machine: "
+            "either the network loses packets, or the machine drops them because "
+            "net.core.rmem_max is too small. If all listeners lose packets, check first whether "
+            f"the leader's link is full. {FULL_LINK_ADVICE}",
             "listener_lossy", "loses packets",
         )  # fmt: skip
 
@@ -242,7 +243,7 @@ def shared_names(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "listeners", "warn", f"listener {name}",
                 f"is the name of {number} listeners that run at the same time",
-                "Give each its own name. Otherwise nobody can tell their rows apart.",
+                "Give each listener a unique name, so that you can tell their reports apart.",
                 "listener_twice", "used by several listeners",
             )  # fmt: skip
 

@@ -63,9 +63,11 @@ TEXTS: Final[dict[str, Text]] = {
     Trouble.HEALTH_IGNORED: Text(
         "bad",
         "{share} silent or failing",
-        "has {share} silent or failing{names}. From two thirds on, such members still get requests",
-        "Check their network to the voters, their load, and what their checks share. If the silent "
-        "ones are dead, remove them: `trex members leave --silent{option}`.",
+        "has {share} silent or failing{names}. Once two thirds are affected, such members still "
+        "get requests",
+        "Check their network to the voters, their load, and anything that their health checks "
+        "have in common. If the silent ones are dead, remove them: `trex members leave "
+        "--silent{option}`.",
     ),
     Trouble.MANY_LOST: Text(
         "warn",
@@ -103,7 +105,7 @@ TEXTS: Final[dict[str, Text]] = {
         "note",
         "{share} were lost",
         f"had lost {{share}} {_RECENTLY}{{names}}, whose leases expired. Enough are back",
-        "Look in their logs for crashes, or for a time without voters.",
+        "Look in their logs for crashes, or for a period when they could not reach the voters.",
     ),
     Trouble.RESTARTING: Text(
         "note",
@@ -122,7 +124,7 @@ _EMPTIED: Final = Text(
     "bad",
     "no member is left",
     "has no member left: the last one{names} was silent or failing",
-    "Start a member. If the ring is no longer needed, this report ends after a day, or when a "
+    "Start a member. If the ring is no longer needed, this finding clears after a day, or when a "
     "member has joined and left: `trex members join MEMBER`, then `trex members leave MEMBER`.",
 )
 _RESTORED: Final = TEXTS[Trouble.NONE_SERVES]._replace(
@@ -155,7 +157,9 @@ def single(evidence: Evidence) -> Iterator[Finding]:
         yield unchecked(CHECK, "cluster", f"not checked: {read.unread}")
     has_kept = any(holding_lease(each) is not None for each in members)
     if has_kept and leader is not None and not leader.keeps_members:
-        words = "leads, and is too old to watch members with a grace time: dead ones stay up"
+        words = (
+            "leads, and is too old to watch members that have a grace period, so dead ones stay up"
+        )
         yield Finding(
             CHECK,
             "warn",
@@ -287,7 +291,7 @@ def suspects(evidence: Evidence) -> Iterator[Finding]:
             level="warn",
             subject=subject_of(one_line(ring)),
             words=f"has {share} silent or failing",
-            advice="The tab Members says which, since when and why.",
+            advice="The Members tab shows which members, since when, and why.",
             code=MANY_DOWN if are_many(down, total) else SOME_DOWN,
             short=f"{share} silent or failing",
         )

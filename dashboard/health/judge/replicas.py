@@ -102,7 +102,7 @@ def versions(evidence: Evidence) -> Iterator[Finding]:
         code, short = "versions", f"voters run different versions: {several}"
     yield Finding(
         "versions", "note", "cluster", f"the versions differ. {listed}",
-        "This is fine during an upgrade. Finish it.", code, short,
+        "This is normal during an upgrade. Finish the upgrade.", code, short,
     )  # fmt: skip
 
 
@@ -212,8 +212,8 @@ def _apart(compared: Mapping[int, ComparedSoFar]) -> Iterator[Finding]:
         yield _gap(
             f"the {what} of {listed(voters)} are not compared with those of {listed(others)}: "
             + _other_versions(compared, sorted([*voters, *others])),
-            "A difference between them may stay unseen. This is fine during an upgrade. Finish it, "
-            "so that all voters run the same versions.",
+            "A difference between them may go undetected. This is fine during an upgrade. Finish "
+            "it, so that all voters run the same versions.",
         )
 
 
@@ -241,7 +241,7 @@ def _behind(
         is_built_in = machine_of_cluster(statuses.values()) == METADATA
         yield _gap(
             f"the state of {listed(behind)} has not been compared with a majority {when}",
-            "Voters do that by themselves, soonest when writes pause. To do it now, pause the "
-            "writes and run `trex snapshot --voter N` for each voter.",
+            "Voters compare their states automatically, and do so sooner when writes pause. To do "
+            "it now, pause the writes and run `trex snapshot --voter N` for each voter.",
             "unchecked" if is_built_in else "not_compared",
         )

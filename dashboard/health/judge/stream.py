@@ -47,8 +47,8 @@ def arrival(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             name, "bad", "here",
             f"this process cannot decrypt the stream: {reception.key_trouble}",
-            "Until a leader gives the stream key, listeners with these credentials are late: they "
-            "only catch up.",
+            "Until a leader provides the stream key, listeners with these credentials lag behind, "
+            "because they can only download what they have missed.",
             "no_stream_key", "no stream key",
         )  # fmt: skip
         return
@@ -111,15 +111,15 @@ def _by_multicast(evidence: Evidence, reception: Reception, name: str) -> Iterat
             f"nothing was received from {group} in {listened}, although {listed(sorted(answered))} "
             f"{_answer(answered)} over TCP: multicast probably does not reach this machine"
             f"{others}",
-            "Until this is repaired, listeners here are late: they only catch up over TCP. "
-            f"{check[0].upper()}{check[1:]}.",
+            "Until this is repaired, listeners here lag behind, because they can only catch up "
+            f"over TCP. {check[0].upper()}{check[1:]}.",
             "no_stream", "no stream",
         )  # fmt: skip
     else:
         for voter in sorted(answered - heard):
             yield Finding(
                 name, "warn", f"voter {voter}",
-                f"it answers over TCP, but no heartbeat of it came from {group} in {listened}",
+                f"it answers over TCP, but none of its heartbeats came from {group} in {listened}",
                 f"While it leads, listeners here receive nothing. {check[0].upper()}{check[1:]}.",
                 "no_heartbeat", "no heartbeats",
             )  # fmt: skip
@@ -137,17 +137,18 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
         although = f"although {listed(sorted(answered))} {_answer(answered)}" if answered else ""
         yield Finding(
             name, "bad", "here",
-            f"nobody could be followed, {although or 'and no voter answers'}: "
+            f"the stream could not be received by unicast, {although or 'and no voter answers'}: "
             f"{reception.unfollowed or 'nothing came'}",
-            f"Until this is repaired, listeners here are late: they only catch up. {causes}",
+            "Until this is repaired, listeners here lag behind, because they can only download "
+            f"what they have missed. {causes}",
             "no_stream", "no stream",
         )  # fmt: skip
         return
     for voter in sorted(answered - heard):
         yield Finding(
             name, "warn", f"voter {voter}",
-            f"it answers over TCP, but no heartbeat of it came by {reception.unicast}",
-            f"While it leads, listeners here are late. {ARCHIVE_CAUSES}",
+            f"it answers over TCP, but none of its heartbeats came by {reception.unicast}",
+            f"While it leads, listeners here lag behind. {ARCHIVE_CAUSES}",
             "no_heartbeat", "no heartbeats",
         )  # fmt: skip
     came = f"heartbeats of {listed(sorted(heard))} received by {reception.unicast}"
@@ -158,9 +159,9 @@ def _by_unicast(evidence: Evidence, reception: Reception, name: str) -> Iterator
         name, "note", "here",
         f"multicast of {listed(sorted(heard - reception.multicast))} does not reach this machine; "
         f"{came}",
-        "Listeners here follow by unicast. That costs the voters' machines more with each "
-        'listener. If this network has no multicast, write mode = "unicast" in [stream]; else '
-        "check interface and ttl there, and that the switches forward the group.",
+        "Listeners here follow by unicast. Each such listener adds load to the voters' machines. "
+        'If this network has no multicast, write mode = "unicast" in [stream]. Otherwise, check '
+        "interface and ttl there, and that the switches forward the group.",
         "no_multicast",
     )  # fmt: skip
 
@@ -213,9 +214,9 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
             cure = "Upgrade them: listeners of 0.10.0 and older cannot use an archive's overflow."
         else:
             cure = (
-                f"The archive's overflow is full with {count(overflow.places)} listeners. It takes "
-                "a quarter of the voter's limit of open files, up to 2,048: raise that limit to "
-                "8,192 or more, and restart the voter."
+                f"The archive's overflow is full with {count(overflow.places)} listeners. Its "
+                "capacity is a quarter of the voter's limit on open files, up to 2,048: raise "
+                "that limit to 8,192 or more, and restart the voter."
             )
         yield Finding(
             "archives", "warn", f"voter {voter}",
@@ -236,9 +237,13 @@ def _on_doubt(view: Heard, late: Sequence[int]) -> Finding:
             "the voters reach each other's archive_port. `trex status` asks them directly.",
             "in_doubt",
         )  # fmt: skip
-    advice = "The heartbeats of the other voters settle that within two seconds."
+    advice = (
+        "The other voters' heartbeats will show within two seconds whether this is a real failure."
+    )
     if is_hidden_by_gap(view, HERE_SILENT_MS):
-        words = f"the stream is back after a gap, but has brought nothing of {listed(late)} yet"
+        words = (
+            f"the stream is back after a gap, but has carried no heartbeat from {listed(late)} yet"
+        )
         return Finding("multicast stream", "note", "here", words, advice, "in_doubt")
     words = f"the heartbeats of {listed(late)} have stopped, or this machine's stream has a gap"
     return Finding("multicast stream", "bad", "here", words, advice, "in_doubt")
@@ -282,7 +287,8 @@ def freshness(evidence: Evidence) -> Iterator[Finding]:
             yield Finding(
                 "this machine", "warn", "here",
                 f"the listener of this dashboard is {fmt.plural(lag, 'slot')} behind",
-                "Members, ring and SQL here are that old. What is shown of the voters is current.",
+                "The members, rings and SQL results shown here are that far behind. The "
+                "information about the voters is current.",
                 "here_behind", "the listener of this dashboard is behind",
             )  # fmt: skip
         elif not own.ready:

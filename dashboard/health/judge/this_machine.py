@@ -40,8 +40,8 @@ def buffers(evidence: Evidence) -> Iterator[Finding]:
             "receive buffer", "note", "here",
             f"a listener asks for {size(here.buffer_wanted)}, and the kernel allows only "
             f"{size(here.buffer_bytes)}",
-            f"Run `sysctl -w net.core.rmem_max={here.buffer_wanted}`. With a larger buffer a "
-            "listener that pauses loses less.",
+            f"Run `sysctl -w net.core.rmem_max={here.buffer_wanted}`. With a larger buffer, a "
+            "listener loses fewer packets when it pauses.",
             "small_buffer",
         )  # fmt: skip
     else:
@@ -59,9 +59,9 @@ def neighbours(evidence: Evidence) -> Iterator[Finding]:
             "this machine", "warn", "here",
             f"the kernel's table of {table.protocol} neighbours has {count(table.entries)} of "
             f"{count(table.limit)} entries. When it is full, this machine drops its packets to "
-            "further machines of its subnet",
-            f"Run `sysctl -w {setting}2={limit // 2} {setting}3={limit}`, on the host if this is a "
-            "container. Put both settings into a file in /etc/sysctl.d, so that they outlast a "
+            "any additional machines in its subnet",
+            f"Run `sysctl -w {setting}2={limit // 2} {setting}3={limit}`, on the host if this is "
+            "a container. Put both settings into a file in /etc/sysctl.d, so that they survive a "
             "reboot.",
             "many_neighbours", "table of neighbours nearly full",
         )  # fmt: skip
@@ -125,14 +125,16 @@ def clocks(evidence: Evidence) -> Iterator[Finding]:
     if evidence.here and evidence.here.synchronised is False:
         yield Finding(
             "clock", "note", "here",
-            "the clock of this machine is not synchronised, says the kernel",
+            "the clock of this machine is not synchronised, according to the kernel",
             "Run chrony, ntpd or systemd-timesyncd. A virtual machine may get its time from its "
             "host.",
             "clock_unsynchronised",
         )  # fmt: skip
     offsets = evidence.offsets_ms
     if not offsets:
-        yield unchecked("clock", "cluster", "not compared: no voter has told its time promptly")
+        yield unchecked(
+            "clock", "cluster", "not compared: no voter reported its time quickly enough"
+        )
         return
     yield from _apart_clocks(offsets)
     worst = max(abs(each) for each in offsets.values())
@@ -164,8 +166,8 @@ def _apart_clocks(offsets_ms: Mapping[int, int]) -> Iterator[Finding]:
             continue
         yield Finding(
             "clock", "note", f"voter {voter}", f"has a clock that is {apart}",
-            "Synchronise its clock. The times of what it proposes are wrong (commits.time), and it "
-            "rejects certificates that are not valid by that clock.",
+            "Synchronise its clock. The commands that it proposes get wrong timestamps "
+            "(commits.time), and it rejects certificates that are not valid by that clock.",
             "clock",
         )  # fmt: skip
 

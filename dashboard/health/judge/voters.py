@@ -162,9 +162,9 @@ def _what_is_left(judged: Health) -> str:
     if judged.state == "unknown" or judged.is_majority_lost:
         return ""
     if not judged.has_majority:
-        return "No write succeeds until more voters are well."
+        return "No write succeeds until more voters are healthy."
     if judged.leader == 0 or judged.writes is False:
-        return "Nothing is lost, but no write succeeds until more voters are well."
+        return "Nothing is lost, but no write succeeds until more voters are healthy."
     if judged.can_lose:
         return f"Nothing is lost, and the cluster can lose {plural(judged.can_lose, 'more voter')}."
     return "Nothing is lost, but the cluster can lose no more voters: repair this first."
@@ -250,7 +250,8 @@ def lag(evidence: Evidence) -> Iterator[Finding]:
     worst = newest - min(each.fixed for each in known.values())
     yield well(
         "lag of voters", "cluster",
-        f"committed up to slot {count(newest)}; the last voter lacks {plural(worst, 'slot')}",
+        f"committed up to slot {count(newest)}; the slowest voter is behind by "
+        f"{plural(worst, 'slot')}",
     )  # fmt: skip
 
 
@@ -297,21 +298,22 @@ def crowds(evidence: Evidence) -> Iterator[Finding]:
         if status.has_late_holders and status.role == "leader":
             yield Finding(
                 "leases", "warn", f"voter {voter}",
-                "keeps expired leases while late holders come back, so a dead holder's lease or "
-                "lock may end up to 60 s late",
-                "That is usual after a break of the network, and ends by itself. If it recurs, "
-                "check the leader's CPU load and the holders' network, or take longer leases.",
+                "keeps expired leases while delayed clients reconnect, so a dead client's lease "
+                "or lock may end up to 60 s late",
+                "This is normal after a network outage, and clears automatically. If it recurs, "
+                "check the leader's CPU load and the clients' network, or use longer leases.",
                 "holders_late", "late holders",
             )  # fmt: skip
         if not status.is_crowded:
             continue
-        words, leads = "has hundreds of clients that wait to connect", status.role == "leader"
+        words, leads = "has hundreds of clients waiting to connect", status.role == "leader"
         if leads:
-            words += ", so a dead holder's lease or lock may end up to 60 s late"
+            words += ", so a dead client's lease or lock may end up to 60 s late"
         yield Finding(
             "load", "warn" if leads else "note", f"voter {voter}", words,
-            "That is usual after a restart or a break of the network. Stop no voter meanwhile. If "
-            "it lasts, see who connects to its client_port: run `ss -tn` on its machine.",
+            "This is normal after a restart or a network outage. Do not stop any voter until it "
+            "is over. If it lasts, see who connects to its client_port: run `ss -tn` on its "
+            "machine.",
             "voter_crowded", "clients connecting",
         )  # fmt: skip
 

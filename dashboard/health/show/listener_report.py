@@ -32,7 +32,9 @@ DOUBTS: Final = {
     "the listeners' own metrics.",
     Doubt.HIDDEN: "Listeners may be hidden: your certificate may read only some names. To see "
     "all, use a certificate without --read-prefix.",
-    Doubt.NOBODY: "No listener is known. A listener that runs must also reach the voters.",
+    Doubt.NOBODY: (
+        "No listener is known. A running listener appears here only if it can reach the voters."
+    ),
 }
 
 
@@ -123,7 +125,7 @@ def doubts(survey: Survey) -> Iterator[str]:
         is_all_silent = doubt == Doubt.NOBODY and names_silent
         yield "No listener is reporting now." if is_all_silent else DOUBTS[doubt]
     for _, why in sorted(survey.failures.items()):
-        yield f"One voter has given no list: {why}"
+        yield f"One voter did not list its listeners: {why}"
     listed = {each.report.name for each in survey.census.listeners()}
     listed |= survey.silent_agents  # `advice` names these
     if names := sorted({name for each in survey.vanished for name in each.names} - listed):

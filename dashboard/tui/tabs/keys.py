@@ -290,9 +290,9 @@ all keys at a past slot, use the slider of the SQL tab.
         if subject.kind == "prefix":
             keys = state.keys.count(name, prefix_end(name), len(state.keys))
             return (
-                f"# prefix {as_markdown(name)}\n\nIt is the beginning of {plural(keys, 'key')}. "
-                "A prefix is not stored: it is there as long as such a key is. "
-                "`trex config list PREFIX` prints them, and `trex watch` follows them."
+                f"# prefix {as_markdown(name)}\n\nIt is the beginning of {plural(keys, 'key')}. A "
+                "prefix is not stored: it is shown as long as such a key exists. `trex config "
+                "list PREFIX` prints them, and `trex watch` follows them."
             )
         return _explained(state, name) if subject.kind == "key" else None
 
@@ -333,8 +333,8 @@ all keys at a past slot, use the slider of the SQL tab.
 def _explained(state: MetadataState, key: str) -> str:
     title, entry = f"# key {as_markdown(key)}", state.config.get(key)
     if entry is None:
-        return f"{title}\n\nIt has been deleted. Its history has the values that it had."
-    life = "It is on no lease, so it stays until it is deleted."
+        return f"{title}\n\nIt has been deleted. Its history shows its earlier values."
+    life = "It has no lease, so it stays until it is deleted."
     if lease := state.leases.get(entry.lease):
         life = (
             f"It is on lease {lease.id}. If that is not renewed for {age(lease.ttl_ms)}, "

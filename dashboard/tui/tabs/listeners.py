@@ -359,24 +359,26 @@ This tab shows each listener's last report.
 | `! behind 3.2 s` | a listener of 0.5.0 or older, which reports no age, has lacked slots so long |
 | `! stale file`, `! cannot join`, `! not reloaded` | run `trex agent status` on that machine |
 | `~ overdue` | its next report is late, and the cluster has newer slots |
-| `✗ silent 48 s` | nothing was heard of it: it is stopped, or cut off |
+| `✗ silent 48 s` | no recent report has arrived: it is stopped, or cut off |
 | `~ unknown` | the stream to this dashboard has or had a gap. On the map, that is `?` |
 | `◦ starting` | it is in its first seconds, and not yet ready |
 
 **lag** is how many slots the listener lacked at its last report. If that report or its ring is old,
 the lag counts up to the cluster's newest slot. **heard** is how long ago the report came
-(`via`: a voter passed the report on). Listeners share one small rate of reports, however many there
-are, so each speaks more seldom the more there are. What is old is written `~` and dimmed: it may no
-longer be so.
+(`via`: a voter passed the report on). The total rate of reports is limited, so the more listeners
+there are, the less often each one reports. Old values are dimmed and marked with `~`, because they
+may no longer be true.
 
 ## Its counters, since it started
 - **gaps**: how often a slot was missing when a later one came. A few are normal.
 - **repairs**: requests it multicast for missing slots; a voter or another listener multicasts the
-  answer once, for all. Rising everywhere: the network loses datagrams. At one only: that machine.
-- **catch-ups**: it was too far behind for repair, or cold, and fetched from an archive over TCP.
+  answer once, for all. If this rises at all listeners, the network is losing datagrams. If it rises
+  at only one, check that machine.
+- **catch-ups**: it was too far behind for repair, or had no data yet, and fetched from an archive
+  over TCP.
 - **resets**: it was so far behind that the log no longer reached back: it took a whole snapshot
   and jumped. Its subscribers saw one `Reset` with the exact difference.
-- **stored**: the newest slot in its DuckDB; what SQL there can see.
+- **stored**: the newest slot in its DuckDB file, and so the newest that SQL there can see.
 
 `≠` marks a version that most others do not run. `twice` marks one name used by two processes:
 give each listener its own name. `here` marks this dashboard, which is a listener too.

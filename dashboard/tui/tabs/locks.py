@@ -41,7 +41,7 @@ lock` and `trex elect`. Whoever asked first is served first.
 
 `● holds` has the lock, or leads. `◌ waits #1` is the next to get it. **value** is what a candidate
 tells others, such as its address. Each claim is on a **lease** of its own: if its client dies, the
-lease ends, and the next one follows.
+lease expires, and the next client in line takes over.
 
 To take a lock from its holder: `trex lease revoke LEASE`.
 """
@@ -122,7 +122,7 @@ def _explained(claim: Claim) -> str:
         state = "waits for its turn"
     value = f"It tells others: {as_markdown(claim.value)}\n\n" if claim.value else ""
     return (
-        f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{value}"
-        f"It is on lease {claim.lease}. If the client dies, the lease ends, and the next one "
-        f"follows. To end it now: `trex lease revoke {claim.lease}`."
+        f"# {what}\n\nThe client that asked in slot {count(claim.id)} {state}.\n\n{value}It is on "
+        f"lease {claim.lease}. If the client dies, the lease expires, and the next client in line "
+        f"takes over. To revoke the lease now: `trex lease revoke {claim.lease}`."
     )

@@ -144,9 +144,9 @@ class MembersPane(ListPane):
     ORDERS = ("state", "id", "share")
     ASCENDING = ("id", "state")
     HELP = """\
-A **member** is a server that the cluster's metadata knows: an id, perhaps an address and a zone, a
-weight, a state. The **ring** says which member gets which key. Every listener derives the same
-ring from the same members, so nobody has to be asked.
+A **member** is one of your servers. It has an id, a weight and a state, and may have an address and
+a zone. The **ring** says which member gets which key. Every listener derives the same ring from the
+same members, so a lookup needs no request.
 
 ## How the ring works
 A key is hashed to a **token**, a number from 0 to 2^64 - 1. Each member has some tokens too, more
@@ -221,12 +221,12 @@ adds up to the replication factor. For nodes it is called **stores**.
 **lease**: the member leaves by itself if that lease expires. A node goes down instead.
 
 ## Keys
-`o` sort by state, id or share, `r` reverse, `/` only ids that begin so, `k` who owns a key,
+`o` sort by state, id or share, `r` reverse, `/` filter by the start of the id, `k` who owns a key,
 `f` find a ring, `n` the next ring,
 `p` with or without the picture, `z` zones, `escape` back, `enter` or
 `e` explain the one selected. A click on the band selects the first owner there.
 
-`k` also shows the member that `pick` gives, which gets the requests for the key.
+`k` also shows the member that `pick` returns, which gets the requests for the key.
 """
 
     BINDINGS: ClassVar[list[BindingType]] = [

@@ -195,10 +195,11 @@ class Overview(Pane):
     HELP: ClassVar[str] = """\
 **Voters.** One row each. *ballot* is the highest that the voter has promised. Like a term in Raft,
 it grows with each election, and the voter refuses lower ones. *accepted* is the highest slot on
-the voter's disk, *committed* the highest it knows to be decided for ever, *applied* how far its
-state is. *fsync* is how long the voter's disk takes to make a vote durable: commits wait for the
-quickest majority of these. *heard* over a second and a half is unusual: every voter speaks each
-900 ms, the leader each 80. *address*, in a wide window, is where clients reach the voter.
+the voter's disk, *committed* is the highest that it knows to be committed, and *applied* is the
+highest that it has applied to its state. *fsync* is how long the voter's disk takes to make a vote
+durable: commits wait for the quickest majority of these. *heard* should rarely exceed 1.5 s,
+because each voter sends a heartbeat every 900 ms, and the leader every 80 ms. *address*, in a wide
+window, is where clients reach the voter.
 
 **Rings.** A row for each ring, the worst first. Its members *serve* `■` (they are up), *fail* `✗`
 their check, *drain* `◐`, or are *silent* `□` because their lease has ended. The *other* ones `·`
@@ -206,22 +207,23 @@ are stopped, starting, joining, set down or on standby. A ring is *sick* if it h
 failure. Press tab to get here: Enter opens the ring in the tab Members. With one ring, or in a low
 window, one line names the sick rings, and says how many of their members are up.
 
-**Leadership.** A lane for each voter, now at the right. `━ 0.17.3` leads under that ballot, `▒`
-stands for election, `░` asks the others for a leader, `·` follows, `×` is silent. `?` is unknown:
-no voter was heard, because all were down or the stream to this dashboard had a gap. In a low
-window, voters that have only followed make way. Press tab to get here: ← → move, and a sentence
-describes the selected period. **p** and **n** go to the previous and next change, **[** and **]**
-show more or less time, home and end go to the oldest time and to now.
+**Leadership.** A timeline for each voter, with the present at the right. `━ 0.17.3` leads under
+that ballot, `▒` stands for election, `░` asks the others for a leader, `·` follows, `×` is silent.
+`?` is unknown: no voter was heard, because all were down or the stream to this dashboard had a gap.
+In a low window, voters that have only been followers are hidden. Press tab to get here: ← → move,
+and a sentence describes the selected period. **p** and **n** go to the previous and next change,
+**[** and **]** show more or less time, home and end go to the oldest time and to now.
 
 **Traffic.** The slots committed in each second, and the time from proposal to commit that 99 % of
 them stay below (p99). `_` is zero, and `·` is a second without data. Below are the newest slots:
 `○` proposed, `◔ ◑ ◕` accepted by few, half or most voters, `●` committed. In a healthy cluster
 nearly all are committed. ← → choose one.
 
-**Events.** The newest at the bottom. ↑ ↓ go through them, end follows again. `▸` stands for many
-similar events, at the time of the last one: Enter lists them. Above *dashboard was opened* is what
-the history says of members and leaders, and that line says how far back the history reaches. The
-last change of leader and the largest burst of faults stay *pinned* at the top for an hour.
+**Events.** The newest at the bottom. ↑ ↓ move through them, and end resumes following new events.
+`▸` stands for many similar events, at the time of the last one: Enter lists them. Above *dashboard
+was opened* is what the history says of members and leaders, and that line says how far back the
+history reaches. The last change of leader and the largest burst of faults stay *pinned* at the top
+for an hour.
 """
 
     def compose(self) -> ComposeResult:

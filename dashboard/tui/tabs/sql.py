@@ -178,7 +178,10 @@ def advice_on(error: Exception) -> str:
         case SqlTooLargeError():
             return "Add a LIMIT, or count and sum instead of listing."
         case SqlMemoryError():
-            return "Ask for less at once: fewer columns, a range of slots, no sort of everything."
+            return (
+                "Query less data: select fewer columns, limit the range of slots, or avoid "
+                "sorting everything."
+            )
         case SqlBusyError():
             return "Other queries run at the same time: try again in a moment."
         case SqlUnavailableError() | ListenerStoppedError():
@@ -236,9 +239,9 @@ class SqlPane(Pane):
 
     TITLE = "SQL"
     HELP = """
-Ask the store of the dashboard's own listener: a query costs the voters nothing. One SELECT at a
-time; a query can only read, and is interrupted after 10 s. On an old cluster, the store has only
-the recent history, unless you start `trex-dash` with `--dir`.
+Queries run on the store of the dashboard's own listener, so they put no load on the voters. Run one
+SELECT at a time. A query can only read, and is interrupted after 10 s. On an old cluster, the store
+has only the recent history, unless you start `trex-dash` with `--dir`.
 
 - as of the newest stored slot: `members`, `config`, `leases`, `ring` (the default one)
 - all rings: `rings`, `ring_members`, `ring_ranges`, `ring_shares`, `member_health`
@@ -251,13 +254,14 @@ the recent history, unless you start `trex-dash` with `--dir`.
   `slot_at('2027-01-03 14:03')` is the slot of a time
 
 In a query `$slot` is the slot of the slider and `$now` the newest stored one. Moving the slider
-asks a query with `$slot` again.
+reruns a query that uses `$slot`.
 
     SELECT id, zone, state FROM members WHERE zone = 'a'
     FROM config_at($slot) WHERE key LIKE 'limits/%'
     SELECT key, old, new FROM diff($slot, $now)
 
-Times are UTC in the tables, local beside the slider; they are the proposers' clocks.
+Times are in UTC in the tables, and local next to the slider. They come from the clock of the voter
+that proposed the slot.
 
 | Key | What it does |
 |---|---|
@@ -542,11 +546,16 @@ Times are UTC in the tables, local beside the slider; they are the proposers' cl
     def _introduction(self, width: int) -> tuple[Line, ...]:
         listener = self._listener
         if listener is not None and listener.stored is None:
-            return (((" this listener keeps no store: there is nothing to ask", "warn"),),)
+            return (((" this listener keeps no store: there is nothing to query", "warn"),),)
         lines: list[Line] = []
         if listener is not None and not _newest_slot(listener):
             lines += [
-                ((" nothing is stored yet: no slot was heard of since the start", "warn"),),
+                (
+                    (
+                        " nothing is stored yet: no slot has arrived since the dashboard started",
+                        "warn",
+                    ),
+                ),
                 (),
             ]
         sources = ", ".join(

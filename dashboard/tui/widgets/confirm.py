@@ -128,11 +128,11 @@ class Choice(ModalScreen[Action | None]):
 
 def hand_over(view: View) -> Choice:
     """The dialog for choosing the next leader."""
-    calm = "The leader stops proposing, the new one stands at once; writes wait, none fails."
-    best = f"The voter that is most up to date is to lead. {calm}"
+    calm = "Writes wait while the new leader is elected, but none of them fails."
+    best = f"The most up-to-date voter will lead. {calm}"
     offers: list[Offer] = [("the most up to date", best, HandOverAction())]
     for voter in view.voters:
-        words = f"Voter {voter.voter} is to lead. {calm}"
+        words = f"Voter {voter.voter} will lead. {calm}"
         if voter.tip is not None and voter.tip.leading:
             words = f"Voter {voter.voter} leads already, as far as is known here: nothing happens."
         label = f"voter {voter.voter}: {_state(view, voter)}"
@@ -142,14 +142,14 @@ def hand_over(view: View) -> Choice:
 
 def take_snapshot(view: View) -> Choice:
     """The dialog for choosing the voters that take a snapshot."""
-    what = "cut a snapshot of the applied state now and keep serving meanwhile"
+    what = "take a snapshot of the applied state now and keep serving meanwhile"
     all_voters = tuple(voter.voter for voter in view.voters)
     offers: list[Offer] = [
         ("all voters, one after the other", f"All voters {what}.", TakeSnapshot(all_voters))
     ]
     for voter in view.voters:
         label = f"voter {voter.voter}: {_state(view, voter)}"
-        words = f"Voter {voter.voter} is to {what}."
+        words = f"Voter {voter.voter} will {what}."
         offers.append((label, words, TakeSnapshot((voter.voter,))))
     return Choice("Take a snapshot of …", tuple(offers))
 

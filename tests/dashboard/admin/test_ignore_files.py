@@ -59,7 +59,7 @@ def repository(tmp_path, monkeypatch):
 
 @pytest.fixture
 def cluster():
-    assert "so that no image gets the keys" in trex("init", "ops/c", "--voters=1")
+    assert "to keep the private keys out of container images" in trex("init", "ops/c", "--voters=1")
 
 
 @pytest.mark.usefixtures("cluster")
@@ -237,7 +237,7 @@ def test_a_later_negation_lets_no_other_holders_key_in():
 def test_a_negation_of_all_voters_is_reported():
     Path(".dockerignore").write_text("!ops/c/credentials/voter-*\n")
     said = trex("init", "ops/c", "--voters=1")
-    assert "images get ops/c/credentials/voter-1/" in said and "no image gets" not in said
+    assert "images get ops/c/credentials/voter-1/" in said and "out of container images" not in said
 
 
 def test_an_insertion_keeps_the_users_bytes_and_mode():

@@ -103,7 +103,7 @@ def test_settings_and_certificates_are_taken_over(old, tmp_path):
     old.issue(Grant("gate", "admin"), for_etcd=True, hosts=["localhost", "127.0.0.1"])
     old.issue(Grant("far", "reader"), out=tmp_path / "elsewhere")
     odd = old.issue(Grant("..", "reader"), out=tmp_path / "odd")
-    with pytest.raises(ConfigError, match="has a slash"):
+    with pytest.raises(ConfigError, match="contains a slash"):
         old.issue(Grant("fleet/web-1", "reader"), out=tmp_path / "slash")
     (old.base / "authority" / "ca.key").unlink()
     ran = old.like()
@@ -181,7 +181,7 @@ def test_the_voters_are_those_of_the_backup(old, is_same_cluster):
     assert made.name == "b" and made.voter_ids == ((1, 3, 4) if is_same_cluster else (1, 2, 3))
     assert set(grants(old.new)) == {"admin", "listener", *(f"voter-{n}" for n in made.voter_ids)}
     assert ("Voter 2 of the old cluster file is left out" in ran.err) is is_same_cluster
-    assert ("of another cluster" in ran.err) is not is_same_cluster
+    assert ("from a different cluster" in ran.err) is not is_same_cluster
     assert ("Voter 4 was added or moved" in ran.err) is is_same_cluster
 
 

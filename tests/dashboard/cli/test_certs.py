@@ -65,4 +65,4 @@ def test_all_are_renewed_without_a_cluster(base):
 @pytest.mark.usefixtures("base")
 def test_whose_certificate_to_renew_must_be_said(arguments):
     refused = run("renew", *arguments)
-    assert refused.exit_code == 2 and "or give --all" in refused.stderr
+    assert refused.exit_code == 2 and "or pass --all" in refused.stderr

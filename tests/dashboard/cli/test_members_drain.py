@@ -165,4 +165,4 @@ def test_ctrl_c_during_the_wait_says_that_the_drain_holds(client, monkeypatch):
     monkeypatch.setattr(members.time, "sleep", interrupt)
     ran = drain("web/1")
     assert (ran.code, ran.out, drained(client)) == (130, "", ["web/1"])
-    assert "The drain holds" in ran.err
+    assert "The drain is in effect" in ran.err

@@ -115,7 +115,7 @@ def test_the_store_of_a_listener_is_a_backup_like_that_of_a_voter(tmp_path, monk
     store = Store.open(tmp_path / "here" / STORE_FILE, cluster.cluster_id_bytes, "here")
     store.reset(9, b"c" * 32, GENESIS, sessions, held.state, None, "service:Accounts")
     store.close()
-    assert "is no backup: the cluster runs the service Accounts" in save("here").err
+    assert "cannot be used as a backup: the cluster runs the service Accounts" in save("here").err
     (tmp_path / "here" / STORE_FILE).write_bytes(b"perhaps the last copy")
     assert "is damaged" in save("here").err
     assert (tmp_path / "here" / STORE_FILE).read_bytes() == b"perhaps the last copy"
@@ -185,7 +185,7 @@ def test_seeds_that_cannot_be_used_are_refused_by_name_and_nothing_is_written(wr
     (tmp_path / "text").write_text("no seed at all")
     for seeds, words in (
         ([good, other], f"{good} and {other} are from different clusters"),
-        ([str(tmp_path / "text")], f"{tmp_path / 'text'} is no intact seed"),
+        ([str(tmp_path / "text")], f"{tmp_path / 'text'} is not an intact backup"),
         ([str(tmp_path / "none")], f"cannot read the seed {tmp_path / 'none'}"),
         ([write("cut", machine=STATE[:-1])], "cut cannot be restored: cut off"),
         ([write("named", NAMED, machine=b"other bytes")], "named cannot be restored"),

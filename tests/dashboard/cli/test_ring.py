@@ -86,7 +86,7 @@ def test_an_uneven_ring_names_the_command_that_evens_it_out(client):  # noqa: F8
     for number in range(1, 6):
         client.join(f"cache-{number}")
     *_, said, command, warning = Ran("ring").out.splitlines()
-    assert "2.3 to 1" in said and "other owners at once" in warning
+    assert "2.3 to 1" in said and "change owners immediately" in warning
     assert Ran(*command.split()[1:]).code == 0
     assert "1.3 to 1 for equal weight. ring/tokens_per_weight is 64" in Ran("ring").out
 
@@ -107,7 +107,7 @@ def test_an_empty_ring_names_those_with_members(client):  # noqa: F811 - the fix
     for name in ("cache", "empty"):
         client.rings.create(name, prefix=f"{name}/")
     client.join("cache/a")
-    hint = "has no members. Choose one that has some with --ring: cache\n"
+    hint = "has no members. Use --ring to choose a ring that has members: cache\n"
     assert Ran("ring").err == f"The default ring {hint}"
     assert Ran("ring", "owner", "k").err == f"trex: The default ring {hint}"
     assert Ran("ring", "--ring", "empty").err == f"The ring empty {hint}"

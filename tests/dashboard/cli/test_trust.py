@@ -63,7 +63,7 @@ def test_a_rule_is_made_listed_given_another_bundle_and_removed(trex_cluster, ca
     assert cert("shut-out", "web-1.web.example.com", "--undo").code == 0
     removed = cert("trust", "fleet", "--remove")
     assert removed.code == 0 and "keys rotate" in removed.err and "confirmed" not in removed.err
-    assert "members may still get requests" in removed.err
+    assert "this rule may still get requests" in removed.err
     assert cert("rules", "--json").rows == []
     assert cert("trust", "fleet", "--remove").code == 1
 
@@ -113,7 +113,7 @@ def test_a_name_that_would_stop_nobody_is_not_shut_out(trex_cluster, ca, monkeyp
         ("web1", "*.web.example.com (fleet)"),
         ("fleet/web1", "fits no rule"),
         ("*.web.example.com", "--remove"),
-        ("fleet/web~0a1b", "whole name"),
+        ("fleet/web~0a1b", "full name"),
     ):
         refused = cert("shut-out", name)
         assert refused.code == 1 and why in refused.err, name
@@ -181,7 +181,7 @@ def test_a_bundle_that_no_rule_should_trust_is_refused(tmp_path):
     for pems, why in (
         ((good.pem, own.pem), "it has the cluster's own authority"),
         ((Issued("cluster").pem,), "also the name of the cluster's own"),
-        ((good.pem, leaf.read_bytes()), "'CN=leaf' is not that of an authority"),
+        ((good.pem, leaf.read_bytes()), "'CN=leaf' is not a CA certificate"),
         ((ended.pem,), "all its authorities have expired"),
         ((b"text",), "a certificate is missing"),
         ([Issued(f"n{each}").pem for each in range(150)], "at most 65,536"),
@@ -212,7 +212,7 @@ def test_the_order_of_rules_is_told_and_their_number_is_limited(trex_cluster, ca
     assert cert("trust", "b", "--ca", ca, "--match", "x", "--role", "admin").code == 2
     assert "no readable rule" in cert("trust", "new", "--ca", ca).err
     listener = trex_cluster.config_path.parent / "credentials" / "listener"
-    assert "is no admin" in cert("rules", "--credentials", listener).err
+    assert "is not an admin" in cert("rules", "--credentials", listener).err
 
 
 def test_an_old_or_silent_voter_is_named_and_blocks_no_removal(trex_cluster, ca, monkeypatch):

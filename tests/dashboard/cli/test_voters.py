@@ -266,7 +266,7 @@ def test_a_lost_key_is_made_anew_only_when_asked(tmp_path, monkeypatch):
     for file in (path.parent / "credentials/voter-3").iterdir():
         file.unlink()
     ran = Ran("cert", "issue", "--role", "voter", "voter-3")
-    assert ran.code == 1 and "--new-key makes another" in ran.err
+    assert ran.code == 1 and "--new-key to create a new one" in ran.err
     assert Ran("cert", "issue", "--role", "voter", "voter-3", "--new-key").code == 0
     after = read_authority(path.parent, cluster).keys.public[3]
     assert after == _signs_as(path.parent, cluster, 3) != before

@@ -43,7 +43,7 @@ def test_stalled_disks_are_named(stalled, state):
 def test_the_disks_are_named_as_soon_as_the_commits_stall():
     _, evidence = tools(dict.fromkeys(FOLLOWERS, Waits(0, 1900)) | {LEADER: Waits(2100)})
     [finding], _ = said(evidence, "quorum")
-    assert "the disk has stalled" in finding.words and "leases go on" in finding.advice
+    assert "the disk has stalled" in finding.words and "leases still work" in finding.advice
 
 
 def test_a_stall_that_has_ended_is_still_reported():

@@ -99,7 +99,11 @@ def explained(**fields):
 @pytest.mark.parametrize("gaps", [1, 50])
 def test_only_many_gaps_are_called_many(gaps):
     text = explained(gaps=gaps, applied=30, tip=30, resets=2)
-    assert ("many gaps" in text) == (gaps == 50) == ("Nothing is wrong" not in text)
+    assert (
+        ("missed parts of the stream often" in text)
+        == (gaps == 50)
+        == ("Nothing is wrong" not in text)
+    )
 
 
 def test_an_old_copy_is_explained_by_its_age():

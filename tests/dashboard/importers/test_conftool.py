@@ -116,13 +116,16 @@ def test_the_recorded_history_is_read_whole(conftool_events):
 @pytest.mark.parametrize(
     ("events", "why"),
     [
-        ([JOIN, {"op": "node_join"}], "line 2: this is no event of conftool: .*`commit`"),
+        ([JOIN, {"op": "node_join"}], "line 2: this is not a conftool event: .*`commit`"),
         ([{**JOIN, "op": "reboot"}], "line 1: .*'reboot'"),
         ([{**JOIN, "dc": "a/b"}], r"line 1: .*\$.dc"),
         ([{**JOIN, "value": "nginx"}], r"line 1: .*\$.value"),
         ([{**PUT, "key": "import/x"}], "line 1: keys that begin with import/"),
-        ([JOIN, UPDATE, PUT], "line 3: the events of commit c1 do not stand together"),
-        ([JOIN, {**UPDATE, "prev": []}], "line 2: its `prev` is not what line 1 made of member eq"),
+        ([JOIN, UPDATE, PUT], "line 3: the events of commit c1 are not on consecutive lines"),
+        (
+            [JOIN, {**UPDATE, "prev": []}],
+            "line 2: its `prev` differs from the value that line 1 set for member eq",
+        ),
         ([JOIN, {**UPDATE, "commit": "c1"}], "line 2: commit c1 has changed member eqiad/web/mw1"),
         ([], "has no events"),
         ([{**PUT, "key": f"{key}"} for key in range(2048)], "line 1: .*too large.*: 2048 events"),
@@ -259,7 +262,7 @@ async def test_a_cluster_of_level_1_must_be_raised(tmp_path, monkeypatch):
     monkeypatch.setattr(MetadataMachine, "level_known", 1)
     async with open_cluster() as cluster:
         history = examine(saved(tmp_path / "x", EVENTS))
-        why = r"refused commit c1: .*`trex upgrade raise`\. No commit is imported\. When the"
+        why = r"refused commit c1: .*`trex upgrade raise`\. No commit is imported\. Fix the"
         with pytest.raises(ImportRefusedError, match=why):
             await import_history(
                 read_cluster(cluster.config_path)[0],

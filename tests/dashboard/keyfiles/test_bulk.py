@@ -253,7 +253,7 @@ def test_a_run_that_lost_the_cluster_is_completed_by_the_next(fake, file):
         if ran.code == UNKNOWN:
             break
     assert ran.code == UNKNOWN and "may be applied" in ran.err
-    assert "The same command completes it" in ran.err
+    assert "Run the same command again to finish" in ran.err
     assert 0 < len(stored(fake)) < 300
     fake.script = lambda _voter, _submit: Do.APPLY
     again = config("apply", path)
@@ -277,7 +277,7 @@ def test_import_writes_what_etcd_exported(fake):
     path = str(EXPORTS / "etcdctl-3.4.23.json")
     ran = config("import", path, "--format", "etcd")
     assert ran.code == REFUSED and "need feature level 3" in ran.err and not fake.log
-    assert "These keys have some: '/app/binary'. Nothing was written" in ran.err
+    assert "These keys have such values: '/app/binary'. Nothing was written" in ran.err
     ran = config("import", path, "--format", "etcd", "--skip-binary")
     assert ran.code == 0 and "'/app/binary'" in ran.err and "lease" in ran.err
     assert stored(fake)["/app/colour"] == "green"
@@ -291,7 +291,7 @@ def test_import_keeps_bytes(fake, latest):
     assert stored(fake)["/app/binary"] == b"\xff\xfe\0binary"
     trexs = json.dumps([{"key": "trex/x", "value": "/w=="}]).encode()
     ran = config("import", "-", "--format", "consul", stdin=trexs)
-    assert ran.code == REFUSED and "'trex/x' means something to the cluster itself" in ran.err
+    assert ran.code == REFUSED and "'trex/x' is read by the cluster itself" in ran.err
 
 
 def test_delete_by_prefix(fake):

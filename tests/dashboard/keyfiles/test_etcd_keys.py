@@ -70,7 +70,7 @@ def test_a_key_that_is_not_text_is_imported_from_level_4_on(fake, monkeypatch):
 @pytest.mark.parametrize(
     ("key", "size", "words"),
     [
-        ("trex/bytes/61", 1, "stands for no key of etcd's clients"),
+        ("trex/bytes/61", 1, "is not a valid encoded etcd key"),
         ("trex/bytes/" + "ff" * 1025, 1, "has 1025 bytes. The limit is 1024"),
         ("large", 2 << 20, "The limit is 1677721"),
         ("trex/own", LARGE, "The limit is 1048576"),

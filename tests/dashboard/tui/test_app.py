@@ -551,14 +551,14 @@ async def test_pressed_in_haste_nothing_happens(keys):
 @pytest.mark.parametrize(
     ("keys", "action", "words"),
     [
-        (("h", "right", "enter"), HandOverAction(0), "most up to date is to lead"),
+        (("h", "right", "enter"), HandOverAction(0), "most up-to-date voter will lead"),
         (
             ("h", "up", "down", "down", "enter", "tab", "enter"),
             HandOverAction(2),
-            "Voter 2 is to lead",
+            "Voter 2 will lead",
         ),
         (("s", "right", "enter"), TakeSnapshot((1, 2, 3, 4, 5)), "All voters"),
-        (("s", "up", "down", "enter", "tab", "enter"), TakeSnapshot((1,)), "Voter 1 is to"),
+        (("s", "up", "down", "enter", "tab", "enter"), TakeSnapshot((1,)), "Voter 1 will"),
     ],
 )
 async def test_what_is_confirmed_is_done_and_told(keys, action, words):

@@ -568,7 +568,7 @@ async def test_a_file_cut_off_anywhere_plays_up_to_there(tmp_path):
             continue
         assert read.cut_off
         counts.append(len(list(read.frames())))
-    assert words == {"cut off before", f"{path} is no recording of trex-dash"}
+    assert words == {"cut off before", f"{path} is not a trex-dash recording"}
     assert counts == sorted(counts) and set(counts) == {0, 1, 2, 3, 4}
 
 
@@ -607,11 +607,11 @@ async def test_a_packed_file_is_read_all_the_same(tmp_path):
 
 def test_what_is_no_recording_is_refused_in_words(tmp_path):
     for name, data, words in (
-        ("text", b"hello, I am a text", "is no recording of trex-dash"),
-        ("empty", b"", "is no recording of trex-dash"),
+        ("text", b"hello, I am a text", "is not a trex-dash recording"),
+        ("empty", b"", "is not a trex-dash recording"),
         ("newer", b"TxReco\x00\x09rest", "has format 9.*with the version of TRex"),
         ("short", b"TxReco\x00\x01", "cut off before"),
-        ("packed", gzip.compress(b"hello"), "is no recording"),
+        ("packed", gzip.compress(b"hello"), "is not a trex-dash recording"),
     ):
         (tmp_path / name).write_bytes(data)
         with pytest.raises(RecordingError, match=words):

@@ -242,7 +242,7 @@ async def test_a_replay_has_the_keys_and_their_history(tmp_path):
         await sees('{"per_second":100')
         assert app.query_one("#tabs").empty == {2, 4, 6, 7}
         await pilot.press("enter")
-        await sees("It is on no lease")
+        await sees("It has no lease")
 
 
 async def test_no_turn_looks_at_all_of_200_000_keys():

@@ -422,7 +422,7 @@ MISTAKES = (
     ("FROM members_at(99)", "stored is slot 2", "Tab completes"),
     ("FROM read_csv('/etc/passwd')", "disabled", "only read"),
     ("SELECT range FROM range(300_000)", "more than 200000 rows", "Add a LIMIT"),
-    ("SELECT list(range) FROM range(30_000_000)", "memory", "Ask for less"),
+    ("SELECT list(range) FROM range(30_000_000)", "memory", "Query less data"),
     ("SELECT '[bold]' || chr(27) || nope", "nope", "Tab completes"),
 )
 

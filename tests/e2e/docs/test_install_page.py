@@ -73,7 +73,7 @@ def check_sql_finds_the_listener_of_a_unit_and_of_no_other_cluster(machines):
         assert "shop/open" in machines.output("app1", f"{command} {query}")
     machines.output("app1", "trex init /var/tmp/other --voters 1")
     for command, words in (
-        ("trex sql --listener typo", "that run on this machine: app1"),
+        ("trex sql --listener typo", "under systemd on this machine: app1"),
         ("runuser -u www-data -- trex sql", "`runuser -u trex --`"),
         ("trex sql --config /var/tmp/other/cluster.toml", "no listener runs in /var/tmp/other"),
     ):

@@ -44,7 +44,7 @@ def test_an_interrupted_apply_is_completed_by_the_same_command(tmp_path, monkeyp
             patch.setattr(bulk, "write", interrupted)
             first = apply()
         assert first.code == INTERRUPTED, first.err
-        assert f"of {KEYS} keys are written. The same command completes it" in first.err
+        assert f"of {KEYS} keys are written. Run the same command again to finish" in first.err
         slots = {row["key"]: row["slot"] for row in json.loads(first.out) if row["slot"]}
         assert WRITTEN <= len(slots) < KEYS
 

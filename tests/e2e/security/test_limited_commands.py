@@ -78,7 +78,9 @@ def test_an_empty_list_names_the_limit_or_the_ring(tmp_path):
             return ran.out + ran.err
 
         for words in ("members", "config list secret/", "config export", "locks", "lease list"):
-            assert "may read: what begins with 'billing/'" in told("billing", *words.split())
+            assert "may read: only names that begin with 'billing/'" in told(
+                "billing", *words.split()
+            )
         assert "may read" not in told("billing", "config", "list", "shared/")
         for words in ("ring plans", "ring plans --ring a", "members join billing/1 --ring a"):
             assert "may only read" in told("billing", *words.split())

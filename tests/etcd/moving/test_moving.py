@@ -718,7 +718,7 @@ def test_a_run_after_a_kill_knows_what_was_written(old, new, name, code):
     command = sys.executable, "-c", KILLED.format(name), "config", "import", "--from-etcd", old.url
     ran = subprocess.run(command, capture_output=True, text=True, timeout=4 * SOON_S)
     assert ran.returncode == code, ran.stderr
-    assert name == "SIGKILL" or "The same command completes it" in ran.stderr
+    assert name == "SIGKILL" or "Run the same command again to finish" in ran.stderr
     assert b"e" in new.held() and b"a" not in new.held()
     old.call("lease/revoke", ID=0x900)
     old.put(b"h", b"its slot is in the record")

@@ -37,7 +37,7 @@ async def ring_owner(
 ) -> Rows:
     """Show the owners of KEY, which are the members that hold it, and their addresses.
 
-    The column owner has the first owner, and replicas has all owners.
+    The `owner` column shows the first owner, and `replicas` shows all owners.
 
     A member that is down or returning keeps its ranges, so it is listed too, and named under "not
     up", or in a store "not current". Send no requests to such a member. In JSON, owners has each

@@ -114,21 +114,21 @@ def _evenness(view: NodeRing, ratio: float) -> str:
     if ratio <= EVEN:
         return f"{text}; more would make them more even."
     return (
-        f"{text}. To even them out:\n  trex config put {key} {most}\n"
-        "Most keys then get other owners at once, without a plan."
+        f"{text}. To even them out:\n  trex config put {key} {most}\nMost keys then change owners "
+        "immediately, instead of in steps."
     )
 
 
 @ring_app.command("health")
 @on_cluster(only_reads=True)
 async def ring_health(client: Client, call: Call, name: RingName = None) -> None:
-    """Show what share of the keys lacks working owners: now, and if a zone failed.
+    """Show what share of the keys is short of working owners, both now and if a zone were to fail.
 
-    too few up: fewer owners are up than wanted. none up: no owner is up. crowded: one zone has more
-    owners than it must. For the nodes of a store, and in JSON, the first two are called degraded
-    and unreadable. Only nodes have unwritable: too few current copies for a write.
-    In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is null, is for
-    now.
+    The columns are "too few up" (fewer owners are up than wanted), "none up" (no owner is up) and
+    "crowded" (one zone has more owners than necessary). For the nodes of a store, and in JSON, the
+    first two are called degraded and unreadable. Only nodes have unwritable: too few current copies
+    for a write. In JSON a share is a number from 0 to 1, and the first row, whose failed_zone is
+    null, describes the current state.
     """
     from trex_paxos.node.health.ring_probe import read_report
     from trex_paxos.node.health.ring_words import percent, share_rows
@@ -157,7 +157,10 @@ async def ring_may_stop(
     wait: Annotated[
         float,
         typer.Option(
-            "--wait", envvar="TREX_RING_MAY_STOP_WAIT", min=0, help="Seconds to wait for a yes."
+            "--wait",
+            envvar="TREX_RING_MAY_STOP_WAIT",
+            min=0,
+            help=("Seconds to wait until the members may be stopped."),
         ),
     ] = 0.0,
     name: RingName = None,
@@ -219,7 +222,9 @@ async def ring_create(
     prefix: Annotated[
         str,
         typer.Option(
-            "--prefix", envvar="TREX_RING_PREFIX", help="How the ids of the ring's members begin."
+            "--prefix",
+            envvar="TREX_RING_PREFIX",
+            help=("The prefix that the ids of the ring's members start with."),
         ),
     ],
     replicas: Annotated[
@@ -235,8 +240,10 @@ async def ring_create(
         typer.Option(
             "--spread",
             envvar="TREX_RING_SPREAD",
-            help="How the copies of a key are spread over zones: zone (default), none, or "
-            "balanced, where no zone holds more than it must.",
+            help=(
+                "How the copies of a key are spread over zones: zone (default), none, or "
+                "balanced, where no zone holds more copies than necessary."
+            ),
         ),
     ] = None,
     tokens_per_weight: Annotated[
