@@ -37,19 +37,23 @@ send() {
 send_credentials() {
   local folder=/etc/trex/credentials/$3
   ls ~/trex/cluster/credentials/"$3" > /dev/null &&
-    ssh "root@$1" "umask 022; mkdir -p ${folder@Q} && chown ${2@Q}: ${folder@Q} && chmod 700 ${folder@Q}" &&
+    ssh "root@$1" "umask 022; folder=$(_quoted "$folder") user=$(_quoted "$2")"'
+      mkdir -p "$folder" && chown "$user:" "$folder" && chmod 700 "$folder"' &&
     _send_files "$1" "$2" 600 ~/trex/cluster/credentials/"$3" "$folder" .
 }
 
 # _send_files HOST USER MODE FROM TO NAME. The files get their names only when all are on the disk,
 # because a voter does not start with an empty file, or with a key that is not its certificate's.
 _send_files() {
-  tar -c --dereference -C "$4" "$6" | ssh "root@$1" "set -e; umask 022; mkdir -p ${5@Q}"'
+  tar -c --dereference -C "$4" "$6" | ssh "root@$1" "set -e; umask 022; mkdir -p $(_quoted "$5")"'
     sent=$(mktemp -d /etc/trex/.sent.XXXXXX); trap "rm -rf $sent" EXIT
     mkdir "$sent/files"; cd "$sent/files"'"
-    tar -x; chown ${2@Q}: *; chmod ${3@Q} *; sync -f .
-    mv * ${5@Q}; sync -f ${5@Q}"
+    tar -x; chown $(_quoted "$2"): *; chmod $(_quoted "$3") *; sync -f .
+    mv * $(_quoted "$5"); sync -f $(_quoted "$5")"
 }
+
+# _quoted WORD: print WORD so that a remote shell reads it as text.
+_quoted() { printf %q "$1"; }
 
 # healthy: wait up to five minutes until no voter has a problem, and it is safe to stop any one of them.
 healthy() {

@@ -84,9 +84,9 @@ def _request(parser: argparse.ArgumentParser, given: argparse.Namespace) -> reco
     return recovery.Request(parser.prog, seeds, moves, not given.yes, given.accept_loss)
 
 
-def _run(parser: argparse.ArgumentParser, given: argparse.Namespace) -> None:
+def _run(name: str, given: argparse.Namespace) -> None:
     asks = not given.yes
-    match parser.prog:
+    match name:
         case "replace_voter":
             voters.replace_voter(given.id, given.host, asks=asks)
         case "add_voters":
@@ -102,13 +102,15 @@ def _run(parser: argparse.ArgumentParser, given: argparse.Namespace) -> None:
         case "switch_over":
             sending.switch_over(given.hosts)
         case _:  # restore_backup and recover_majority
-            recovery.recover(_request(parser, given))
+            recovery.recover(given.request)
 
 
 def main(name: str, *words: str) -> int:
     """Run a command, and return its exit code."""
     parser = _parser(name)
     given = parser.parse_intermixed_args(words)
+    if name in ("restore_backup", "recover_majority"):
+        given.request = _request(parser, given)
     os.umask(0o077)  # backups and seeds hold all of the cluster's data
     code = 0
     try:
@@ -117,7 +119,7 @@ def main(name: str, *words: str) -> int:
             return 0
         files.lock()
         files.finish_switch()
-        _run(parser, given)
+        _run(name, given)
     except (RepairError, OSError) as error:
         say(f"\n{name}: {error}", sys.stderr)
         code = 1
