@@ -89,9 +89,10 @@ class Machines:
         assert ran.returncode == 0, f"{host}: {script}\n{ran.stdout}"
         return ran.stdout
 
-    def commit(self) -> None:
-        """Publish the files in :attr:`repository`."""
-        git = ["git", "-C", self.repository, "-c", "user.name=test", "-c", "user.email=test@test"]
+    def commit(self, repository: Path | None = None) -> None:
+        """Publish the files in ``repository``, by default :attr:`repository`."""
+        git = ["git", "-C", repository or self.repository]
+        git += ["-c", "user.name=test", "-c", "user.email=test@test"]
         for words in ("init --quiet", "add --all", "commit --quiet --message files"):
             subprocess.run([*git, *words.split()], check=True)
 

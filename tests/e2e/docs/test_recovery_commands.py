@@ -1,0 +1,341 @@
+"""The blocks of docs/changing-voters.md and docs/recovery.md, in a cluster of docs/install.md.
+
+Each test is one story, because an installation takes a minute. ssh and systemctl are stand-ins.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import signal
+
+import pytest
+
+from tests.machines.debian import OWN
+from tests.machines.installed import UPGRADE, VOTERS_ONLY, block, installed
+from tests.readme import blocks
+from tests.releases import VERSIONS, check_out
+from tests.waiting import until
+from trex_paxos.core.seed import LIFE_SLOTS
+
+REPLACE = block("changing-voters.md", "Replace a voter that lost its disk")
+ADD = block("changing-voters.md", "Add voters")
+REMOVE = block("changing-voters.md", "Remove voters")
+FETCH = block("recovery.md", "Restore a backup", 0)
+RESTORE = block("recovery.md", "Restore a backup", 1)
+RECOVER = block("recovery.md", "A majority is lost")
+SWITCH_OVER = block("recovery.md", "After a recovery")
+
+THREE = {number: f"trex{number}" for number in (1, 2, 3)}
+FIVE = {number: f"trex{number}" for number in (1, 2, 3, 4, 5)}
+COMMENT = "# rack 12, ask the storage team"
+SQL = 'trex sql --read linearizable --deadline 60 "SELECT key, value FROM config"'
+START_AGENT = """mkdir /etc/trex/agent.d &&
+  printf 'name = "edge"\\nstore = "/var/lib/trex/agent"\\n' > /etc/trex/agent.d/store.toml &&
+  systemctl enable --now trex-agent"""
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(3000)]
+
+
+def corrupt(operator, voter, segment):
+    file = f"/var/lib/trex/voter-{voter}/journal/{segment:010d}.journal"
+    operator.on(f"trex{voter}", f"printf corrupt | dd of={file} bs=1 seek=70 conv=notrunc")
+
+
+def add_comment(operator):
+    operator.on(OWN, f"sed -i '/^id = 3$/a {COMMENT}' ~/trex/cluster/cluster.toml")
+
+
+def back_up(operator):
+    operator.on("app1", "systemctl start trex-backup")
+
+
+def test_a_voter_with_a_corrupt_journal_is_replaced_while_writes_continue(tmp_path):
+    with installed(tmp_path, 3, VOTERS_ONLY) as operator, operator.writing():
+        anyway = operator.refused(REPLACE, "needs no replacement")
+        operator.stop(3)
+        operator.refused(REPLACE, "systemctl start trex-voter@3")
+        corrupt(operator, 3, segment=2)
+        assert "Nothing is left to do" in operator.do(REPLACE)
+        assert operator.healthy_voters() == THREE
+        assert operator.old_journals("trex3") == 1
+        operator.stop(1)  # the new disk is now needed for a majority
+        operator.put("shape", "round")
+        assert operator.data()["colour"] == "green"
+        operator.refused(f"{anyway} {REPLACE}", "needs voter 3 for its majority")
+
+
+def check_an_old_segment_and_a_broken_installation_are_no_loss(operator):
+    operator.rows("snapshot --voter 3")
+    operator.stop(3)
+    corrupt(operator, 3, segment=1)
+    assert operator.machines.run("trex3", "trex-voter verify --id 3").returncode == 3
+    operator.refused(REPLACE, "can start from its journal")
+    operator.on("trex3", "rm /opt/trex/bin/python*")
+    operator.refused(REPLACE, "install_on trex3 trex-voter@3")
+    operator.do("install_on trex3 trex-voter@3")
+    assert operator.healthy_voters() == FIVE and operator.old_journals("trex3") == 0
+
+
+def check_a_data_directory_may_be_a_mount_point(operator):
+    operator.stop(3)
+    directory = "/var/lib/trex/voter-3"
+    operator.on("trex3", f"mount --bind {directory} {directory} && touch {directory}/FENCED")
+    operator.do(REPLACE)
+    assert operator.healthy_voters() == FIVE
+    operator.on("trex3", f"mountpoint {directory} && ls {directory}/old-*/journal/*1.journal")
+
+
+def check_a_mounted_journal_is_left_to_the_operator(operator):
+    operator.stop(2)
+    journal = "/var/lib/trex/fast"
+    setting = f"""sed -i '/^id = 2$/a journal_directory = "{journal}"'"""
+    operator.on(OWN, f"{setting} ~/trex/cluster/cluster.toml")
+    operator.on("trex2", f"{setting} /etc/trex/cluster.toml")
+    operator.on("trex2", f"mv /var/lib/trex/voter-2/journal {journal}")
+    operator.on("trex2", f"mount --bind {journal} {journal}")
+    command = f"{operator.refused('replace_voter 2', 'can start')} replace_voter 2"
+    operator.refused(command, f"{journal} is a mount point")
+    operator.on("trex2", f"ls {journal}/*.journal && mkdir /root/kept && mv {journal}/* /root/kept")
+    operator.do(command)
+    assert operator.healthy_voters() == FIVE
+
+
+def check_voters_are_added_and_removed(operator):
+    with operator.unreachable("app1"):
+        operator.refused(ADD, "these machines were missed: app1")
+    assert "trex7" not in operator.on("app1", "cat /etc/trex/cluster.toml")
+    operator.do(ADD)
+    assert "trex7" in operator.on("app1", "cat /etc/trex/cluster.toml")
+    operator.on("trex7", "systemctl restart trex-voter@7")
+    assert operator.healthy_voters() == FIVE | {6: "trex6", 7: "trex7"}
+
+    operator.refused("remove_voters 9", "has no voter 9")
+    operator.refused("remove_voters 1 2 3 4 5", "fewer than three")
+    with operator.unreachable("trex7"):
+        assert "If trex7 comes back" in operator.do(REMOVE)
+    assert not operator.is_running(6, "trex6") and operator.is_running(7, "trex7")
+    operator.do(REMOVE)
+    assert not operator.is_running(7, "trex7")
+    assert operator.healthy_voters() == FIVE
+
+
+def check_a_voter_moves_to_a_machine_that_keeps_its_version(operator):
+    before = operator.on("trex6", "readlink /opt/trex")
+    operator.stop(3)
+    with operator.unreachable("trex3"):
+        operator.refused(REPLACE, "replace_voter 3 HOST")
+        operator.refused("replace_voter 3 trex1", "trex1 already has voter 1")
+        operator.do("replace_voter 3 trex6")
+    assert operator.healthy_voters() == FIVE | {3: "trex6"}
+    assert operator.on("trex6", "readlink /opt/trex") == before
+    assert COMMENT in operator.on("app1", "cat /etc/trex/cluster.toml")
+
+
+def check_keys_are_rotated(operator):
+    def keys():
+        rows = operator.on(OWN, ". ~/trex/settings.sh; trex keys show --json 2> /dev/null")
+        return [(row["epoch"], row["gaps"]) for row in json.loads(rows)]
+
+    operator.on("trex5", "mount --bind -o ro /etc/trex /etc/trex")
+    operator.refused("rotate_keys", "send_credentials failed for trex5")
+    operator.on("trex5", "umount /etc/trex")
+    assert "finished an earlier rotation" in operator.do("rotate_keys")
+    assert keys() == [(2, [])] * 2
+    operator.do("rotate_keys")
+    assert keys() == [(3, [])] * 2
+
+
+@pytest.mark.full
+def test_voters_are_changed_and_keys_are_rotated_while_writes_continue(tmp_path):
+    with installed(tmp_path, 5, spare=("trex6", "trex7")) as operator:
+        add_comment(operator)
+        for check in (
+            check_an_old_segment_and_a_broken_installation_are_no_loss,
+            check_a_data_directory_may_be_a_mount_point,
+            check_a_mounted_journal_is_left_to_the_operator,
+            check_voters_are_added_and_removed,
+            check_a_voter_moves_to_a_machine_that_keeps_its_version,
+            check_keys_are_rotated,
+        ):
+            with operator.writing():
+                check(operator)
+        operator.put("last", "word")
+        assert "word" in operator.on("app1", SQL)
+
+
+def check_a_backup_replaces_a_working_cluster_only_once(operator):
+    back_up(operator)
+    token = operator.put("colour", "red")
+    backups = set(operator.on("app1", "cd /var/lib/trex-backup && ls").split())
+    operator.do(FETCH)
+    command = f"{operator.refused(RESTORE, 'The cluster works')} {RESTORE}"
+    operator.refused(command, "Nobody answered", typed=None)
+    operator.refused(command, "trex2 has a voter", typed="trex2\n")
+    assert operator.data()["colour"] == "red"
+
+    old = operator.cluster_id()
+    shown = operator.do(command, typed="thief\n")
+    assert "thief: listener" in shown and "app1: listener, shop, backup" in shown
+    assert "Revocations were taken" in shown and "trex-voter format" not in shown
+    assert operator.cluster_id("thief") == old != operator.cluster_id("app1")
+    assert operator.data()["colour"] == "green"
+    assert operator.put("colour", "blue") > token + LIFE_SLOTS // 2
+    assert "blue" in operator.on("app1", SQL)
+    assert "cart-7" in operator.on(
+        "app1", "runuser -u www-data -- /opt/shop/bin/python /opt/shop/shop.py"
+    )
+
+    assert [operator.old_journals(host) for host in FIVE.values()] == [1] * 5
+    assert set(operator.on("app1", "cd /var/lib/trex-backup/old-* && ls").split()) == backups
+    operator.on(
+        "app1", "ls /var/lib/trex-backup/trex-*.backup /var/lib/trex/old-*-listener-app1/*db"
+    )
+    operator.on(OWN, "cd ~/trex && ls old-*-cluster/authority/* old-*-data/last.backup")
+    operator.on("app1", "ls /var/lib/trex/old-*-agent/*db")
+    agent = f"{SQL} --dir /var/lib/trex/agent"
+    until(lambda: "blue" in operator.machines.run("app1", agent).stdout, 60)
+    operator.refused(command, "The cluster works")  # the line from the shell's history
+    assert operator.data()["colour"] == "blue"
+
+
+def check_the_same_backup_is_restored_after_all_disks_are_lost(operator):
+    token = operator.put("colour", "black")
+    for voter in FIVE:
+        operator.lose_disk(voter)
+    seed = "--seed /etc/trex/life.seed"
+    operator.on("trex1", f"trex-voter format --id 1 {seed}")  # a new disk is not a survivor
+    operator.refused("recover_majority", "restore_backup")
+    with operator.unreachable("app1"):
+        operator.refused(RESTORE, "switch_over app1")
+    assert operator.data()["colour"] == "green"
+    assert operator.put("colour", "white") > token
+    operator.do(SWITCH_OVER)
+    operator.do(SWITCH_OVER)
+    assert "white" in operator.on("app1", SQL)
+    assert len(operator.on("app1", "ls -d /var/lib/trex/old-*-listener-app1").split()) == 2
+
+
+def check_the_survivors_of_a_lost_majority_keep_their_writes(operator):
+    token = operator.put("colour", "yellow")
+    until(lambda: all(row["fixed"] >= token for row in operator.rows("status")), 60)
+    for voter in (3, 4, 5):
+        operator.stop(voter)
+    operator.refused("recover_majority", "Start them, and nothing is lost")
+    operator.lose_disk(3)
+    operator.on("trex1", "rm /opt/trex/bin/python*")
+    with operator.unreachable("trex4", "trex5"):
+        operator.refused(RESTORE, "recover_majority may lose less")
+        operator.refused("recover_majority", "4=HOST 5=HOST")
+        with operator.unreachable("trex3"):
+            operator.refused(RECOVER, "there will be two clusters")
+        old = operator.cluster_id()
+        operator.refused(RECOVER, "Type LOST", typed="\nno\n")
+        assert operator.cluster_id() == old and operator.is_running(2, "trex2")
+        assert "If trex4 comes back" in operator.do(RECOVER, typed="\nLOST\n")
+    assert operator.healthy_voters() == THREE | {4: "trex6", 5: "trex7"}
+    assert operator.data()["colour"] == "yellow"
+    assert operator.put("colour", "pink") > token + LIFE_SLOTS // 2
+    assert "pink" in operator.on("app1", SQL)
+    assert COMMENT in operator.on("trex6", "cat /etc/trex/cluster.toml")
+
+    operator.on("trex4", "systemctl start trex-voter@4")  # the machine boots again
+    operator.do(RECOVER)
+    assert not operator.is_running(4, "trex4") and operator.data()["colour"] == "pink"
+
+
+@pytest.mark.full
+def test_each_recovery_keeps_the_old_data_and_issues_higher_tokens(tmp_path):
+    with installed(tmp_path, 5, spare=("trex6", "trex7", "thief")) as operator:
+        add_comment(operator)
+        operator.on("thief", "useradd --system trex")
+        operator.do("send thief trex listener")
+        operator.on("app1", START_AGENT)
+        check_a_backup_replaces_a_working_cluster_only_once(operator)
+        check_the_same_backup_is_restored_after_all_disks_are_lost(operator)
+        check_the_survivors_of_a_lost_majority_keep_their_writes(operator)
+
+
+@pytest.mark.full
+def test_a_cluster_of_0_12_0_is_recovered_without_upgrading_a_server(tmp_path):
+    release = check_out(VERSIONS["0.12.0"], tmp_path / "release")
+    steps = blocks("sh", release / "docs" / "install.md")[:-2]
+    with installed(tmp_path, 3, steps, release=release) as operator:
+        hosts = (*THREE.values(), "app1")
+        before = [operator.on(host, "readlink /opt/trex") for host in hosts]
+        operator.put("shape", "round")
+        operator.lose_disk(2)
+        operator.lose_disk(3)
+        operator.do(UPGRADE.replace("upgrade_all", "install_here"))
+        shown = operator.do("recover_majority", typed="\nLOST\n")
+        assert "app1: listener, backup" in shown and "`HOST USER shop`" in shown
+        assert "round" in operator.on("app1", SQL)
+        operator.do("echo app1 www-data shop >> ~/trex/machines; " + SWITCH_OVER)
+        operator.on("app1", "runuser -u www-data -- /opt/shop/bin/python /opt/shop/shop.py")
+
+        operator.lose_disk(3)
+        operator.do(REPLACE)
+        assert operator.healthy_voters() == THREE
+
+        # The operator's machine is lost too. The offline copy has no credentials.
+        token = operator.put("shape", "square")
+        for voter in THREE:
+            operator.lose_disk(voter)
+        operator.on(OWN, "rm -r ~/trex/cluster/credentials")
+        operator.do(FETCH + RESTORE)
+        assert operator.data()["shape"] == "round" and operator.put("shape", "flat") > token
+        assert "flat" in operator.on("app1", SQL)
+        assert [operator.on(host, "readlink /opt/trex") for host in hosts] == before
+
+
+INTERRUPTING_SSH = r"""#!/bin/bash
+# Kills the command before each remote step that it has not seen yet. The next time, it lets the
+# step run and then kills the command. From then on, the step runs undisturbed.
+seen=/root/seen/$(printf '%s\0' "$@" | sha256sum | cut -c 1-32)
+if mkdir "$seen" 2> /dev/null; then kill -9 0; fi
+/usr/local/sbin/ssh "$@"
+code=$?
+if mkdir "$seen/ran" 2> /dev/null; then kill -9 0; fi
+exit $code
+"""
+REPEATS_MAX = 300
+
+
+def repeat_until_done(operator, command):
+    """Run ``command`` until it is no longer interrupted. Returns the number of remote steps."""
+    write = f"printf %s {shlex.quote(INTERRUPTING_SSH)} > trap/ssh && chmod +x trap/ssh"
+    operator.on(OWN, f"rm -rf seen && mkdir -p trap seen && {write}")
+    script = f". ~/trex/settings.sh; PATH=/root/trap:$PATH; {command}"
+    for repeats in range(REPEATS_MAX):
+        ran = operator.paste(f"setsid --wait bash -c {shlex.quote(script)} || exit $?")
+        if ran.returncode == 0:
+            steps = int(operator.on(OWN, "ls seen | wc -l"))
+            assert repeats == 2 * steps
+            return steps
+        assert ran.returncode == 128 + signal.SIGKILL, ran.stdout
+    raise AssertionError(f"{command} has not finished in {REPEATS_MAX} attempts")
+
+
+@pytest.mark.full
+@pytest.mark.timeout(6000)
+def test_a_replacement_and_a_restore_survive_an_interruption_at_each_remote_step(tmp_path):
+    with installed(tmp_path, 3, spare=("trex6",)) as operator:
+        with operator.writing():
+            operator.lose_disk(3)
+            assert repeat_until_done(operator, "replace_voter 3 trex6") > 10
+        voters = THREE | {3: "trex6"}
+        assert operator.healthy_voters() == voters
+
+        back_up(operator)
+        saved, token = operator.data(), operator.put("colour", "vermilion")
+        backups = operator.on("app1", "cd /var/lib/trex-backup && ls")
+        operator.do(FETCH)
+        anyway = operator.refused(RESTORE, "The cluster works")
+        assert repeat_until_done(operator, f"{anyway} {RESTORE}") > 20
+        assert operator.healthy_voters() == voters and operator.data() == saved
+        assert token < operator.put("colour", "blue") < 2 * LIFE_SLOTS, "it was restored once"
+        assert "blue" in operator.on("app1", SQL)
+        assert operator.on("app1", "cd /var/lib/trex-backup/old-* && ls") == backups
+        for host in voters.values():
+            old = "grep -l -a vermilion /var/lib/trex/old-*/journal/*.journal"
+            assert operator.on(host, old), "the write after the backup was only set aside"

@@ -1,0 +1,213 @@
+"""The decisions and file edits of deploy/install/repair, without any server.
+
+tests/e2e/docs/test_recovery_commands.py runs the commands themselves.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from repair import __main__ as command_line
+from repair import console, files, machines, on_server, remains, server, trex
+from repair.cluster_file import ClusterFile
+from repair.console import RepairError
+from repair.machines import Delivery
+
+from trex_paxos.core.cluster import parse_cluster
+from trex_paxos.core.seed import LIFE_SLOTS
+from trex_paxos.dashboard.admin.cluster_init import cluster_file
+
+HOSTS = [f"trex{number}" for number in range(1, 6)]
+BACKUP = trex.Snapshot(Path("trex.backup"), None, slot=100)
+
+
+@pytest.fixture
+def cluster():
+    text = cluster_file("trex", HOSTS, range(7400, 7417), data=Path("/data"), listen_host="0.0.0.0")
+    return ClusterFile(text.replace('host = "trex3"', "# rack 12\nhost = 'trex3'  # leased"))
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    monkeypatch.setattr(files, "HOME", tmp_path)
+    monkeypatch.setattr(files, "CLUSTER", tmp_path / "cluster")
+    monkeypatch.setattr(files, "_NEXT_CLUSTER", tmp_path / "cluster.next")
+    monkeypatch.setattr(files, "CREDENTIALS", tmp_path / "cluster/credentials")
+    monkeypatch.setattr(machines, "PATH", tmp_path / "machines")
+    monkeypatch.setattr(console, "tasks", [])
+    monkeypatch.setenv("APP", "app1")
+    (files.CREDENTIALS / "listener").mkdir(parents=True)
+    return tmp_path
+
+
+def comments(text):
+    return [line.partition("#")[2] for line in text.splitlines() if "#" in line]
+
+
+def test_edits_of_the_cluster_file_keep_its_comments(cluster):
+    moved = cluster.with_voter(cluster.voter(3).on("fd00::6")).with_id("ab" * 16)
+    grown = moved.with_voter(cluster.voter(1).numbered(12).on("trex7"))
+    assert comments(grown.text) == comments(cluster.text)
+    parsed = parse_cluster(grown.text, "edited")
+    assert (parsed.cluster_id, parsed.voter(3).host) == ("ab" * 16, "fd00::6")
+    assert (parsed.voter(12).directory, parsed.voter(12).bind_host) == ("/data/voter-12", "0.0.0.0")
+    assert grown.voter(3).address == "[fd00::6]:7407"
+
+    shrunk = grown.without_voter(3)
+    assert parse_cluster(shrunk.text, "edited").voter_ids == (1, 2, 4, 5, 12)
+    assert "# rack 12" in shrunk.text
+
+
+def test_a_moved_voter_does_not_listen_on_the_old_machines_address(cluster):
+    own = 'listen_host = "10.0.0.1"\nhttp = "10.0.0.1:8000"\nhealth = "127.0.0.1:8001"'
+    voter = ClusterFile(cluster.text.replace('listen_host = "0.0.0.0"', own, 1)).voter(1)
+    settings = voter.on("trex6").settings
+    found = [settings[key] for key in ("listen_host", "http", "health")]
+    assert found == ["0.0.0.0", "trex6:8000", "127.0.0.1:8001"]
+
+
+def test_a_layout_that_cannot_be_edited_is_rejected():
+    inline = ClusterFile('cluster_id = "ab"\nvoters = [{id = 1, host = "a"}, {id = 2, host = "b"}]')
+    with pytest.raises(RepairError, match="cannot edit"):
+        inline.with_voter(inline.voter(2).on("c"))
+
+
+def test_a_confirmation_counts_only_for_its_own_cluster(monkeypatch):
+    monkeypatch.setenv("ANYWAY", "aaaaaaaa")
+    console.refuse_unless_confirmed("a" * 32, ["It works."])
+    with pytest.raises(RepairError, match=r"It works\.\n.*ANYWAY=bbbbbbbb before"):
+        console.refuse_unless_confirmed("b" * 32, ["It works."])
+
+
+def objections(cluster, states, backup, learners=(), works=False, snapshot=0):
+    """``states`` has a word for each voter's journal, or "-" for an unreachable machine."""
+    snapshots = [f"/data/snapshots/{snapshot:016d}.snapshot"]
+    journals = {
+        number: server.Journal(state, snapshots)
+        for number, state in enumerate(states.split(), 1)
+        if state != "-"
+    }
+    status = trex.Status(works, {}, frozenset(), frozenset(learners), frozenset(), "")
+    left = remains.Remains(cluster, status, journals, frozenset(learners))
+    return " ".join(remains.objections(left, backup))
+
+
+def test_no_new_cluster_is_made_while_a_majority_has_its_journals(cluster):
+    for backup in (None, BACKUP):
+        assert "nothing is lost" in objections(cluster, "intact unchecked running - -", backup)
+        assert "The cluster works" in objections(cluster, "running " * 5, backup, works=True)
+    assert objections(cluster, "intact running unusable missing blank", None) == ""
+
+
+def test_a_new_disk_is_not_a_survivor(cluster):
+    assert objections(cluster, "running running running - -", None, learners=[3]) == ""
+    assert objections(cluster, "running blank missing - -", BACKUP, learners=[1]) == ""
+
+
+def test_a_backup_is_not_restored_while_a_voter_has_newer_data(cluster):
+    assert "recover_majority" in objections(cluster, "intact missing missing - -", BACKUP)
+    lost = "unusable missing missing - -"
+    assert "snapshot that is newer" in objections(cluster, lost, BACKUP, snapshot=101)
+    assert objections(cluster, lost, BACKUP, snapshot=100) == ""
+    assert objections(cluster, lost, BACKUP, snapshot=LIFE_SLOTS) == "", "it is the initial data"
+    assert on_server.LIFE_SLOTS == LIFE_SLOTS
+
+
+def test_an_unreachable_majority_may_be_a_second_cluster(cluster):
+    assert "two clusters" in objections(cluster, "intact intact - - -", None)
+    assert "two clusters" in objections(cluster, "missing missing - - -", BACKUP)
+
+
+@pytest.mark.usefixtures("home")
+def test_a_missing_list_starts_with_what_the_install_page_has_sent():
+    (files.CREDENTIALS / "backup").mkdir()
+    for delivery in ("trex1 trex voter-1", "web1 trex web", "web1 root web"):
+        machines.record(Delivery(*delivery.split()))
+    listed = [" ".join(each) for each in machines.read()]
+    assert listed == ["app1 trex listener", "app1 trex-backup backup", "web1 root web"]
+
+
+@pytest.mark.usefixtures("home")
+def test_a_machine_that_is_left_out_stays_off_the_list(monkeypatch):
+    web = Delivery("web1", "trex", "web")
+    machines.record(web)
+    for answer, words in (("", "Nobody answered"), ("app2\n", "not one of these machines")):
+        monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+        with pytest.raises(RepairError, match=words):
+            machines.review((), machines.read(), asks=True)
+    monkeypatch.setattr("sys.stdin", io.StringIO("app1\n"))
+    machines.review((), machines.read(), asks=True)
+    assert machines.read() == [web]
+
+
+@pytest.mark.usefixtures("home")
+def test_revoked_credentials_are_not_sent(monkeypatch):
+    for name in ("stolen", "gone"):
+        machines.record(Delivery("web1", "trex", name))
+    states = {"listener": "valid", "stolen": "revoked"}
+    monkeypatch.setattr(trex, "certificate_states", lambda: states)
+    assert [each.name for each in machines.deliverable()] == ["listener"]
+
+
+@pytest.mark.parametrize("renames", [0, 1, 2])
+def test_an_interrupted_switch_leaves_one_whole_cluster(home, monkeypatch, renames):
+    (home / "new").mkdir()
+    rename, left = files.rename, iter(range(renames))
+
+    def interrupted(source, target):
+        if next(left, None) is None:
+            raise KeyboardInterrupt
+        rename(source, target)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(files, "rename", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            files.switch_cluster(home / "new")
+    files.finish_switch()
+    assert files.CLUSTER.is_dir() and files.CREDENTIALS.exists() == (renames < 2)
+    assert len(list(home.glob("*/credentials/listener"))) == 1
+
+
+def test_data_behind_a_link_is_set_aside_on_its_own_disk(tmp_path):
+    (real := tmp_path / "disk/voter-1").mkdir(parents=True)
+    (link := tmp_path / "voter-1").symlink_to(real)
+    for text in ("first", "second"):
+        (link / "journal").write_text(text)
+        on_server._empty(link)
+        on_server._empty(link)
+    assert link.is_symlink() and list(link.iterdir()) == []
+    kept = sorted(path.read_text() for path in real.parent.glob("old-*/journal"))
+    assert kept == ["first", "second"]
+
+
+def test_arguments_reach_a_server_as_text(tmp_path):
+    directory = tmp_path / "it's $(touch ran); `touch ran`"
+    (directory / "snapshots").mkdir(parents=True)
+    (snapshot := directory / f"snapshots/{7:016d}.snapshot").touch()
+    text = f'cluster_id = "ab"\n[[voters]]\nid = 1\ndirectory = {json.dumps(str(directory))}'
+    script = server._script(on_server.examine, {"text": text, "voter": 1})
+    shown = subprocess.check_output(["bash", "-c", script], cwd=tmp_path)
+    assert json.loads(shown) == {"state": "missing", "snapshots": [str(snapshot)]}
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("replace_voter", "three"),
+        ("replace_voter", "3", "trex6; true"),
+        ("add_voters", "6"),
+        ("add_voters",),
+        ("recover_majority", "4=-oOption"),
+        ("recover_majority", "4=trex6", "4=trex7"),
+        ("restore_backup", "one.backup", "two.backup"),
+    ],
+)
+def test_bad_arguments_are_usage_errors(words, capsys):
+    with pytest.raises(SystemExit) as exited:
+        command_line.main(*words)
+    assert exited.value.code == 2 and f"{words[0]}: error:" in capsys.readouterr().err
