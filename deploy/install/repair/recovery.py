@@ -199,6 +199,7 @@ def _carry_out(plan: Recovery, cluster: ClusterFile) -> None:
         plan.is_running = True
         plan.save()
     say("The new cluster is running.")
+    to_do(sending.RESTART_APPLICATIONS)
     for name in machines.unrecorded():
         to_do(
             f"No machine is listed for the credentials {name}. For each one that uses them, add "

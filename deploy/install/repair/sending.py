@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 from repair import checks, files, machines, on_server, server
 from repair.cluster_file import ClusterFile
 from repair.console import RepairError, say, to_do
 from repair.machines import Delivery
 from repair.plans import Recovery
+
+RESTART_APPLICATIONS: Final = (
+    "Restart your own applications. If one embeds a listener with a store, first move the store's "
+    "directory aside."
+)
 
 
 def send_all(*, asks: bool) -> None:
@@ -80,10 +86,7 @@ def _switch(host: str, cluster: ClusterFile, deliveries: Sequence[Delivery]) -> 
         recovery.to_switch.remove(host)
         recovery.save()
     say(f"{host} uses the new cluster.")
-    to_do(
-        "Restart your own applications. Give each listener that they embed an empty directory, if "
-        "it has a store."
-    )
+    to_do(RESTART_APPLICATIONS)
     if has_proxy_agent:
         to_do(
             f"Once your servers are in service: ssh root@{host} systemctl restart trex-proxy-agent"

@@ -301,13 +301,19 @@ exit $code
 REPEATS_MAX = 300
 
 
-def repeat_until_done(operator, command):
-    """Run ``command`` until it is no longer interrupted. Returns the number of remote steps."""
-    write = f"printf %s {shlex.quote(INTERRUPTING_SSH)} > trap/ssh && chmod +x trap/ssh"
+def with_ssh(operator, program, command):
+    """``command`` in a process group of its own, and with ``program`` in front of ssh."""
+    write = f"printf %s {shlex.quote(program)} > trap/ssh && chmod +x trap/ssh"
     operator.on(OWN, f"rm -rf seen && mkdir -p trap seen && {write}")
     script = f". ~/trex/settings.sh; PATH=/root/trap:$PATH; {command}"
+    return f"setsid --wait bash -c {shlex.quote(script)} || exit $?"
+
+
+def repeat_until_done(operator, command):
+    """Run ``command`` until it is no longer interrupted. Returns the number of remote steps."""
+    interrupted = with_ssh(operator, INTERRUPTING_SSH, command)
     for repeats in range(REPEATS_MAX):
-        ran = operator.paste(f"setsid --wait bash -c {shlex.quote(script)} || exit $?")
+        ran = operator.paste(interrupted)
         if ran.returncode == 0:
             steps = int(operator.on(OWN, "ls seen | wc -l"))
             assert repeats == 2 * steps
@@ -339,3 +345,55 @@ def test_a_replacement_and_a_restore_survive_an_interruption_at_each_remote_step
         for host in voters.values():
             old = "grep -l -a vermilion /var/lib/trex/old-*/journal/*.journal"
             assert operator.on(host, old), "the write after the backup was only set aside"
+
+
+KILL_AFTER_THE_LAST_START = r"""#!/bin/bash
+/usr/local/sbin/ssh "$@" || exit
+[[ $* != *" start_voter '{\"voter\": 3,"* ]] || kill -9 0
+"""
+
+
+def check_a_newer_snapshot_is_added_to_a_stale_survivor(operator):
+    operator.stop(1)
+    operator.put("shape", "round")
+    until(lambda: len({row.get("fixed") for row in operator.rows("status")} - {None}) == 1, 60)
+    operator.rows("snapshot --voter 2")
+    operator.stop(2)
+    operator.on("trex2", "truncate --size 10 /var/lib/trex/voter-2/journal/*.journal")
+    operator.lose_disk(3)
+    assert "cannot start from its journal" in operator.do("recover_majority", typed="\nLOST\n")
+    assert operator.data()["shape"] == "round"
+
+
+def check_a_newer_backup_is_added_to_a_stale_survivor(operator):
+    operator.stop(1)
+    operator.put("shape", "square")
+    back_up(operator)
+    operator.lose_disk(2)
+    operator.lose_disk(3)
+    operator.do("recover_majority --yes --accept-loss", typed=None)
+    assert operator.data()["shape"] == "square"
+
+
+def check_a_machine_is_replaced_halfway_through_a_restore(operator):
+    operator.do(FETCH)
+    command = f"{operator.refused(RESTORE, 'The cluster works')} {RESTORE.strip()}"
+    ran = operator.paste(with_ssh(operator, KILL_AFTER_THE_LAST_START, command))
+    assert ran.returncode == 128 + signal.SIGKILL
+    operator.put("shape", "flat")  # the new cluster has formed, with the disk that is lost next
+    operator.stop(3)
+    with operator.unreachable("trex3"):
+        operator.refused("replace_voter 3 trex6", "A recovery is unfinished")
+        operator.refused("recover_majority", "Another recovery is unfinished")
+        operator.refused(command, "3=HOST")
+        operator.do(f"{command} 3=trex6")
+    assert operator.healthy_voters() == THREE | {3: "trex6"}
+    assert "flat" in operator.on("app1", SQL)
+
+
+@pytest.mark.full
+def test_a_recovery_finds_the_newest_data_and_survives_the_loss_of_another_machine(tmp_path):
+    with installed(tmp_path, 3, spare=("trex6",)) as operator:
+        check_a_newer_snapshot_is_added_to_a_stale_survivor(operator)
+        check_a_newer_backup_is_added_to_a_stale_survivor(operator)
+        check_a_machine_is_replaced_halfway_through_a_restore(operator)
