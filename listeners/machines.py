@@ -62,7 +62,7 @@ def followed_by(machine: MetadataMachine) -> str:
 def in_words(name: str) -> str:
     """A description of the machine ``name``, for an error message."""
     if name == OWN_MACHINE:
-        return "a Machine of its user's"
+        return "a custom Machine"
     if name.startswith(SERVICE_PREFIX):
         return "a service" if name == SOME_SERVICE else f"the service {name[len(SERVICE_PREFIX) :]}"
     return "no service"

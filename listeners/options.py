@@ -112,7 +112,7 @@ def store_limits(options: ListenerOptions) -> StoreLimits:
         history_bytes = _size_bytes(history)
         if history_bytes < HISTORY_BYTES_MIN:
             raise ConfigError(
-                'history is "all", "none" or a number of slots, or a size of at least '
+                'history must be "all", "none", a number of slots, or a size of at least '
                 f"{HISTORY_BYTES_MIN >> 20}MiB such as 2GiB, not {options.history!r}"
             )
     memory, memory_bytes = str(options.memory), None
@@ -120,8 +120,8 @@ def store_limits(options: ListenerOptions) -> StoreLimits:
         memory_bytes = _size_bytes(f"{memory}B" if memory.isdecimal() else memory)
         if memory_bytes < MEMORY_BYTES_MIN:
             raise ConfigError(
-                f'memory is "auto" or a size of at least {MEMORY_BYTES_MIN >> 20}MiB such as 1GiB, '
-                f"not {options.memory!r}"
+                f'memory must be "auto" or a size of at least {MEMORY_BYTES_MIN >> 20}MiB such as '
+                f"1GiB, not {options.memory!r}"
             )
     return StoreLimits(slots, history_bytes, memory_bytes, is_default=history == "auto")
 

@@ -212,7 +212,7 @@ class ReadBarrier:
         """What the newest round of requests to the voters is waiting for, as text for an error
         message."""
         if self._era is None:
-            return "the first slot has not come yet, which says who votes"
+            return "the listener has not yet received the first slot, which lists the voters"
         if slot := max((each.slot or 0 for each in self._answered), default=0):
             return f"slot {slot}, which a voter has accepted, was not applied"
         voters = self._era.voters
@@ -223,7 +223,7 @@ class ReadBarrier:
             if voter not in slots
         ]
         needed = Majority(voters).promise_weight
-        summary = f"{len(slots)} of {len(voters)} voters answered, and {needed} must"
+        summary = f"{len(slots)} of {len(voters)} voters answered, but the read needs {needed}"
         return ". ".join([summary, *silent])
 
     def _ask_soon(self) -> None:
@@ -318,7 +318,9 @@ class ReadBarrier:
         except CatchupError as error:
             return error.reason
         if not isinstance(answer, AcceptedSlot):
-            return answer.reason if isinstance(answer, AskOther) else "it answered wrongly"
+            return (
+                answer.reason if isinstance(answer, AskOther) else "it sent an unexpected response"
+            )
         if frame.boot < self._boots.get(frame.incarnation, 0):
             return "its disk is an old copy of the one that votes"
         self._boots[frame.incarnation] = frame.boot
@@ -328,7 +330,11 @@ class ReadBarrier:
             if disk not in question.slots or answer.slot < question.slots[disk]:
                 question.slots[disk] = answer.slot
                 self._decide(question)
-        return "its disk is not the one that votes" if self._lacks(questions, voter) else ""
+        return (
+            "its disk is not the one registered for this voter"
+            if self._lacks(questions, voter)
+            else ""
+        )
 
     @staticmethod
     def _answers(era: Era, question: _Question) -> dict[int, int]:

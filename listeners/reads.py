@@ -151,8 +151,9 @@ class MemoryReads(ABC):
         view = self._view()
         if not view.confirmed:
             raise NotReadyError(
-                f"listener {self._own_name()} has not caught up since its start, so it may not "
-                f"know {unknown}. Call wait_ready() first, or last_known() if an old ring will do"
+                f"listener {self._own_name()} has not caught up since it started, so it may not "
+                f"know {unknown}. Call wait_ready() first, or last_known() if a stale ring is "
+                "acceptable"
             )
         return view
 
@@ -247,7 +248,7 @@ class MemoryReads(ABC):
 
         In a ring of nodes, write through ``open_gateway`` instead. There the first call gives a
         ``UserWarning``, because such a write can miss a node that joins or returns."""
-        view = self._confirmed_view("all that must get this write")
+        view = self._confirmed_view("all the members that must receive this write")
         state, name = view.state, known_ring(view, ring)
         if warning := self._warning_due(state, name):
             warnings.warn(warning, stacklevel=2)

@@ -687,7 +687,10 @@ async def open_listener_replica(
                 if each.is_file():
                     from trex_paxos.listeners.store.file import StoreError
 
-                    raise StoreError(f"{each} is a file. The directory of a listener is a folder")
+                    raise StoreError(
+                        f"{each} is a file, so the listener's directory cannot be created. Choose "
+                        "another path"
+                    )
             if optional is None:
                 _check_no_evidence(directory)
         if directory is not None and not options.stores:
@@ -740,8 +743,8 @@ def _check_no_evidence(directory: Path) -> None:
     if (directory / EVIDENCE_FILE).exists():
         raise ConfigError(
             f"{directory / EVIDENCE_FILE}: this listener stopped, because voters signed "
-            "contradicting tips. Find out which disk or voter is wrong. Then delete this "
-            "file and the store beside it."
+            "contradicting tips (hashes of the log). Find out which disk or voter is wrong. Then "
+            "delete this file and the store beside it."
         )
 
 

@@ -175,8 +175,10 @@ class Reports:
             log(
                 logging.WARNING,
                 "listener.cluster_file.old",
-                why="the file names too few of today's voters, so the next start may find none",
-                advice="bring the new cluster file and new credentials, and restart the listener",
+                why="the cluster file lists too few of the current voters, so the listener may "
+                "find none after a restart",
+                advice="copy the new cluster file and new credentials to this machine, and restart "
+                "the listener",
             )
         self._has_old_file = has_old_file
 

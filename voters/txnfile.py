@@ -163,12 +163,12 @@ def read_txn(text: str, what: str = "FILE") -> TxnFile:
         raise
     except (ValueError, RecursionError) as error:
         if is_json and re.search("/[/*]", syntax_of(text.replace("#", "//"))):
-            raise FileError(f"{what} is no JSON: it has a comment. Remove it") from error
+            raise FileError(f"{what} is not valid JSON: it has a comment. Remove it") from error
         why = explain_syntax(error, text)
-        raise FileError(f"{what} is no {'JSON' if is_json else 'TOML'}: {why}") from error
+        raise FileError(f"{what} is not valid {'JSON' if is_json else 'TOML'}: {why}") from error
     parts = _converted(found, _RawTransaction, "")
     if parts == _RawTransaction():
-        raise FileError(f"{what} asks for nothing")
+        raise FileError(f"{what} contains no comparisons or operations")
     return TxnFile(
         [_comparison(each, f"compare[{at}]") for at, each in enumerate(parts.compare)],
         [_operation(each, f"then[{at}]") for at, each in enumerate(parts.then)],
@@ -183,14 +183,16 @@ def _check_lengths(found: dict[str, object]) -> None:
     for name, part in found.items():
         most = TXN_COMPARES_MAX if name == "compare" else TXN_OPERATIONS_MAX
         if isinstance(part, list) and len(part) > most:
-            raise FileError(f"{name}: over {most}. Do it in several transactions")
+            raise FileError(
+                f"{name}: more than {most} entries. Split them into several transactions"
+            )
 
 
 def _each_once(pairs: list[tuple[str, object]]) -> None:
     names = set()
     for name, _ in pairs:
         if name in names:
-            raise FileError(f"{name}: it stands in one object twice. Remove one")
+            raise FileError(f"{name}: it appears twice in the same object. Remove one")
         names.add(name)
 
 
@@ -207,11 +209,11 @@ def _comparison(part: dict[str, Any], at: str) -> Compare:
         other = {"value": _BASE64, _BASE64: "value"}.get(field, field)
         if value is None and part.get(other) is None:
             raise FileError(
-                f"{at}.{field}: null would match anything. Give a value, or compare `exists`"
+                f"{at}.{field}: null would match anything. Set a value, or compare `exists`"
             )
     conditions = [field for field in part.keys() - _RANGE - {name} if part[field] != {}]
     if not conditions and name != "lease":
-        raise FileError(f"{at} compares nothing. Add what is to be so, such as `exists`")
+        raise FileError(f"{at} compares nothing. Add a condition, such as `exists`")
     return compared
 
 
@@ -238,7 +240,7 @@ def _called(module: ModuleType, name: str, arguments: msgspec.Struct, at: str) -
         try:
             raw = base64.b64decode("".join(encoded.split()), validate=True)
         except ValueError as error:
-            raise FileError(f"{at}.{_BASE64} is no base64: {error}") from error
+            raise FileError(f"{at}.{_BASE64} is not valid base64: {error}") from error
         given["value"] = text_or_bytes(raw)
     elif module is do and given.get("value", "") is None:
         raise FileError(f"{at}.value: it is missing")

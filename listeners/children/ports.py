@@ -215,14 +215,14 @@ def check_cert_auth(ports: tuple[PortTls, ...], client_ca: Path | None) -> None:
     ``--client-cert-auth`` demands. That needs TLS, and the authorities in ``client_ca``."""
     if client_ca is None:
         raise ConfigError(
-            "--client-cert-auth needs the authorities of the clients' certificates. Add --client-ca"
+            "--client-cert-auth needs the CAs that issue the clients' certificates. Add --client-ca"
         )
     for port in ports:
         if port.address and not port.has_tls:
             raise ConfigError(
-                f"--client-cert-auth holds for every port, but {port.option} {port.address} has no "
-                f"TLS, so nobody could show a certificate there. Give it HOST:PORT and "
-                f"{port.option}-certificate, or leave that port out"
+                f"--client-cert-auth applies to every port, but {port.option} {port.address} has "
+                "no TLS, so clients cannot present a certificate there. Set it to HOST:PORT and "
+                f"add {port.option}-certificate, or leave that port out"
             )
 
 
@@ -234,7 +234,7 @@ def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path 
     for option, address, certificate, is_insecure in ports:
         if is_insecure and certificate:
             why = f"{option}-insecure turns TLS off, and {option}-certificate turns it on"
-            raise ConfigError(f"{why}. Give one of them")
+            raise ConfigError(f"{why}. Use only one of them")
         if is_insecure and not address:
             raise ConfigError(f"{option}-insecure needs an address. Add {option} HOST:PORT")
         if is_insecure and is_exposed(option, address):
@@ -247,7 +247,7 @@ def check_ports(ports: tuple[PortTls, ...], client_ca: Path | None, users: Path 
             log_event(LOG, logging.WARNING, "listener.port.insecure", fields)
     if client_ca and not has_tls:
         raise ConfigError(
-            "--client-ca needs a port that serves TLS, and here none does. Add --etcd-certificate "
+            "--client-ca needs a port that serves TLS, but no port does. Add --etcd-certificate "
             "or --http-certificate"
         )
     if users and not any(each.address for each in ports):
@@ -266,7 +266,7 @@ def writer_folder(base: Path, given: Path | None) -> Path:
             next(given.iterdir(), None)
     except OSError as error:
         raise ConfigError(
-            f"--write-credentials {given}: {error.strerror}. Name a folder that `trex cert issue "
-            "--role writer` has made, or will write into"
+            f"--write-credentials {given}: {error.strerror}. Pass a directory that `trex cert "
+            "issue --role writer` has created, or will write to"
         ) from error
     return given or base / FOLDER / CREDENTIALS

@@ -63,11 +63,11 @@ from trex_paxos.runtime.aio.thread_pool import Workers
 from trex_paxos.runtime.portable import clock_ms
 
 NO_MAJORITY: Final = (
-    "The listener reaches no voter that is in touch with a majority. Run `trex doctor` on this "
-    "machine"
+    "The listener cannot reach any voter that is in contact with a majority. Run `trex doctor` on "
+    "this machine"
 )
 BEHIND: Final = (
-    "The listener is catching up. If that does not end, check the load and the disk of this machine"
+    "The listener is catching up. If this persists, check the load and the disk of this machine"
 )
 AHEAD: Final = (
     "The voters' log is shorter than this listener's copy, so they cannot confirm the copy. If "
@@ -253,7 +253,10 @@ class CatchingUp:
         history."""
         snapshot, machine = await self._workers.run(decode_snapshot, data), self._machine
         if (snapshot.slot, snapshot.chain) != (offer.slot, offer.chain):
-            raise SnapshotError(f"it is at slot {snapshot.slot}, offered was {offer.slot}")
+            raise SnapshotError(
+                f"the snapshot at slot {snapshot.slot} does not match the one that was offered, "
+                f"at slot {offer.slot}"
+            )
         snapshot.require_history(self._genesis())
         decode = partial(jump_to, helper=helper, skips=skips)
         jump = await self._workers.run(decode, snapshot, machine.current().state, machine.followed)

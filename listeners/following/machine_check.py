@@ -55,7 +55,8 @@ class MachineCheck:
             if name != machine.name:
                 raise ConfigError(
                     f"{self._name} is a read replica of {in_words(machine.name)}, but the cluster "
-                    f"runs {in_words(name)}. Give open_replica the class that the voters run, or "
-                    "the file of another cluster. open_listener needs no class"
+                    f"runs {in_words(name)}. Pass open_replica the class that the voters run, or "
+                    "a different cluster file. Alternatively, use open_listener, which needs no "
+                    "class"
                 )
             self.may_apply = True

@@ -148,13 +148,13 @@ async def _unserved(can_write: bool, request: Request, error: Exception) -> Resp
     request to write gets 405 with advice on how to allow writes."""
     assert isinstance(error, HTTPException)
     if not can_write and _WRITE.fullmatch(f"{request.method} {request.scope['path']}"):
-        why = "This service only reads. To write, start `trex-listener run` with --http-write"
+        why = "This service is read-only. To write, start `trex-listener run` with --http-write"
         headers = error.headers or {"allow": ""}
         return RefusedError(405, "method_not_allowed", why, headers).response()
     if error.status_code == 405:
-        why = f"{request.method} is not possible here"
+        why = f"{request.method} is not allowed for this path"
         return RefusedError(405, "method_not_allowed", why, error.headers).response()
-    why = "There is nothing here. GET /v1/openapi.json says what there is"
+    why = "This path does not exist. GET /v1/openapi.json lists the available paths"
     return RefusedError(error.status_code, "unknown_path", why).response()
 
 
@@ -164,7 +164,7 @@ async def _stopped(_request: Request, error: Exception) -> Response:
 
 async def _failed(listener: Listener, _request: Request, error: Exception) -> Response:
     age = {AGE_HEADER: own_age(listener)}  # this response passes no middleware
-    why = f"{type(error).__name__}. The log says more"
+    why = f"{type(error).__name__}. See the listener's log for details"
     return RefusedError(500, "internal", why, age).response()
 
 

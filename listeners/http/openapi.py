@@ -26,7 +26,7 @@ _SLOT: Final = {
 }
 
 _UNCHANGED: Final = {
-    "description": "Nothing of it has changed since the slot in If-None-Match.",
+    "description": "The result has not changed since the slot in If-None-Match.",
     "headers": _AGE,
 }
 
@@ -57,7 +57,7 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     schemas, components = msgspec.json.schema_components(types, ref_template=_REFERENCE)
     by_type = dict(zip(map(id, types), schemas, strict=True))
     failure = {
-        "description": "No answer. `error` says why, for programs.",
+        "description": "The request failed. `error` is a machine-readable reason.",
         "headers": _AGE,
         "content": {JSON: {"schema": by_type[id(Failure)]}},
     }

@@ -224,7 +224,7 @@ def asked(request: Request, question: type[_Q]) -> _Q:
             max_num_fields=PARAMETERS_MAX,
         )
     except ValueError as error:
-        raise RefusedError(400, "invalid", "the address is no text in UTF-8") from error
+        raise RefusedError(400, "invalid", "the URL is not valid UTF-8") from error
     given = dict(request.path_params)
     for name, value in query:
         if name in given:

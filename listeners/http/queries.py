@@ -143,9 +143,14 @@ class SqlSocketClient:
         if self._path is None:
             raise SqlUnavailableError("this listener keeps no store")
         if caller and self._waiting[caller] >= CLIENT_WAITING_MAX:
-            raise SqlBusyError(f"{CLIENT_WAITING_MAX} queries of yours run or wait already")
+            raise SqlBusyError(
+                f"{CLIENT_WAITING_MAX} of your queries are already running or waiting. Try again "
+                "later"
+            )
         if self._waiting.total() >= WAITING_MAX:
-            raise SqlBusyError(f"{WAITING_MAX} queries run or wait already")
+            raise SqlBusyError(
+                f"{WAITING_MAX} queries are already running or waiting. Try again later"
+            )
         until_s = anyio.current_time() + level.wait_s
         share = asyncio.Semaphore(CLIENT_RUNNING_MAX if caller else RUNNING_MAX)
         share = self._shares.setdefault(caller, share)
@@ -160,16 +165,18 @@ class SqlSocketClient:
                     )
         finally:
             self._waiting -= Counter({caller: 1})  # subtraction drops a caller at 0
-        raise SqlDeadlineError(f"the query was not done in {level.wait}")
+        raise SqlDeadlineError(f"the query did not finish within {level.wait}")
 
     def _response(self, request: Request, message: bytes, level: Level, caller: str) -> ASGIApp:
         found = _decoded(message)
         size_bytes = len(message)
         own_bytes = self._held_bytes[caller]
         if caller and own_bytes and own_bytes + size_bytes > CLIENT_HELD_BYTES_MAX:
-            raise SqlBusyError("you have not taken your earlier answers yet")
+            raise SqlBusyError("you have not finished reading the results of your earlier queries")
         if self._held_bytes and self._held_bytes.total() + size_bytes > HELD_BYTES_MAX:
-            raise SqlBusyError("others have not taken their answers yet")
+            raise SqlBusyError(
+                "too many query results are still waiting for clients to read them. Try again later"
+            )
         head = responses.encode(
             responses.SqlAnswer(found.columns, found.types, found.slot, found.lag, ())
         )
@@ -202,7 +209,10 @@ def _decoded(message: bytes) -> _Rows:
     try:
         found = _answer.decode(message)
     except (ValueError, RecursionError) as error:
-        why = "its listener is of another version of TRex: start it again"
+        why = (
+            "the listener's response cannot be decoded. If it runs another version of TRex, "
+            "restart it"
+        )
         raise SqlUnavailableError(f"{why} ({error})") from error
     if isinstance(found, FailureReply):
         raise ERRORS.get(found.error, SqlError)(found.message)

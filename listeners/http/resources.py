@@ -447,7 +447,7 @@ async def read(resource: Resource, watch: Watch, request: Request) -> Response:
     if about.after is not None:
         changed = await watch.touched(about.after, touches, until_s)
         if not changed and listener.applied < about.after:
-            raise watch.behind(f"slot {about.after} has not come in {about.wait}")
+            raise watch.behind(f"slot {about.after} was not reached within {about.wait}")
         await _prepare(resource, listener, about, access)  # the ring may be another by now
     slot = listener.applied
     content = resource.content(listener, about, access)

@@ -89,9 +89,9 @@ class KeysError(CatchupError):
     def __init__(self, helper: int, folder: Path, tip: int) -> None:
         super().__init__(
             helper,
-            f"its answer is not signed by a voter of this cluster whose key is in "
-            f"{folder / KEYS_FILE}. If voters were added or got new keys, bring new credentials: "
-            "copy that folder again from where the authority is",
+            "its answer is not signed by a voter of this cluster whose key is in "
+            f"{folder / KEYS_FILE}. If voters were added or got new keys, update the credentials: "
+            "copy that directory again from the machine that has the cluster's CA",
         )
         self.tip = tip
 
@@ -143,7 +143,7 @@ def _why_ignored(
     come from a copy of the cluster at other addresses. ``reason`` is why the voter could not be
     asked at ``places``; "" if the voter answered."""
     there = f"voter {voter} at " + " or ".join(with_port(*place) for place in places)
-    copy = f"give it another [stream] group than {cluster.stream.group} in its cluster file."
+    copy = f"give it a [stream] group other than {cluster.stream.group} in its cluster file."
     if not reason:
         return (
             f"A copy of this cluster is running, and what it sends is ignored. It signs as voter "
@@ -152,7 +152,7 @@ def _why_ignored(
     return (
         f"Messages signed as voter {voter} come from a cluster with other addresses, and are "
         f"ignored. Only {there} can confirm them, and it could not be asked: {reason}. If voters "
-        "have moved, bring the new cluster file to this machine. If a copy of this cluster is "
+        "have moved, copy the new cluster file to this machine. If a copy of this cluster is "
         f"running, {copy}"
     )
 
@@ -231,7 +231,8 @@ class CatchupConnection:
             await self.hang_up()
             self._counters[f"dropped_{error.reason}"] += 1
             raise CatchupError(
-                helper, f"it sent something that is no message of this cluster ({error.reason})"
+                helper,
+                f"it sent data that is not a valid message for this cluster ({error.reason})",
             ) from error
         except (OSError, ConfigError) as error:
             why = why_failed(error, self._link, self._credentials)
@@ -267,7 +268,7 @@ class CatchupConnection:
             return (self._addresses[helper],)
         found = self._voters().archives(helper)
         if not found:
-            raise ConfigError("neither the log nor the cluster file says where it is")
+            raise ConfigError("its address is in neither the log nor the cluster file")
         return found
 
     async def hang_up(self) -> None:
@@ -408,7 +409,9 @@ class CatchupClient(CatchupConnection):
             if helper <= VOTER_ID_MAX:
                 if self._trust.want_keys is not None:
                     self._trust.want_keys()
-                    raise CatchupError(helper, "the key of its signature has not been fetched yet")
+                    raise CatchupError(
+                        helper, "the key that verifies its signature has not been fetched yet"
+                    )
                 is_new = not self._trust.has_key(helper)
                 raise KeysError(helper, self._credentials.folder, tip if is_new else 0)
             raise CatchupError(helper, "its answer is not signed by a voter of this cluster")
@@ -448,7 +451,8 @@ class CatchupClient(CatchupConnection):
             if not good:
                 voter = voters[turn % len(voters)]
                 raise CatchupError(
-                    voter, f"snapshot {offer.slot} was damaged on the way: its digest is wrong"
+                    voter,
+                    f"snapshot {offer.slot} is corrupt: the download does not match its digest",
                 )
             return await self._thread.run(held.read)
         finally:
@@ -462,7 +466,7 @@ class CatchupClient(CatchupConnection):
                     return data
                 reason = "it sent more bytes than the snapshot has"
             case SnapshotChunk():
-                reason = "it sent another part of the snapshot than requested"
+                reason = "it sent the wrong part of the snapshot"
             case AskOther():
                 raise CatchupError(voter, answer.reason)
             case _:
@@ -489,7 +493,11 @@ class CatchupClient(CatchupConnection):
             if isinstance(answer, CatchupEntries):
                 self._trust.given(voter, answer.tip)
             else:
-                reason = answer.reason if isinstance(answer, AskOther) else "it answered wrongly"
+                reason = (
+                    answer.reason
+                    if isinstance(answer, AskOther)
+                    else "it sent an unexpected response"
+                )
         except CatchupError as error:
             reason = error.reason
         finally:

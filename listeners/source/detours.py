@@ -158,7 +158,7 @@ class Detours:
             return ""
         reasons = "".join(f"Voter {error.helper}: {error.reason}. " for error in errors)
         return (
-            f"It can follow no voter. {reasons}If the voters were changed or moved, bring the new "
+            f"It can follow no voter. {reasons}If the voters were changed or moved, copy the new "
             "cluster file and new credentials to this machine, and restart the listener"
         )
 

@@ -47,8 +47,8 @@ from trex_paxos.runtime.net.reachability import has_hung_up, is_cut_off
 
 LOG: Final = logging.getLogger("trex.listener").getChild("keys")
 _TOO_OLD: Final = (
-    "it runs TRex 0.5.0 or older, and gives no keys. Upgrade the voters, or bring a folder with "
-    "the current keys.toml"
+    "it runs TRex 0.5.0 or older, which does not hand out keys. Upgrade the voters, or install "
+    "credentials that include the current keys.toml"
 )
 SHOW_S: Final = 3600.0
 _REFUSED: Final = "the voters give none"
@@ -150,7 +150,10 @@ class KeyFetcher:
             self._requests.asked(self._loop.time(), has_failed=bool(self._why_failed))
             if self._why_failed and self._why_failed != self._logged:
                 self._logged = self._why_failed
-                why = f"the voters give this listener no stream key: {self._why_failed}"
+                why = (
+                    "this listener could not get the stream key from the voters: "
+                    f"{self._why_failed}"
+                )
                 log_event(LOG, logging.WARNING, "listener.keys.missing", {"why": why})
 
     async def _fetch(self, revoked: Revoked) -> str:
@@ -178,7 +181,7 @@ class KeyFetcher:
         """Get the keys from ``voter``. Raises :class:`_NoKeysError`."""
         places = self._trust.voters.client_ports(voter)
         if not places:
-            raise _NoKeysError("neither the log nor the cluster file says where it is")
+            raise _NoKeysError("its address is in neither the log nor the cluster file")
         link = None
         try:
             check = partial(why_not_ask, voter, revoked)

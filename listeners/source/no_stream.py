@@ -12,7 +12,7 @@ from trex_paxos.runtime.credentials import Credentials
 def why_no_listener(credentials: Credentials) -> str:
     """Why ``credentials``, whose role has no stream, cannot run a listener, and what to do."""
     return (
-        f"{credentials.folder}: {why_no_stream(credentials.grant)}. With the certificate as it is, "
-        "you can follow a listener that runs: `trex watch --via https://HOST:PORT`, or "
+        f"{credentials.folder}: {why_no_stream(credentials.grant)}. With this certificate, you "
+        "can instead watch through a running listener: `trex watch --via https://HOST:PORT`, or "
         "`client.watch(prefix, via=...)` in Python"
     )

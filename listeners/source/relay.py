@@ -94,7 +94,7 @@ def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
     if ``message`` is not a request."""
     match message:
         case SnapshotRequest():
-            return AskOther(0, "listeners serve no snapshots: ask a voter")
+            return AskOther(0, "listeners do not serve snapshots: ask a voter")
         case CatchupRequest(first=first):
             pass
         case _:
@@ -110,7 +110,7 @@ def answer_to(message: CatchupMessage, trust: Trust) -> CatchupMessage:
     if first > cache.last:
         return AskOther(0, f"this listener has only reached slot {cache.last}")
     if first < cache.first:
-        return AskOther(0, f"this listener keeps slots from {cache.first} on only")
+        return AskOther(0, f"this listener has no slots before {cache.first}")
     bytes_max = min(max(1, message.bytes_max), RUN_BYTES_MAX)
     # The client can verify only entries that end at a signed tip, and a listener cannot sign one.
     end = trust.proof.tip_within(first, cache.last_within(first, RUN_SLOTS_MAX, bytes_max))

@@ -42,11 +42,11 @@ def _plain(value: object) -> object:
     for item in items:
         if not isinstance(item, _PLAIN):
             raise ValueError(  # noqa: TRY004 - one error for all that is wrong with parameters
-                f"a parameter cannot be or hold a {type(item).__name__}. Give None, a number, a "
-                "text, bytes or a time, or one list of those"
+                f"a parameter cannot be or contain a {type(item).__name__}. Pass None, a number, "
+                "a string, bytes, a time, or a flat list of those"
             )
         if isinstance(item, int) and not -(1 << 63) <= item < 1 << 64:
-            raise ValueError("a parameter has more than 64 bits. Give that number as a text")
+            raise ValueError("an integer parameter has more than 64 bits. Pass it as a string")
     return items if is_list else value
 
 

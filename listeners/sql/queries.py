@@ -117,7 +117,7 @@ running."""
 _FETCH_ROWS: Final = 2048
 _PLAN: Final = f"SELECT left(system.main.json_serialize_plan($1, optimize := false), {8 << 20})"
 """A larger plan is cut off, and so counts as no plan. Decoding it would block the event loop."""
-_TAKEN: Final = "other queries use all the memory now; try again later"
+_TAKEN: Final = "other queries are using all the memory; try again later"
 _TOO_DEEP: Final = "a value of the result is nested too deeply; select a part of it"
 _QUERY_TOO_DEEP: Final = (
     "the query is nested too deeply; split its longest chain of operators or joins"
@@ -242,7 +242,7 @@ def run_select(
     params = checked_params(sql, params)
     try:
         if _brackets(sql) > BRACKETS_MAX:
-            raise SqlTooLargeError(f"more than {BRACKETS_MAX} brackets are open at once")
+            raise SqlTooLargeError(f"the query nests brackets more than {BRACKETS_MAX} deep")
         _check_zones(connection, sql, params, _check_allowed(connection, sql))
         connection.execute("BEGIN TRANSACTION READ ONLY")
         # The first read pins what the transaction sees, so that `slot` belongs to the rows.
@@ -294,7 +294,7 @@ def _check_allowed(connection: duckdb.DuckDBPyConnection, sql: str) -> object:
         connection.extract_statements(sql)  # fails in the same way, and shows the place
     statements = parsed.get("statements")
     if statements is None or len(statements) != 1:
-        why = f"exactly one SELECT is run here, this is: {_first_words(sql)}"
+        why = f"the query must be exactly one SELECT statement, but it is: {_first_words(sql)}"
         if "pivot" in sql.lower():  # DuckDB splits a PIVOT into several statements
             why += ". A PIVOT must list its values: ON zone IN ('a', 'b')"
         raise SqlRefusedError(why)
@@ -330,7 +330,7 @@ def _check_zones(
     # A plan lacks the casts that were evaluated while planning, such as in the arguments of range.
     if dropped := zoned_texts(cast_to_timestamp([tree, plans], duckdb.__version__), values):
         raise SqlInvalidError(
-            f"DuckDB would ignore the zone of {dropped[0]!r:.80}, and take it for UTC. Give the "
+            f"DuckDB would ignore the zone of {dropped[0]!r:.80}, and treat it as UTC. Write the "
             "time in UTC, or cast it to TIMESTAMPTZ"
         )
     if plans is None and (unclear := zoned_texts(compared(tree), values)):
@@ -533,7 +533,7 @@ class Queries:
             if not running.done.is_set():
                 running.interrupt()
                 raise SqlDeadlineError(
-                    f"the query was not done in {deadline_ms} ms and was interrupted"
+                    f"the query did not finish within {deadline_ms} ms and was interrupted"
                 )
         except anyio.get_cancelled_exc_class():
             if running is not None:
@@ -577,14 +577,15 @@ class Queries:
             raise SqlUnavailableError("the store is closed")
         if self.stuck and _shape(sql) in {query.shape for query in self.stuck}:
             raise SqlBusyError(
-                "a query like this one could not be interrupted and still runs. Change more than "
-                "its numbers and strings, or try again when it has ended"
+                "a query like this one could not be interrupted and is still running. Try again "
+                "when it has finished, or send a query that differs in more than its numbers and "
+                "strings"
             )
         own = {query for query in self._running if query.caller == caller}
         if caller and own & self.stuck and len(own) >= STUCK_CALLER_QUERIES_MAX:
             raise SqlBusyError(
-                f"{len(own)} queries of yours still run, of which {len(own & self.stuck)} could "
-                "not be interrupted; try again when they have ended"
+                f"{len(own)} of your queries are still running, of which {len(own & self.stuck)} "
+                "could not be interrupted; try again when they have ended"
             )
 
     def _started(self, sql: str, caller: str, select: _Select) -> _Running:

@@ -185,7 +185,9 @@ def _encoded_answer(result: QueryResult, read: ReadLevel, age_ms: int | None) ->
         reply = RowsReply(result.columns, result.types, rows, result.slot, result.lag, read, age_ms)
         return _framed(reply)
     except MemoryError as error:
-        raise SqlMemoryError("the result needs more memory than there is; select less") from error
+        raise SqlMemoryError(
+            "the result needs more memory than is available; select less"
+        ) from error
 
 
 async def _refuse_pause(_request: PauseRequest, _during: object) -> None:
@@ -517,8 +519,8 @@ def _paused_slot(client: socket.socket, path: Path, message: bytes) -> int:
         return reply.slot
     if reply.message.startswith(_NO_REQUEST):
         raise SqlUnavailableError(
-            f"the listener at {path} is of an older version, which cannot pause its store. "
-            "Upgrade it, or stop it and save its store then"
+            f"the listener at {path} runs an older version, which cannot pause its store. Upgrade "
+            "it, or stop it before you save its store"
         )
     raise ERRORS.get(reply.error, SqlError)(reply.message)
 
@@ -575,7 +577,9 @@ def _no_listener(path: Path, error: Exception) -> SqlUnavailableError:
     why = getattr(error, "strerror", None) or str(error) or type(error).__name__
     if isinstance(error, PermissionError):
         advice = how_to_act_as_owner(path.parent) or "Run your command as root"
-        return SqlUnavailableError(f"only root and the listener's user may ask at {path}. {advice}")
+        return SqlUnavailableError(
+            f"only root and the listener's user may connect to {path}. {advice}"
+        )
     return SqlUnavailableError(
         f"no listener answers at {path} ({why}); "
         "is `trex-listener run` running with this directory?"
@@ -592,12 +596,13 @@ def _reply_of(body: bytes, read: ReadLevel) -> RowsReply:
         response = _response.decode(body)
     except (ValueError, RecursionError) as error:
         raise SqlUnavailableError(
-            f"the answer cannot be read; is the listener of another version of TRex? ({error})"
+            f"the answer cannot be read; is the listener running another version of TRex? ({error})"
         ) from error
     match response:
         case RowsReply() if response.read != read:
             raise SqlUnavailableError(
-                f"this listener is of an older version, which has no {read} reads. Upgrade it"
+                f"this listener runs an older version, which does not support {read} reads. "
+                "Upgrade it"
             )
         case RowsReply():
             return response

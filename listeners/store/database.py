@@ -296,9 +296,9 @@ class Store:
         store._may_fill = store.fills  # the caller starts a backfill now or never
         if store._is_default and store.slot and store._space.history_bytes is None:
             why = (
-                f"{path} keeps all history, and so grows without a bound. Set --history (in an "
-                "agent's file or in ListenerOptions: history) to a size such as 2GiB, or to all if "
-                "you want that"
+                f"{path} keeps all history, so it grows without limit. Set --history (in an "
+                "agent's file or in ListenerOptions: history) to a size such as 2GiB, or to all "
+                "if you want that"
             )
             log_event(_log, logging.WARNING, "listener.history.unlimited", {"why": why})
         return store
@@ -605,7 +605,7 @@ class Store:
         self._space.check_reserve(is_bounded=not self.keeps_history)
         if self._has_stuck_query and self._file.is_lent:
             raise StoreDiskError(
-                f"{self.path} is not written, because a query that cannot be interrupted would "
+                f"{self.path} cannot be written, because a query that cannot be interrupted would "
                 "make it larger than its limit. Wait until the query ends, or restart the listener"
             )
 
@@ -784,7 +784,7 @@ class Store:
         before, self.held = self.held, read_held(self._file)
         if self.held.missing_slots > before.missing_slots:
             why = (
-                f"commits and history lack {self.held.missing_slots:,} slots before slot "
+                f"commits and history are missing {self.held.missing_slots:,} slots before slot "
                 f"{self.held.complete_from}, because the voters no longer had them when this "
                 "listener asked. The older rows are kept. The table history_gaps lists the gaps"
             )

@@ -396,7 +396,9 @@ class StoreFile:
         """
         with self._gate:
             if self._failed and self.refusal is not None:
-                raise SqlUnavailableError(f"{self.refusal}. SQL works again when the disk does.")
+                raise SqlUnavailableError(
+                    f"{self.refusal}. SQL will be available again when the disk recovers."
+                )
             if self._failed or self.lacks_memory:
                 raise MemoryError("the store is being opened again; try again")
             connection = self._cursor()
@@ -462,15 +464,19 @@ class StoreFile:
         cluster_id, name = self._cluster_id, self.name
         found = self.rows("SELECT schema_name, table_name FROM duckdb_tables()")
         if ("internal", "identity") not in found:
-            raise StoreError(f"{self.path} is a DuckDB file, but no store of TRex. {MOVE_AWAY}")
+            raise StoreError(f"{self.path} is a DuckDB file, but not a TRex store. {MOVE_AWAY}")
         rows = self.rows("SELECT format, cluster_id, name FROM internal.identity")
         if len(rows) != 1:
-            raise StoreDamagedError(f"{self.path} is damaged: it names no listener. {MOVE_AWAY}")
+            raise StoreDamagedError(
+                f"{self.path} is damaged: it does not record which listener it belongs to. "
+                f"{MOVE_AWAY}"
+            )
         row = rows[0]
         if row[1] != cluster_id and self.optional is not None:  # its format must not be taken
             raise ForeignStoreError(
                 f"{self.path} belongs to cluster {bytes(row[1]).hex()}, so it is not used. Once "
-                f"the voters of {cluster_id.hex()} answer, it is renamed, and a new store begins"
+                f"the voters of {cluster_id.hex()} respond, it will be renamed and a new store "
+                "will be created"
             )
         self.format = row[0] % FILLING_FORMAT
         if self.format == FIRST_FORMAT and ("main", "voters") in found:
@@ -713,11 +719,14 @@ def finish_copy(path: Path, original: Path) -> int:
             found = copy.execute("SELECT format, slot FROM internal.identity, internal.cursor")
             ((number, slot),) = found.fetchall()
             if number % FILLING_FORMAT > FORMAT_MAX:
-                raise StoreError(f"{original} is of a newer version of TRex. Save it with that one")
+                raise StoreError(
+                    f"{original} was written by a newer version of TRex. Use that version to save "
+                    "it"
+                )
             if number >= FILLING_FORMAT:
                 raise StoreError(
-                    f"{original} still fills its history. Start its listener, and try again when "
-                    "the log has listener.history.filled"
+                    f"{original} has not finished backfilling its history. Start its listener, "
+                    "and try again after it logs listener.history.filled"
                 )
             copy.execute(";".join(("BEGIN", *definitions(level_of_format(number)), "COMMIT")))
             copy.execute("CHECKPOINT store")
@@ -829,10 +838,10 @@ def _explained(path: Path, text: str, whole: str) -> StoreError:
             f"here. Upgrade it (pip install --upgrade duckdb). Or m{MOVE_AWAY[1:]}"
         )
     if any(os.strerror(number) in text for number in errno.errorcode):  # such as too many files
-        return StoreError(f"{path} cannot be used ({text}). Remove that cause, and start again.")
+        return StoreError(f"{path} cannot be used ({text}). Fix that problem, and restart.")
     if any(words in text for words in _DAMAGE):
-        return StoreDamagedError(f"{path} is damaged or no store of TRex ({text}). {MOVE_AWAY}")
+        return StoreDamagedError(f"{path} is damaged or is not a TRex store ({text}). {MOVE_AWAY}")
     return StoreError(
-        f"{path} cannot be used ({text}). It may be sound, so it is left as it is. Start again. "
-        f"If the error stays, m{MOVE_AWAY[1:]}"
+        f"{path} cannot be used ({text}). It may be intact, so it was left in place. Restart the "
+        f"listener. If the error persists, m{MOVE_AWAY[1:]}"
     )

@@ -84,7 +84,9 @@ def load_cursor(file: StoreFile) -> StoredPosition:
     """The stored position. Raises :class:`StoreDamagedError` if the file has none."""
     rows = file.rows("SELECT slot, chain, genesis, metadata_slot FROM internal.cursor")
     if len(rows) != 1:
-        raise StoreDamagedError(f"{file.path} is damaged: it does not say its slot. {MOVE_AWAY}")
+        raise StoreDamagedError(
+            f"{file.path} is damaged: it does not record which slot it has reached. {MOVE_AWAY}"
+        )
     return StoredPosition(*rows[0])
 
 

@@ -58,5 +58,5 @@ class OptionalStore:
         for suffix, file in files.items():
             move_whole(file, Path(old + suffix))
         self.find_old(path)
-        why = "it belongs to another cluster. A new store begins"
+        why = "it belongs to another cluster. A new store will be created"
         log_event(_log, logging.WARNING, "listener.store.set_aside", {"why": why, "moved_to": old})

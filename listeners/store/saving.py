@@ -48,7 +48,9 @@ def save_store(
         if os.path.lexists(taken):  # DuckDB would replay another database's log into the copy
             raise _taken(taken)
     if not target.parent.is_dir():
-        raise StoreError(f"there is no folder {target.parent}. Create it, or give another name")
+        raise StoreError(
+            f"the directory {target.parent} does not exist. Create it, or choose another path"
+        )
     prefix = f"{target.name[:50]}.".replace("?", "_")  # DuckDB takes that for a URL's query
     with tempfile.TemporaryDirectory(DRAFT_SUFFIX, prefix, target.parent) as folder:
         draft = Path(folder).absolute() / store.name
@@ -84,7 +86,9 @@ def save_store(
 def _locked(store: Path, request: PauseRequest) -> Iterator[BinaryIO]:
     """The file of a stopped store, which no listener and no DuckDB can write during the block."""
     if not store.exists():
-        raise StoreError(f"there is no store at {store}. Name a listener with --listener or --dir")
+        raise StoreError(
+            f"there is no store at {store}. Select a listener with --listener or --dir"
+        )
     if request.read == "linearizable":
         raise StoreError(f"--read linearizable needs the listener of {store}. Start it first")
     with ExitStack() as stack:
@@ -97,7 +101,8 @@ def _locked(store: Path, request: PauseRequest) -> Iterator[BinaryIO]:
         except (BlockingIOError, PermissionError):
             raise StoreError(
                 f"{store} is in use by a process that has no SQL socket there. If that is a "
-                "listener that starts, try again. Else stop it, or let it call serve_sql()"
+                "listener that is still starting, try again. Otherwise stop it, or have it call "
+                "serve_sql()"
             ) from None
         yield file
 
@@ -145,4 +150,4 @@ def _name(draft: Path, target: Path) -> None:
 
 
 def _taken(path: Path) -> StoreError:
-    return StoreError(f"{path} exists already, and is not overwritten. Give another name")
+    return StoreError(f"{path} already exists, and will not be overwritten. Choose another name")

@@ -92,10 +92,10 @@ class Space:
             needed_bytes = min(needed_bytes, 2 * self._journal.free_bytes_min)
         if disk.free_bytes < needed_bytes:
             raise StoreDiskError(
-                f"{self._file.path} is not written, because its disk has less than "
+                f"{self._file.path} cannot be written, because its disk has less than "
                 f"{math.ceil(needed_bytes / (1 << 20))} MiB free, which a voter there may need. "
-                "Free some space, or start the listener with a lower --history, which deletes "
-                "old history"
+                "Free some space, or start the listener with a lower --history, which deletes old "
+                "history"
             )
 
     def _small_reserve_bytes(self, disk: Disk) -> int:

@@ -59,8 +59,8 @@ class Storage:
         if self.store.slot < slot:
             raise SqlUnavailableError(
                 f"the store has stopped at slot {self.store.slot} of {slot}: "
-                f"{self.writer.refusal}. To accept an old answer, give --read stale (in a program "
-                "or over HTTP: read=stale)"
+                f"{self.writer.refusal}. To accept a stale result, pass --read stale (in a "
+                "program or over HTTP: read=stale)"
             )
 
     async def pause(self, during: Callable[[int], Awaitable[None]]) -> None:
@@ -71,16 +71,17 @@ class Storage:
         async def if_complete() -> None:
             if self.store.filled is not None:
                 raise SqlUnavailableError(
-                    f"the store still fills its history: it has reached slot {self.store.filled} "
-                    f"of {self.store.slot}. Try again when the log has listener.history.filled"
+                    "the store is still backfilling its history: it has reached slot "
+                    f"{self.store.filled} of {self.store.slot}. Try again after the listener logs "
+                    "listener.history.filled"
                 )
             await during(self.store.slot)
 
         if not await self.writer.pause(if_complete):
             raise SqlUnavailableError(
-                f"the store could not pause until the copy was complete: {PAUSE_S_MAX:g} s had "
-                "passed, too many writes waited, or the listener was closed. Try again, save to a "
-                "faster disk, or stop the listener and save its store then"
+                f"the store could not stay paused until the copy was complete: {PAUSE_S_MAX:g} s "
+                "had passed, too many writes were waiting, or the listener was closed. Try again, "
+                "save to a faster disk, or stop the listener before you save its store"
             )
 
     def vitals(self) -> StoreVitals:

@@ -94,13 +94,16 @@ class OnceOnly:
             found = receipts.find(request.name)
             if found is None and request.name not in self._running and not receipts.note(request):
                 why = (
-                    f"Your requests of the last {KEPT_S_MIN / 60:g} minutes fill the space for "
-                    "Idempotency-Keys. Nothing was sent. Try again later"
+                    f"Your requests of the last {KEPT_S_MIN / 60:g} minutes have filled the "
+                    "storage for Idempotency-Keys. Nothing was sent. Try again later"
                 )
                 raise RefusedError(429, "too_many_requests", why)
         content, receipt = found or (request.content, None)
         if content != request.content:
-            why = "This Idempotency-Key was used for another request. Give each its own"
+            why = (
+                "This Idempotency-Key was used for a different request. Use a new key for each "
+                "request"
+            )
             raise RefusedError(422, "key_reused", why)
         if receipt is not None:
             return receipt

@@ -132,7 +132,11 @@ def put_member(
     check_name("id", about.id, NAME_BYTES_MAX)
     new = json_of(body, MemberFields)
     if about.lease and new.lease and about.lease != new.lease:
-        raise RefusedError(400, "invalid", "The parameter and the body name two leases. Give one")
+        raise RefusedError(
+            400,
+            "invalid",
+            "The `lease` parameter and the body specify different leases. Specify only one",
+        )
     name, lease = about.id, about.lease or new.lease or 0
     tokens = None if new.tokens is None else tuple(map(int, new.tokens))
     same = new.weight, new.state, new.attributes

@@ -26,7 +26,7 @@ _SLOT: Final = re.compile(f'(?:W/)?"?{SLOT_IN_TAG}"?')
 _T = TypeVar("_T", bound=msgspec.Struct)
 
 LeaseId = Annotated[int, Meta(ge=1, le=SLOT_MAX, description="The id of the lease.")]
-OnLease = Annotated[Slot, Meta(description="It is removed when this lease ends; 0: never.")]
+OnLease = Annotated[Slot, Meta(description="Remove the entry when this lease ends; 0: never.")]
 Heard = Annotated[
     Slot, Meta(description="The process keeps the greatest such number in memory, from 0 on.")
 ]
@@ -290,7 +290,7 @@ def headers_of(request: Request, kind: type[_T]) -> _T:
     except RefusedError as error:
         why = (
             f"{' or '.join(given)} cannot be used like this. If-Match takes an ETag or *, and "
-            "If-None-Match only *, both for one key or member. An Idempotency-Key has 1 to 255 "
-            "characters of ASCII"
+            "If-None-Match only *, both for one key or member. An Idempotency-Key must have 1 to "
+            "255 ASCII characters"
         )
         raise RefusedError(400, "invalid", why) from error

@@ -32,8 +32,8 @@ def check_role(caller: Grant | None) -> None:
     a role, is not refused."""
     if caller is not None and caller.role == "voter":
         why = (
-            f"{caller.name!r} has the role voter, which only reads at a listener. To write here, "
-            "it needs the role writer: `trex cert issue --role writer NAME`"
+            f"{caller.name!r} has the role voter, which has read-only access through a listener. "
+            "To write here, it needs the role writer: `trex cert issue --role writer NAME`"
         )
         raise RefusedError(403, "forbidden", why)
     if caller is not None and (why := why_denied(caller, Renew(0, ()), what_changes)):

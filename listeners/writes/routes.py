@@ -146,7 +146,10 @@ class WriteService:
         check_role(caller)
         about, headers = asked(request, route.question), headers_of(request, route.headers)
         if isinstance(headers, IfHeaders) and headers.match and not headers.slot_max:
-            why = 'If-Match has no ETag of this service, such as "32". Send that of a GET or PUT'
+            why = (
+                'If-Match does not contain an ETag from this service, such as "32". Use the ETag '
+                "from a GET or PUT response"
+            )
             raise RefusedError(412, "precondition_failed", why)
         body = await body_of(request, route.bytes_max, BODY_S)
 

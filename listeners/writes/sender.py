@@ -204,7 +204,7 @@ def _encoded(command: Command | bytes) -> bytes:
     try:
         return command if isinstance(command, bytes) else encode_command(command)
     except (OverflowError, ValueError) as error:
-        why = f"A number has over 64 bits, or a text is not Unicode: {error}"
+        why = f"A number has more than 64 bits, or a string is not valid Unicode: {error}"
         raise RefusedError(400, "invalid", why) from error
 
 

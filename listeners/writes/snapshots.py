@@ -41,8 +41,8 @@ async def written(driver: Driver, voter: int, deadline_s: float) -> tuple[int, S
             slot = await driver.snapshot_now(voter, deadline_s)
     if slot < least:
         raise Unavailable(
-            f"voter {voter} is behind: it has slot {slot}, and the cluster {least}. Try again, or "
-            "name another voter with --voter"
+            f"voter {voter} is behind: it is at slot {slot}, but the cluster has reached slot "
+            f"{least}. Try again, or choose another voter with --voter"
         )
     return voter, status, slot
 

@@ -165,7 +165,7 @@ async def test_a_relay_leads_only_to_the_leader_and_never_into_another(trio):
     async with trio.direct(trio.follower_id) as link:
         for voter in (trio.other_id, trio.follower_id, 0, 99):
             reply = await link.ask(m.RelayRequest(1, voter))
-            assert isinstance(reply, m.Refusal) and "not a leader" in reply.detail
+            assert isinstance(reply, m.Refusal) and "not its leader" in reply.detail
     async with trio.relayed() as link:
         assert "only one relay" in (await link.ask(m.RelayRequest(1, trio.leader_id))).detail
 

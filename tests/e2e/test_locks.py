@@ -67,7 +67,7 @@ def test_a_holder_stopped_past_its_lease_writes_nothing_past_the_token_check(tmp
                     holder.send_signal(signal.SIGCONT)
                     stale, held = answer()
                     assert stale == token < lock.token and not held
-                    with pytest.raises(Fenced, match="a holder with token"):
+                    with pytest.raises(Fenced, match="the newer token"):
                         write(stale, "stale")
                 _, told = holder.communicate(timeout=START_S)
                 assert holder.returncode == 1 and "Fenced" in told

@@ -278,7 +278,7 @@ async def test_a_disk_without_a_seat_does_not_count(world: World):
     read = await world.read()
     await world.say(v1=5, v2=5)
     assert read == []
-    assert "Voter 2: its disk is not the one that votes" in world.barrier.missing()
+    assert "Voter 2: its disk is not the one registered for this voter" in world.barrier.missing()
     await world.say(v3=6)
     await world.apply(6)
     assert read == [6]
@@ -389,10 +389,10 @@ async def test_what_is_missing_is_told(world: World, monkeypatch):
     world[3].says("hangs up")
     await settle()
     assert world.barrier.missing() == (
-        "1 of 3 voters answered, and 2 must. Voter 2: no answer yet. Voter 3: hangs up"
+        "1 of 3 voters answered, but the read needs 2. Voter 2: no answer yet. Voter 3: hangs up"
     )
     nobody = ReadBarrier(partial(Talk, world), world.reached, world.counters)
-    assert "who votes" in nobody.missing()
+    assert "lists the voters" in nobody.missing()
 
 
 async def test_connections_are_given_back_when_nobody_reads(world: World, monkeypatch):

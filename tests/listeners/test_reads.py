@@ -84,10 +84,10 @@ async def test_a_majority_of_the_voters_is_enough_and_needed(tmp_path: Path):
             await listener.barrier(DEADLINE_S)
             others = [voter for voter in config.voter_ids if voter != leader]
             cluster.voter(others[0]).kill()
-            told = await refused(listener, "1 of 3 voters answered, and 2 must. ")
+            told = await refused(listener, "1 of 3 voters answered, but the read needs 2. ")
             assert f"Voter {leader}: " in told and f"Voter {others[0]}: " in told
             assert f"Voter {others[1]}: " not in told
-            with pytest.raises(SqlDeadlineError, match="2 must"):
+            with pytest.raises(SqlDeadlineError, match="the read needs 2"):
                 await listener.sql(VALUE, deadline_s=0.1, read="linearizable")
             assert (await listener.sql(VALUE)).rows == ((str(number + 2),),), "a local read"
             cluster.start_voter(leader)
@@ -138,7 +138,7 @@ async def test_an_older_listener_answers_local_reads_and_no_others(tmp_path: Pat
     async with StreamServer(answer, sock=sock):
         found = await query_socket_async(tmp_path / "sql.sock", "SELECT 1")
         assert (found.rows, found.slot) == ((("SELECT 1",),), 7)
-        with pytest.raises(SqlUnavailableError, match="has no linearizable reads"):
+        with pytest.raises(SqlUnavailableError, match="does not support linearizable reads"):
             await query_socket_async(tmp_path / "sql.sock", "SELECT 1", read="linearizable")
 
 

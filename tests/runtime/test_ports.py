@@ -227,7 +227,7 @@ def test_options_that_would_protect_nothing_are_refused(caplog, tmp_path):
     plain = local._replace(address=public, is_insecure=True)
     for given, client_ca, users, words in (
         (local, None, tmp_path / "missing", "--users .* cannot be read"),
-        (plain._replace(certificate=tmp_path), None, None, "Give one of them"),
+        (plain._replace(certificate=tmp_path), None, None, "Use only one of them"),
         (plain._replace(address=""), None, None, "needs an address"),
         (local, tmp_path, None, "serves TLS"),
         (plain, tmp_path, None, "serves TLS"),

@@ -27,7 +27,7 @@ def ask(operation, mode: GenerationMode) -> list[int]:
     @given(case=operation.as_strategy(mode, query={"wait": f"{PATIENT_S}s"}))
     def one(case):
         answer, excluded = case.call(), [positive_data_acceptance]
-        if answer.status_code == 412 and "If-Match has no ETag" in answer.text:
+        if answer.status_code == 412 and "If-Match does not contain an ETag" in answer.text:
             excluded.append(negative_data_rejection)  # it was refused before its body was read
         case.validate_response(answer, excluded_checks=excluded)
         # The document cannot say which bodies, and which settings of a ring, make sense.

@@ -51,7 +51,9 @@ async def test_a_role_that_only_reads_changes_nothing(cluster, secure, client, r
 
 
 def test_a_voter_is_told_that_it_only_reads_here():
-    with pytest.raises(RefusedError, match="has the role voter, which only reads at a listener"):
+    with pytest.raises(
+        RefusedError, match="has the role voter, which has read-only access through a listener"
+    ):
         check_role(Grant("voter-1", "voter"))
 
 

@@ -68,7 +68,7 @@ async def test_if_match_holds_unless_it_was_written_after_that_slot(web, path, b
         refused = await web.put(path, body, if_match=old)
         assert refused.error == UNMET and "etag" not in refused.headers, old
         assert (await web.delete(path, if_match=old)).error == UNMET
-    assert "no ETag" in (await web.put(path, body, if_match='"other"')).json["message"]
+    assert "not contain an ETag" in (await web.put(path, body, if_match='"other"')).json["message"]
     assert (await web.ask(f"/v1/{path}", if_none_match=f'"{slot}-gzip"')).status == 304
     for form in (
         '"{}"',

@@ -123,7 +123,7 @@ class Archive:
                     continue
                 self._tip_cursor = cursor
                 return cursor
-            raise DamagedError("the journal is deleted faster than it is read")
+            raise DamagedError("journal segments are being deleted faster than they can be read")
 
     def _cursor_near_the_end(self) -> Cursor:
         """The cursor of the last request, unless a new one can begin in a later segment. After
@@ -183,7 +183,7 @@ class Archive:
                 return AskOther(0, "this archive is still reading its snapshot"), None
             except FileNotFoundError:
                 cursor = None  # the voter deleted a segment during the read: look again
-        return AskOther(0, "the slots were deleted here during the request. Ask again"), None
+        return AskOther(0, "this voter deleted the slots during the request. Try again"), None
 
     async def _past(
         self, request: CatchupRequest, cursor: Cursor | None
@@ -251,7 +251,9 @@ class Archive:
         offer = await self._offer(first, oldest=request.past)
         if offer is not None:
             return offer, None
-        return AskOther(0, f"neither journal nor snapshot here reaches slot {first}"), None
+        return AskOther(
+            0, f"this voter has no journal segment or snapshot that covers slot {first}"
+        ), None
 
     async def _offer(self, first: int, *, oldest: bool = False) -> SnapshotOffer | None:
         """An offer of the newest intact snapshot at or above slot ``first`` or, with ``oldest``, of

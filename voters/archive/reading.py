@@ -58,7 +58,9 @@ class Reading:
                     self._look(loop)
             finally:
                 answered.cancel()
-        self._archive.log_error("archive.disk.stalled", f"{STALLED}. Others serve catch-up")
+        self._archive.log_error(
+            "archive.disk.stalled", f"{STALLED}. Catch-up requests are referred to other voters"
+        )
         return AskOther(0, STALLED), None
 
     async def answer_barrier(self, request: AcceptedRequest) -> CatchupMessage:

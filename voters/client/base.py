@@ -406,9 +406,10 @@ class BaseClient:
             if error.reason not in refusals:
                 raise
             raise Unauthorized(
-                f"Lease {lease} was not revoked. Your certificate may revoke only a lease that "
-                f"holds nothing but names that begin with {', '.join(map(repr, prefixes))}. That "
-                "needs feature level 4, and level 5 if it holds members or locks. Let it expire"
+                f"Lease {lease} was not revoked. Your certificate may revoke a lease only if "
+                f"everything on it has a name that begins with {', '.join(map(repr, prefixes))}. "
+                "That needs feature level 4, and level 5 if it holds members or locks. Let it "
+                "expire"
             ) from error
 
     async def renew(
@@ -555,7 +556,7 @@ class BaseClient:
         slot is ``at_least`` or higher. The read is local if ``read`` or ``linearizable`` says so.
         Raises Rejected with the reason malformed if the voter cannot decode the question."""
         if read not in ("local", "linearizable"):
-            raise ValueError(f'read is "local" or "linearizable", not {read!r}')
+            raise ValueError(f'read must be "local" or "linearizable", not {read!r}')
         data = encoded(question, encode_question, decode_question)
         sure = linearizable and read == "linearizable"
         answer = await self.driver.query(data, sure, deadline_s, at_least)

@@ -52,8 +52,8 @@ def address_of(text: str) -> tuple[str, int]:
     place = split_port(text)
     if place is None:
         raise ConfigError(
-            f"{text!r} is no address of a voter. Write HOST:PORT, with the client_port of its "
-            "cluster file, and an IPv6 address in brackets"
+            f"{text!r} is not a valid voter address. Use HOST:PORT, where PORT is the client_port "
+            "in the voter's cluster file. Put an IPv6 address in brackets"
         )
     if why := why_no_host(place[0]):
         raise ConfigError(f"{place[0]!r} {why}")
@@ -102,21 +102,22 @@ async def change_voters(
                 f"it, and start it with {how_to_start(machine, met.voter)}"
             )
         if met.voter in new:
-            raise _refused(f"Two of the new voters are voter {met.voter}. Start one of them only")
+            raise _refused(f"Two of the new voters have the id {met.voter}. Start only one of them")
         new[met.voter] = met
     vote = [voter for voter, met in new.items() if era.has(voter, met.incarnation)]
     if len(vote) == len(new) and not {*gone} - {*vote} & {*era.voters}:
         return leader.eras
     if vote:  # changes are atomic, so this cannot be a repeat of an earlier one
         raise _refused(
-            f"Voter {vote[0]}, which is to come, votes already. Check its address, or leave it out"
+            f"Voter {vote[0]}, which you are adding, is already a voter. Check its address, or "
+            "leave it out"
         )
     for voter, met in new.items():
         if voter in era.voters and voter not in gone:
             raise _refused(
-                f"The voter at {_place(met)} has the id {voter}, as one of the voters has. To put "
-                f"it in the place of that one: `trex voters replace {voter} --by {_place(met)}`. "
-                "To have both, format it with another id"
+                f"The voter at {_place(met)} has the id {voter}, which an existing voter already "
+                f"uses. To replace that voter, run `trex voters replace {voter} --by "
+                f"{_place(met)}`. To keep both, format the new one with another id"
             )
     if unknown := [voter for voter in gone if voter not in era.voters]:
         known = ", ".join(map(str, era.voters))
@@ -266,7 +267,9 @@ async def _caught_up(
             else:
                 trouble = f"voter {voter} has copied no slot for {deadline_s:g} s"
             if status.incarnation != before.incarnation:
-                raise _refused(f"Voter {voter} was formatted again meanwhile. Repeat the command")
+                raise _refused(
+                    f"Voter {voter} was reformatted during this command. Repeat the command"
+                )
             if status.fixed == leader.fixed and status.chain != leader.chain:
                 raise _refused(
                     f"Voter {voter} has the data of another cluster. Stop it, delete its "
@@ -283,8 +286,8 @@ async def _caught_up(
                 copied(Copied(voter, status.fixed, of, voter in known))
             if not _is_ready(first[voter], status, leader) and now - moved[voter] >= deadline_s:
                 raise Unavailable(
-                    f"{trouble}. It has {status.fixed} of {leader.fixed} slots. Its log says why. "
-                    "The voters are as before"
+                    f"{trouble}. It has {status.fixed} of {leader.fixed} slots. Check its log for "
+                    "the cause. The voters were not changed"
                 )
         if all(_is_ready(first[voter], status, leader) for voter, status in latest.items()):
             return [(_seat(status), status.fixed) for status in latest.values()]

@@ -118,8 +118,9 @@ class HeldLease:
         """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
         if not self.held:
             raise Fenced(
-                f"lease {self.id} may have expired or was given up, or belongs to the process that "
-                "this one was forked from. Stop what it protects, then grant a new lease"
+                f"lease {self.id} may have expired or was given up, or belongs to the process "
+                "that this one was forked from. Stop the work that it protects, then grant a new "
+                "lease"
             )
         return self.id
 
@@ -337,7 +338,10 @@ class LeaseKeeper:
         if lease in self._held:  # else the loss was reported already, or the block has ended
             self._held.remove(lease)
             if lease.logs_loss:
-                why = "it has ended, or was not renewed in time. Its members and keys go with it"
+                why = (
+                    "it has ended, or was not renewed in time. Its members and keys are removed "
+                    "when it ends"
+                )
                 log_event(
                     LOG, logging.WARNING, "client.lease.lost", {"lease": lease.id, "why": why}
                 )

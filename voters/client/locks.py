@@ -101,7 +101,7 @@ class HeldClaim:
 def _fenced(name: str) -> Fenced:
     return Fenced(
         f"{name!r} may belong to another client now: it was released, or its lease ended, or was "
-        "not renewed in time. Stop what it protects, then ask for it again"
+        "not renewed in time. Stop the work that it protects, then acquire it again"
     )
 
 
@@ -120,8 +120,8 @@ class TokenGuard:
         with self._lock:
             if token < self.highest:
                 raise Fenced(
-                    f"token {token} is out of date: a holder with token {self.highest} was here. "
-                    "Stop, then ask for the lock again"
+                    f"token {token} is out of date: the newer token {self.highest} has been used. "
+                    "Stop writing, and acquire the lock again"
                 )
             self.highest = token
 

@@ -37,8 +37,8 @@ def check_room(attributes: Mapping[str, str]) -> None:
     if len(own_attributes(attributes)) > OWN_ATTRIBUTES_MAX:
         raise Rejected(
             Reason.INVALID,
-            f"a member with a check or a grace time can have {OWN_ATTRIBUTES_MAX} attributes, "
-            "because TRex needs the others. Give fewer",
+            f"a member with a check or a grace time can have at most {OWN_ATTRIBUTES_MAX} "
+            "attributes, because TRex reserves the rest. Remove some",
         )
 
 
@@ -78,6 +78,6 @@ def why_state_ends(member: Member) -> str:
     if not member.lease or member.node is not None:
         return ""
     return (
-        f"member {member.id!r} has no grace time, so it is up again after a restart of its "
-        "process. For a state that lasts, start that process with --grace or grace_s"
+        f"member {member.id!r} has no grace time, so it will be up again after its process "
+        "restarts. To keep its state across restarts, start that process with --grace or grace_s"
     )

@@ -94,7 +94,7 @@ class Counter:
         If the counter's key was attached to a lease, the write detaches it, so the key no longer
         expires. :meth:`Client.cas` shows a transaction that keeps the lease."""
         if type(amount) is not int:
-            raise TypeError(f"a counter counts whole numbers, not {amount!r}")
+            raise TypeError(f"the amount must be an integer, not {amount!r}")
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s
         ends = anyio.current_time() + given_s
         while True:
@@ -117,5 +117,5 @@ class Counter:
         try:
             return int(entry.raw), entry.slot
         except ValueError:
-            why = f"{self._name!r} is no counter: its value is no whole number"
+            why = f"{self._name!r} is not a counter: its value is not an integer"
             raise Rejected("invalid", why, entry.slot) from None

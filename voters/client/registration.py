@@ -114,7 +114,9 @@ class Registration:
         Keep serving meanwhile. Voters that are away add one second. Does nothing in a forked
         process. Raises ``ValueError`` if the member has neither a check nor a grace time."""
         if self._unlist is None:
-            raise ValueError("this member cannot be unlisted. Give registered() check or grace_s")
+            raise ValueError(
+                "this member cannot be unlisted. Pass check or grace_s to registered()"
+            )
         if os.getpid() == self._process and not self._end:
             await self._unlist()
 

@@ -83,7 +83,7 @@ class Rings:
             )
         except Rejected as error:
             level, subject = RINGS_LEVEL, "Named rings need"
-            why = "would name other owners"
+            why = "would compute different owners for keys"
             if report_after_ms is not None:
                 level, subject = STAMPS_LEVEL, "The setting report_after_ms needs"
                 why = "do not know it"

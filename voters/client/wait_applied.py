@@ -79,8 +79,8 @@ async def wait_applied(
         if len(wanted) > APPLIED_NAMES_MAX:
             raise Rejected(
                 "quota",
-                f"{len(wanted)} members match, and one request names {APPLIED_NAMES_MAX} "
-                "at most. Wait for fewer at once",
+                f"{len(wanted)} members match, but one request can wait for at most "
+                f"{APPLIED_NAMES_MAX}. Select fewer members",
             )
         since = anyio.current_time()
         wait_s = patience_s * _random.uniform(0.7, 1.0)
@@ -146,10 +146,10 @@ def why_behind(behind: Sequence[str], slot: int) -> str:
     listeners = forget_s * REPORTS_PER_S_MAX // FORGET_INTERVALS
     return (
         f"{named(behind)} {have} not applied slot {slot}. Check that a listener with {it} runs; a "
-        "member that is gone should leave, or be set to down. Unless the process that holds a "
-        "member's lease has the listener, a paused or killed listener of the same name is waited "
-        f"for too, until the voters forget it. That takes {forget_s} s, and longer with more than "
-        f"{listeners} listeners"
+        "member that is gone should leave, or be set to down. Unless the listener runs in the "
+        "process that holds the member's lease, the wait also includes any paused or killed "
+        f"listener with the same name, until the voters forget it. That takes {forget_s} s, and "
+        f"longer with more than {listeners} listeners"
     )
 
 
@@ -211,8 +211,8 @@ async def _behind(
                 continue
             error = Rejected(
                 "refused",
-                f"Voter {voter} runs an older version, which cannot say who has applied a slot. "
-                "Upgrade the voters first",
+                f"Voter {voter} runs an older version, which cannot report which listeners have "
+                "applied a slot. Upgrade the voters first",
             )
     raise error or Unavailable("the cluster file names no voter")
 

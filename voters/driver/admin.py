@@ -235,10 +235,10 @@ class Admin:
         except (NoQuorum, Unavailable) as error:
             raise HandOverUnknown(
                 f"voter {before.voter} was asked to hand over, but no new leader was seen in "
-                f"{loop_time() - since:.1f} s. Too few voters run, or a disk is slow or has "
-                "stalled. The leader may still change",
+                f"{loop_time() - since:.1f} s. Too few voters are running, or a disk is slow or "
+                "has stalled. The leader may still change",
                 Ticket(PendingCommand(Kind.NOOP, b""), OneShot(), since),
-                "read who leads in the status of a voter",
+                "check a voter's status to see which voter is the leader",
             ) from error
         return leader
 
@@ -294,7 +294,9 @@ class Admin:
         elif self._contact.has_leader and self._topology.level >= NODES_LEVEL:
             reply = await self._ask_leader(PendingRequest(request), deadline_s)
         else:  # an older voter might not know the request, and would close that connection
-            raise Unavailable("this client has no connection on which it can ask the leader")
+            raise Unavailable(
+                "this client has no connection to a leader that supports this request"
+            )
         return msgspec.msgpack.decode(answer_of(reply).body, type=tuple[str, ...])
 
     async def _ask_voter(
@@ -349,7 +351,7 @@ class Admin:
             lambda number: VoterRequest(number, after, seats, ids, learned),
             Kind.ERA,
             "The voters may still change",
-            "ask again, or read who votes in the status of a voter",
+            "repeat the request, or check the list of voters in a voter's status",
             deadline_s,
         )
         return msgspec.msgpack.decode(answer.body, type=Eras)
@@ -363,8 +365,8 @@ class Admin:
         if not leader.level_known:
             raise Rejected(
                 "refused",
-                f"Voter {leader.voter}, which leads, runs an older version, which knows feature "
-                "level 1 only. Upgrade all voters first",
+                f"Voter {leader.voter}, the leader, runs an older version that supports only "
+                "feature level 1. Upgrade all voters first",
             )
         wanted = level
         if not wanted:
@@ -377,7 +379,7 @@ class Admin:
             lambda number: LevelRequest(number, wanted, service=not level),
             Kind.ENGINE,
             "The level may still be raised",
-            "ask again, or read the level in the status of a voter",
+            "repeat the request, or check the level in a voter's status",
             ends - loop_time(),
         )
         return msgspec.msgpack.decode(answer.body, type=int)
@@ -413,4 +415,4 @@ class Admin:
 
 def _unknown(voter: int, known: Iterable[int]) -> ConfigError:
     listed = ", ".join(map(str, sorted(known)))
-    return ConfigError(f"there is no voter {voter!r}. Known are {listed}")
+    return ConfigError(f"there is no voter {voter!r}. The known voters are {listed}")

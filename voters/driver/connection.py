@@ -436,6 +436,6 @@ def _refused(refusal: Refusal) -> TrexError:
             return Rejected("refused", refusal.detail)
         case RefusalReason.NOT_LEADER:
             who = f"voter {refusal.leader} leads" if refusal.leader else "it knows no leader"
-            return NoQuorum(f"the voter does not lead: {who}. {refusal.detail}".rstrip(". "))
+            return NoQuorum(f"the voter is not the leader: {who}. {refusal.detail}".rstrip(". "))
         case _:
             return NoQuorum(refusal.detail or f"refused (reason {refusal.reason})")

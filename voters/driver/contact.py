@@ -99,29 +99,29 @@ class Contact:
             return revoked(why, is_outside=self.is_outside)
         if self.has_leader:
             return late_at_leader(
-                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
-                "proposed. Repeat it, or give it more time. `trex status` shows what holds up the "
-                "leader"
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request definitely was not "
+                "proposed. Retry it, or use a longer deadline. `trex status` shows what is "
+                "delaying the leader"
             )
         if why := self.why_invalid():
             return Unavailable(why)
         if self.answered_at >= since and not self.is_formed():
             return NoQuorum(
-                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request definitely was not "
                 "proposed. No voter has reported an election yet. The first election of a new or "
                 "restored cluster needs all voters, so check with `trex status` that each one is "
                 "running, and then repeat the request"
             )
         if self.answered_at >= since:
             return NoQuorum(
-                f"not done in {waited_s:.1f} s: {self.trouble}. The request surely was not "
-                "proposed. Repeat it when a majority of the voters is running, and this machine "
-                "reaches their leader (see `trex status`)"
+                f"not done in {waited_s:.1f} s: {self.trouble}. The request definitely was not "
+                "proposed. Retry it when a majority of the voters is running, and this machine "
+                "can reach their leader (see `trex status`)"
             )
         return Unavailable(
             f"no voter could be reached in {waited_s:.1f} s: {self.trouble}. Check that the "
             "voters are running, and that `host`, `client_port` and `cluster_id` in the cluster "
-            "file are theirs"
+            "file are correct"
         )
 
 
@@ -136,6 +136,6 @@ def revoked(why: str, *, is_outside: bool = False) -> Unauthorized:
 def too_late(left_s: float) -> Unavailable:
     """The error for a request whose deadline has passed before it could be sent."""
     return Unavailable(
-        f"the deadline ({left_s:g} s) was over before the request was sent. Nothing was "
-        "proposed. Give it more time"
+        f"the deadline ({left_s:g} s) passed before the request was sent. Nothing was proposed. "
+        "Use a longer deadline"
     )

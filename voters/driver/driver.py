@@ -261,7 +261,7 @@ def _seconds(deadline_s: object) -> float:
     if type(deadline_s) is not float and not isinstance(deadline_s, Real):  # the first is quicker
         raise TypeError(f"deadline_s must be a number of seconds, not {deadline_s!r}")
     if math.isnan(deadline_s):
-        raise ValueError("deadline_s is not a number (NaN). Give a number of seconds")
+        raise ValueError("deadline_s is not a number (NaN). Pass a number of seconds")
     return float(deadline_s)
 
 
@@ -553,7 +553,7 @@ class Driver:
             case Outcome() if self._pipeline.pinned:
                 raise Rejected("session_expired", f"session {call.session} is no longer open")
             case Outcome():
-                raise NoQuorum("the session expired. The command surely was not applied")
+                raise NoQuorum("the session expired. The command definitely was not applied")
 
     # --- other requests ---------------------------------------------------------------------
 
@@ -598,7 +598,8 @@ class Driver:
                 if ends - loop_time() >= PAUSE_S_MAX / 2:  # a busy machine sleeps longer
                     continue
             raise Unavailable(
-                f"slot {at_least} was not there in {deadline_s:.1f} s. The newest is {reply.slot}"
+                f"slot {at_least} was not reached within {deadline_s:.1f} s. The newest slot is "
+                f"{reply.slot}"
             )
 
     async def _query_any(self, question: bytes, ends: float) -> Answer:
@@ -671,7 +672,7 @@ class Driver:
         if self._topology.level < level:
             raise Rejected(
                 "level",
-                f"To {what} needs feature level {level}, and the cluster is at level "
+                f"To {what}, the cluster needs feature level {level}, but it is at level "
                 f"{self._topology.level}. An admin can raise it: `trex upgrade raise`",
             )
 

@@ -100,8 +100,8 @@ class LocalReads:
             raise permanent(Unavailable("the client was closed before a voter answered"))
         if read.reply is None and self._answered_at >= since:
             raise Unavailable(
-                f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Repeat "
-                "the read, or give it more time. `trex status` shows whether it is overloaded"
+                f"no answer in {deadline_s:.1f} s: the voter is busy with other requests. Retry "
+                "the read, or use a longer deadline. `trex status` shows whether it is overloaded"
             )
         if read.reply is None and (why := self._why_invalid()):
             raise Unavailable(why)
@@ -109,7 +109,7 @@ class LocalReads:
             raise Unavailable(
                 f"no voter answered in {deadline_s:.1f} s: {self._trouble}. Check that the voters "
                 "are running, and that `host`, `client_port` and `cluster_id` in the cluster file "
-                "are theirs"
+                "are correct"
             )
         return answer_of(read.reply)
 

@@ -47,9 +47,9 @@ def why_no_seat(seat: Seat) -> str:
     if why := why_no_host(seat.host):
         return f'has the address "{seat.host}", which {why}'
     if not all(0 < port <= PORT_MAX for port in place_of(seat)[1:]):
-        return "names a port that there is not"
+        return "has a port number that is out of range"
     if len(seat.key) != KEY_BYTES or not seat.incarnation:
-        return "does not say which disk it has, or which key"
+        return "has no valid incarnation (disk id) or signing key"
     return ""
 
 

@@ -147,5 +147,7 @@ def decode_settings(line: bytes) -> ArchiveSettings:
     try:
         settings = msgspec.json.decode(line, type=ArchiveSettings | tuple[str, ...])
     except (ValueError, RecursionError) as error:
-        raise ConfigError(f"the voter tells its archive something else: {error}") from error
+        raise ConfigError(
+            f"the archive cannot decode the settings from its voter: {error}"
+        ) from error
     return settings if isinstance(settings, ArchiveSettings) else ArchiveSettings(settings)

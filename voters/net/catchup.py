@@ -143,7 +143,7 @@ class VoterCatchup:
                     self._skip_received(first, snapshot.slot + 1)
                     self._install(snapshot)
                 case AskOther(reason=reason):
-                    raise SnapshotError(f"its archive cannot help: {reason}")
+                    raise SnapshotError(f"its archive cannot serve the request: {reason}")
                 case _:
                     raise FrameError("body")
         except (OSError, TimeoutError, FrameError, SnapshotError, ConfigError) as error:

@@ -313,7 +313,7 @@ class ClientConnection(FrameConnection):
                 requests.append(decode_request(frame.body))
         except FrameError as error:
             if error.reason == "body":
-                why = "this voter does not know such a request"
+                why = "this voter does not recognize the request"
                 self.reply(Refusal(0, RefusalReason.MALFORMED, 0, why))
                 self.flush()
             raise

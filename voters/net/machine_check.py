@@ -91,7 +91,7 @@ class MachineCheck:
         if not name and not self.name.startswith(SERVICE_PREFIX):
             self._has_old_data = True
         elif not name:
-            self._refuse(f"{whose} is of an older version of TRex, without services", "")
+            self._refuse(f"{whose} is from an older version of TRex, without services", "")
         elif is_named(self.name, name):
             self._settle()
         else:

@@ -160,7 +160,10 @@ class Relays:
             # wait.
             address = self._address_of(request.voter)
             if address is None or request.voter != self._leader():
-                why = f"voter {request.voter} is not a leader to which it can relay"
+                why = (
+                    f"voter {request.voter} is not its leader or has no known address, so it "
+                    "cannot relay"
+                )
             elif self._clients.limit_reached(client.holder.serial)[1]:
                 why = "it has too many client connections for a relay"
             else:

@@ -161,7 +161,7 @@ def check_machine(machine: Machine, recorded: str, judged: str) -> None:
     given = name_of(machine)
     name = recorded or (judged if given.startswith(SERVICE_PREFIX) else given)
     if not is_named(given, name):
-        raise MachineNeeded(f"the data is of {in_words(name)}, not of {in_words(given)}")
+        raise MachineNeeded(f"the data belongs to {in_words(name)}, not to {in_words(given)}")
 
 
 class Replayed(NamedTuple):
@@ -205,7 +205,7 @@ def _require_snapshot(replica: Replica) -> None:
         deque(replica.capture().machine, 0)
     except Exception as error:
         raise MachineNeeded(
-            f"{why_unwritable(error)}. Give a version of the machine whose `snapshot` works, and "
+            f"{why_unwritable(error)}. Use a version of the machine whose `snapshot` works, and "
             "whose `apply` is unchanged"
         ) from error
 
@@ -215,7 +215,10 @@ def _how_to_apply(name: str, commands: int, *, is_sure: bool) -> str:
     text = f"it has {held}, so it needs the code of {in_words(name)}. "
     if name != OWN_MACHINE:
         return text + "Add --service MODULE:CLASS"
-    text += "Add --machine MODULE:CLASS, a class or a function that makes it without arguments"
+    text += (
+        "Add --machine MODULE:CLASS, which must be a class or function that creates it without "
+        "arguments"
+    )
     return text if is_sure else f"{text}. If the cluster ran the built-in one: --machine {METADATA}"
 
 
@@ -270,7 +273,7 @@ def read_life(path: Path, cluster: ClusterConfig) -> Life:
     except OSError as error:
         raise ConfigError(f"cannot read the seed {path}: {error.strerror}") from error
     except SnapshotError as error:
-        raise ConfigError(f"{path} is no intact seed: {error}") from error
+        raise ConfigError(f"{path} is not a valid seed file: {error}") from error
     if tail.cluster_id != cluster.cluster_id_bytes or snapshot.genesis != NOT_FORMED:
         raise ConfigError(
             f"{path} was not made for this cluster, {cluster.name}. Use the life.seed that `trex "

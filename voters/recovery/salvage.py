@@ -112,8 +112,9 @@ def salvage(
                 raise
             raise JournalError(
                 paths.snapshots / snapshot_name(snapshot.slot),
-                f"this snapshot is intact and holds all up to slot {snapshot.slot}. Give it to "
-                f"`trex init --seed` as it is. What came later cannot be salvaged here: {error}",
+                f"this snapshot is intact and contains everything up to slot {snapshot.slot}. "
+                "Pass it directly to `trex init --seed`. Later slots cannot be salvaged here: "
+                f"{error}",
             ) from error
         recorded = ResultFiles(paths.directory, survey.identity.incarnation)
     if machine is not None and (lost := lost_record(state, recorded)):

@@ -46,12 +46,13 @@ def _own(path: str) -> Machine:
         made: Machine = pkgutil.resolve_name(path)()
     except (Exception, SystemExit) as error:
         raise ConfigError(
-            f"--machine {path} makes no machine: {error!r}. Name a class or a function without "
-            f"arguments as MODULE:CLASS, from a module in {folder} or an installed one"
+            f"--machine {path} could not create a machine: {error!r}. Pass MODULE:CLASS, where "
+            f"CLASS is a class or function that takes no arguments, and MODULE is in {folder} or "
+            "installed"
         ) from error
     if lacks := [name for name in _METHODS if not callable(getattr(made, name, None))]:
         raise ConfigError(
-            f"--machine {path} is no `Machine`: it lacks {', '.join(lacks)}. For a class with "
-            "@command, give --service"
+            f"--machine {path} is not a `Machine`: it is missing {', '.join(lacks)}. For a class "
+            "with @command, use --service"
         )
     return made

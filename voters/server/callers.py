@@ -7,7 +7,7 @@ from typing import Final, Protocol
 from trex_paxos.core.access import Holder
 from trex_paxos.core.wire.messages import ClientReply
 
-LOST_AFTER_PROPOSAL: Final = "the leader had proposed the change when its leadership ended"
+LOST_AFTER_PROPOSAL: Final = "the leader lost its leadership after it had proposed the change"
 """The detail of LEADERSHIP_LOST for an admin. NOT_LEADER would promise that nothing was done."""
 
 

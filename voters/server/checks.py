@@ -71,7 +71,7 @@ class SeatCheck:
         if self._had_seat and id_is_taken:
             return f"Another disk now votes as voter {me}. Stop this process"
         if self._had_seat:
-            return f"Voter {me} was removed and does not vote. Stop it, or undo it: {add}"
+            return f"Voter {me} was removed and does not vote. Stop it, or add it back: {add}"
         command = f"trex voters replace {me}" if id_is_taken else add
         return f"Voter {me} copies the log and does not vote yet. Next: {command}"
 
@@ -95,8 +95,8 @@ class CredentialCheck:
         why = self._expiry.look(self._credentials)
         if not why and self._clients.too_early >= TOO_EARLY_MAX:
             why = (
-                "the certificates of new clients are not valid yet by the clock of this machine, "
-                "which may be slow"
+                "the certificates of new clients are not valid yet according to this machine's "
+                "clock, which may be behind"
             )
         return why
 

@@ -468,7 +468,7 @@ class Leadership:
         if there are too many watches.
         """
         if self.awaits.is_full(caller):
-            detail = "too many clients wait for changes"
+            detail = "too many clients are waiting for changes"
             self._refuse(caller, request.id, RefusalReason.BUSY, detail)
         else:
             self.awaits.add(caller, request)

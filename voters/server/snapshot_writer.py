@@ -256,9 +256,10 @@ class SnapshotWriter:
                 logging.WARNING,
                 "voter.snapshot.late",
                 voter=self._voter,
-                why="The snapshot of the stop was not written in time. The next start replays the "
-                "journal",
-                advice="Before you change a command, write one with `trex snapshot`",
+                why="The final snapshot was not written in time during shutdown. The voter will "
+                "replay the journal when it next starts",
+                advice="Before you change the code of a command, write a snapshot with `trex "
+                "snapshot`",
             )
             return LATE
         is_written = replica.genesis is None or replica.applied == self._report.snapshot_slot

@@ -218,14 +218,17 @@ def format_voter(
         cluster, base = read_cluster(cluster)
         if (base / LIFE_FILE).exists():
             raise ConfigError(
-                f"this cluster begins with the data of a backup. Format the voter with `trex-voter "
-                f"format --id {voter_id} --seed {base / LIFE_FILE}`"
+                "this cluster was created from a backup. Format the voter with `trex-voter format "
+                f"--id {voter_id} --seed {base / LIFE_FILE}`"
             )
     paths = voter_paths(cluster, voter_id, base)
     if directory is not None:
         paths = directories(Path(directory), Path(journal_directory) if journal_directory else None)
     elif journal_directory is not None:
-        raise ConfigError("journal_directory needs directory. Give both, or set it in the file")
+        raise ConfigError(
+            "journal_directory requires directory. Pass both, or set journal_directory in the "
+            "cluster file"
+        )
     return format_journal(paths.journal, cluster.cluster_id_bytes, voter_id)
 
 
@@ -251,8 +254,9 @@ def refuse_fenced(directory: Path) -> None:
         why = mark.read_text(errors="replace").strip()
         raise JournalError(
             mark,
-            f"this voter was told to stop for good: {why}. Keep it stopped. Only if its newest "
-            "journal still exists elsewhere, put that back, and then remove this file",
+            f"this voter was told to stop permanently: {why}. Keep it stopped, unless its newest "
+            "journal still exists elsewhere. In that case, put that journal back, and then remove "
+            "this file",
         )
 
 
@@ -275,7 +279,7 @@ def _machine(machine: Machine | None, service: type | None) -> Machine:
     if service is None:
         return MetadataMachine() if machine is None else machine
     if machine is not None:
-        raise TypeError("a voter runs one state machine: give `service` or `machine`, not both")
+        raise TypeError("a voter runs one state machine: pass `service` or `machine`, not both")
     made: BaseServiceMachine = load_add_on("service.voter").machine_for(service)
     return made
 
@@ -337,7 +341,10 @@ async def open_voter(
     (``manage.py runserver --noreload`` or ``flask run --no-reload``).
     """
     if sys.flags.optimize:
-        raise StartError("a voter does not run under python -O: its assertions are part of it")
+        raise StartError(
+            "a voter cannot run under python -O, because it relies on its assertions. Start "
+            "Python without -O or PYTHONOPTIMIZE"
+        )
     machine = _machine(machine, service)
     base = Path()
     if not isinstance(cluster, ClusterConfig):
@@ -360,7 +367,7 @@ async def open_voter(
     if why := why_not_voter(held.grant, voter_id):
         raise StartError(f"{folder}: {why}")
     if not held.keys.signing:
-        raise StartError(f"{folder}: keys.toml holds no key to sign with")
+        raise StartError(f"{folder}: keys.toml contains no signing key")
     with advising(paths.directory, paths.journal):
         slots = snapshot_slots(path.name for path in paths.snapshots.glob("*"))
         journal = Journal.open(

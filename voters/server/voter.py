@@ -465,8 +465,8 @@ class Voter(OwnClients):
                 self.failure = VoterFailedError(str(error))
         if why_unsaved and self.failure is None:
             self.failure = VoterFailedError(
-                f"Voter {self._me} has stopped without its snapshot: {why_unsaved.rstrip('.')}. "
-                + STOP_ADVICE.format(self._me)
+                f"Voter {self._me} has stopped without writing its final snapshot: "
+                f"{why_unsaved.rstrip('.')}. " + STOP_ADVICE.format(self._me)
             )
 
     async def _apply_rest(self, until_s: float) -> None:

@@ -138,8 +138,8 @@ def _lock(disk: Disk, directory: Path, *, file: bool = False) -> int:
         raise JournalError(
             directory,
             "there is no journal here. Check the voter's directory in the cluster file, and that "
-            "its disk is mounted. A new voter must be formatted first (`trex-voter format`). After "
-            "a lost disk, `trex voters replace` then gives it its vote again",
+            "its disk is mounted. A new voter must be formatted first (`trex-voter format`). If "
+            "it replaces a lost disk, then run `trex voters replace` to let it vote again",
         ) from error
     except OSError as error:
         if error.errno not in (errno.ENOLCK, errno.EOPNOTSUPP):
@@ -183,7 +183,7 @@ def format_journal(
         if names:
             raise JournalError(
                 directory,
-                f"not empty ({min(names)} is there). A journal is formatted once in its life. If "
+                f"not empty ({min(names)} is there). A journal can be formatted only once. If "
                 "this voter ran before, start it; if it is new, choose another directory. To "
                 f"replace a voter whose journal is corrupt while a majority runs, {REPLACE}",
             )

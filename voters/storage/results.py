@@ -213,5 +213,8 @@ class ResultFiles:
     def _failed(self, error: OSError) -> None:
         if not self._has_failed:
             self._has_failed = True
-            advice = "The voter goes on, but may not notice a changed command after a crash"
+            advice = (
+                "The voter continues, but after a crash it may not detect that a replayed command "
+                "gives a different result"
+            )
             log(logging.WARNING, "voter.results.unrecorded", why=str(error), advice=advice)

@@ -318,7 +318,7 @@ def read_header(data: bytes, number: int) -> tuple[Identity, SegmentHeader, int]
         raise UnreadableError(error.reason) from error
     end = HEADER_BYTES + length
     if not _is_length_certain(data, 0):
-        raise UnreadableError("the length is not certain")
+        raise UnreadableError("the frame's length fails its check")
     found, entry = _open(data, 0, end, cluster_id)
     # The checksum also holds for a file that was copied or renamed to another segment's name.
     if not isinstance(entry, SegmentHeader) or found.salt != number or found.counter != 0:
@@ -351,7 +351,7 @@ def read_entry(
         raise UnreadableError("not the header of a frame")
     # The length says where the frame ends, so it needs a check of its own before it is used.
     if not _is_length_certain(data, at):
-        raise UnreadableError("the length is not certain")
+        raise UnreadableError("the frame's length fails its check")
     end = at + HEADER_BYTES + int.from_bytes(data[at + _LENGTH_AT : at + _LENGTH_AT + 4], "big")
     _, entry = _open(data, at, end, identity.cluster_id)
     return entry, end
@@ -491,7 +491,7 @@ def entries(
             raise
         # The frame is intact, so no crash explains it, and a voter never writes such an entry.
         if stopped or isinstance(entry, SegmentHeader) or entry.synced > at:
-            raise JournalError(path, f"an entry that cannot stand here. {KEEP}", at)
+            raise JournalError(path, f"this entry is not valid at this position. {KEEP}", at)
         stopped = isinstance(entry, Stop)
         yield at, entry, identity, end
         at = end
@@ -514,7 +514,7 @@ def _require_torn(
     if not is_last:
         raise JournalError(path, f"damaged ({error}), and later segments exist. {KEEP}", at)
     if stopped:
-        raise JournalError(path, f"data behind the record of an orderly stop. {KEEP}", at)
+        raise JournalError(path, f"there is data after the record of a clean shutdown. {KEEP}", at)
     proof = _proof_of_sync(data, at, number, cluster_id)
     if proof is not None:
         raise JournalError(
@@ -581,8 +581,8 @@ def survey(
                 if unused or not found or found[-1].size_bytes < found[-1].header.size_bytes:
                     raise JournalError(
                         path,
-                        "the header is lost, and it was synced, because the next segment exists, "
-                        f"or the one before it was shortened or is gone. {KEEP}",
+                        "the header is lost. It must have been synced, because the next segment "
+                        f"exists, or the previous one was shortened or is gone. {KEEP}",
                         0,
                     ) from torn
                 break
@@ -688,7 +688,12 @@ def _check_writer(
     # Each formatting gives a new incarnation, and each start a higher boot number. So this file is
     # from another journal of this voter, or from an older copy of its folder.
     if before is not None and (who.incarnation != before.incarnation or who.boot < before.boot):
-        raise JournalError(path, f"not the successor of the segment before it. {KEEP}", 0)
+        raise JournalError(
+            path,
+            "this segment is from a different journal, or an older copy, than the segment before "
+            f"it. {KEEP}",
+            0,
+        )
 
 
 def _check_order(

@@ -167,7 +167,7 @@ class Download:
         """
         if self.offset + len(data) > self.offer.size_bytes:
             self.abort()
-            raise SnapshotError("more bytes than were offered")
+            raise SnapshotError("the download is larger than the snapshot that was offered")
         try:
             self._writing.add(data)
         except OSError:
@@ -185,7 +185,9 @@ class Download:
                 raise SnapshotError("the bytes received are not those that were offered")
             snapshot = decode_snapshot(self._disk.read(self._path))
             if (snapshot.slot, snapshot.chain) != (self.offer.slot, self.offer.chain):
-                raise SnapshotError("it is of another slot or chain than was offered")
+                raise SnapshotError(
+                    "its slot or hash chain differs from the snapshot that was offered"
+                )
             snapshot.require_history(genesis)  # now, because a start loads any published file
             self._writing.publish(self._snapshots.directory / snapshot_name(snapshot.slot))
         finally:

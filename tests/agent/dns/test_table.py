@@ -42,7 +42,7 @@ def test_lists_take_variables_and_an_address_counts_once(tmp_path, monkeypatch):
         ("dns.domains = []", "domains: the list is empty"),
         ('dns.domains = [".consul"]', "not a valid domain"),
         ('dns.ttl = "500ms"', "whole number of seconds"),
-        ("dns.ttl = -1", "no usable time"),
+        ("dns.ttl = -1", "not a valid duration"),
         ('dns.ttl = 3\nmembers.web.id = "a"', "not shorter than the linger time of members.web"),
         ('http = "localhost:8600"\n[dns]', "used by the `http` setting"),
     ],

@@ -62,5 +62,5 @@ async def test_a_voter_that_runs_without_a_vote_can_give_the_backup():
         async with server, open_driver(fake.config, folder(fake.config)) as driver:
             data = await backup.take(driver, credentials, 2, 30)
             assert decode_seed("it", data).snapshot.slot == SLOT
-            with pytest.raises(ConfigError, match=r"no voter 9\. Known are 1, 2, 3"):
+            with pytest.raises(ConfigError, match=r"no voter 9\. The known voters are 1, 2, 3"):
                 await backup.take(driver, credentials, 9, 30)

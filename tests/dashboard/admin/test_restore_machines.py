@@ -147,7 +147,7 @@ def test_salvaged_slots_beyond_a_snapshot_need_the_class_and_are_never_dropped(
     seed = salvaged(old)
     assert Ran("snapshot", "verify", seed).code == 0
     assert f"Add {option[0]} MODULE:CLASS" in refusal(tmp_path, "--seed", seed)
-    assert "cannot be restored: the data is of" in refusal(tmp_path, "--seed", seed, *wrong)
+    assert "cannot be restored: the data belongs to" in refusal(tmp_path, "--seed", seed, *wrong)
     ran = Ran("init", str(tmp_path / "new"), "--voters", "1", "--seed", seed, *option)
     assert (ran.code, "no acknowledged write is lost" in ran.err) == (0, True), ran.err
     assert state_in(tmp_path / "new" / "life.seed") == in_a_new_life(state)
@@ -182,8 +182,11 @@ def test_the_command_salvages_a_voter_that_has_not_recorded_its_machine(
 
 def test_a_class_that_cannot_be_loaded_is_refused(tmp_path):
     for options, words in (
-        (("--machine", "no_such_module:Counter"), "makes no machine: ModuleNotFoundError"),
-        (("--machine", DIARY), "give --service"),
+        (
+            ("--machine", "no_such_module:Counter"),
+            "could not create a machine: ModuleNotFoundError",
+        ),
+        (("--machine", DIARY), "use --service"),
         (("--service", "no_such_module:Diary"), "there is no module no_such_module"),
     ):
         assert words in refusal(tmp_path, "--seed", "unread", *options)

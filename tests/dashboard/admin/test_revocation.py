@@ -84,7 +84,7 @@ def test_a_revocation_is_in_force_at_once_and_after_a_restart(tmp_path):
 
         cluster.stop(1)
         (tmp_path / "voter-1" / "revoked.json").write_bytes(b'["\xff')
-        with pytest.raises(JournalError, match=r"revoked\.json: .* damaged.* Copy"):
+        with pytest.raises(JournalError, match=r"revoked\.json: .* damaged.* Replace"):
             cluster.start(1)
         shutil.copy(tmp_path / "authority" / "revoked.json", tmp_path / "voter-1")
         cluster.start(1)

@@ -85,23 +85,27 @@ def test_bytes_are_given_in_base64():
         ('{"compare": [{"config": "a", "value": null}]}', "compare[0].value: null would match"),
         ('{"compare": [{"configs": "a", "start": "b"}]}', "compare[0] compares nothing"),
         ('{"compare": [{"member": "a", "attributes": {}}]}', "compare[0] compares nothing"),
-        ("a" + ".a" * 101 + "=1", "FILE is no TOML: it is nested too deeply"),
+        ("a" + ".a" * 101 + "=1", "FILE is not valid TOML: it is nested too deeply"),
         ('{"compare": [{"key": "a"}]}', "compare[0] must have one of config, configs, member"),
         ('{"them": []}', "them: there is no such field, only compare, then, else"),
-        ('{"then": [', "FILE is no JSON: "),
+        ('{"then": [', "FILE is not valid JSON: "),
         (
             '{"compare": [{"config": "a", "slot": 1}], "compare": []}',
-            "compare: it stands in one object twice",
+            "compare: it appears twice in the same object",
         ),
-        ('// why\n{"then": []}', "FILE is no JSON: it has a comment"),
-        ('# why\n{"then": []}', "FILE is no JSON: it has a comment"),
-        ('{"then": /* none */ []}', "FILE is no JSON: it has a comment"),
-        ('{"then": ["http://a#b",]}', "FILE is no JSON: JSON is malformed"),
-        ("# {\nthen =", "FILE is no TOML: "),
-        pytest.param("[a]\n" * 100_001, "FILE is no TOML: it has more than 100,000", id="tables"),
-        pytest.param("a.a.a=1\n" * 50_001, "FILE is no TOML: it has more than 100,000", id="dots"),
-        ("then =", "FILE is no TOML: "),
-        ("", "FILE asks for nothing"),
+        ('// why\n{"then": []}', "FILE is not valid JSON: it has a comment"),
+        ('# why\n{"then": []}', "FILE is not valid JSON: it has a comment"),
+        ('{"then": /* none */ []}', "FILE is not valid JSON: it has a comment"),
+        ('{"then": ["http://a#b",]}', "FILE is not valid JSON: JSON is malformed"),
+        ("# {\nthen =", "FILE is not valid TOML: "),
+        pytest.param(
+            "[a]\n" * 100_001, "FILE is not valid TOML: it has more than 100,000", id="tables"
+        ),
+        pytest.param(
+            "a.a.a=1\n" * 50_001, "FILE is not valid TOML: it has more than 100,000", id="dots"
+        ),
+        ("then =", "FILE is not valid TOML: "),
+        ("", "FILE contains no comparisons or operations"),
     ],
 )
 def test_a_mistake_is_named_with_its_place(text, why):

@@ -104,7 +104,7 @@ def test_an_older_leader_is_to_be_upgraded(fake):
     fake.known = dict.fromkeys(fake.known, 0)
     assert "There is nothing to do." in Ran("upgrade").out
     ran = Ran("upgrade", "raise")
-    assert (ran.code, "Voter 1, which leads, runs an older version" in ran.err) == (1, True)
+    assert (ran.code, "Voter 1, the leader, runs an older version" in ran.err) == (1, True)
 
 
 def test_the_level_of_a_service_is_shown_and_raised_beside_it(fake):

@@ -415,7 +415,7 @@ async def test_the_selected_cell_is_what_explain_explains(tmp_path):
 
 
 MISTAKES = (
-    ("DELETE FROM members", "exactly one SELECT is run here, this is: DELETE", "`trex config`"),
+    ("DELETE FROM members", "exactly one SELECT statement, but it is: DELETE", "`trex config`"),
     ("SELECT 1; SELECT 2", "exactly one SELECT", "One SELECT at a time"),
     ("SELECT * FROM membres", "Did you mean", "Tab completes"),
     ("SELECT FROM", "syntax error", "F2"),
@@ -519,7 +519,7 @@ async def test_a_query_ends_at_its_deadline(tmp_path, monkeypatch):
     monkeypatch.setattr(pane_module, "DEADLINE_S", 0.3)
     async with running(tmp_path, put("a", "b")) as at:
         await at.ask(ENDLESS)
-        assert "not done in 300 ms" in " ".join(at.words.split())
+        assert "did not finish within 300 ms" in " ".join(at.words.split())
         assert "Narrow it down" in " ".join(at.words.split())
 
 

@@ -30,7 +30,7 @@ async def test_writes_go_on_without_two_of_five_and_wait_for_a_third(tmp_path):
             began = time.monotonic()
             with pytest.raises((NoQuorum, OutcomeUnknown)) as first:
                 await put(driver, "two", "2 voters", DEADLINE_S)
-            with pytest.raises(NoQuorum, match="surely was not proposed"):
+            with pytest.raises(NoQuorum, match="definitely was not proposed"):
                 await put(driver, "two again", "2 voters", DEADLINE_S)
             assert time.monotonic() - began < 2 * DEADLINE_S + 1
 

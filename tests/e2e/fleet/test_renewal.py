@@ -174,7 +174,7 @@ async def test_with_a_certificate_only_for_clients_a_listener_does_not_relay(clu
         await follower(stack, cluster, "client-only", folder, "voter", ListenerOptions())
         assert await named_by_archive(cluster, has_rules=True) == ()
     (said,) = (each for each in caplog.records if event_of(each) == "listener.relay.unavailable")
-    assert "only for clients" in fields_of(said)["why"]
+    assert "only for TLS clients" in fields_of(said)["why"]
 
 
 @pytest.mark.full

@@ -79,7 +79,7 @@ async def test_a_listener_in_a_minority_says_so_and_routes_on(caplog):
         await until_async(lambda: "listener.voters.lost" in caplog.text)
         status = listener.status
         assert status.age_s > OLD_MS / 1000
-        assert "no voter that is in touch with a majority" in status.trouble
+        assert "any voter that is in contact with a majority" in status.trouble
         assert failed_checks(listener) == ["stream"]
         assert status.ready and listener.owners("melon") == ()
         assert feeding_voter(listener) == voter, "no other voter does better"

@@ -152,10 +152,10 @@ async def test_the_log_says_why_messages_are_ignored_and_what_to_do(cluster, cop
     caplog.set_level(logging.INFO, "trex.listener")
     cluster.down = {1}
     async with cluster.serving(), following(cluster):
-        await cluster.until(lambda: logged(r"could not be asked: .*\. If voters have moved, bring"))
+        await cluster.until(lambda: logged(r"could not be asked: .*\. If voters have moved, copy"))
         cluster.down = set()
         await cluster.until(
-            lambda: logged(r"A copy .* is running.* give it another \[stream\] group")
+            lambda: logged(r"A copy .* is running.* give it a \[stream\] group other")
         )
 
 

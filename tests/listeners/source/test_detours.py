@@ -169,7 +169,7 @@ async def test_with_a_new_cluster_file_and_old_credentials_it_says_so_until_it_g
         assert listener._replica.source.trust.marks.spoken == 0, "else voters ignore its reports"
         assert str(backbone.papers / KEYS_FILE) in listener.status.trouble
         assert (listener.applied, listener.lag, listener.ready) == (0, last, False)
-        with pytest.raises(DeadlineError, match="bring new credentials"):
+        with pytest.raises(DeadlineError, match="update the credentials"):
             await listener.wait_ready(0.01)
         shutil.copy(folder(backbone.cluster, "listener") / KEYS_FILE, backbone.papers / KEYS_FILE)
         await listener.wait_applied(last, DEADLINE_S)

@@ -203,7 +203,7 @@ def test_a_write_in_a_with_clause_is_refused_before_it_is_bound(store):
 
 
 def test_the_arguments_of_a_pragma_are_not_evaluated(store):
-    with pytest.raises(SqlRefusedError, match="exactly one SELECT is run here, this is: PRAGMA"):
+    with pytest.raises(SqlRefusedError, match="exactly one SELECT statement, but it is: PRAGMA"):
         run(store, "PRAGMA table_info(error('evaluated'))")
 
 

@@ -65,9 +65,9 @@ def test_values_are_bound_by_place_or_by_name(store):
     [
         ("k", "must be a list"),
         ({1: "k"}, "must be a list"),
-        ([object()], "cannot be or hold"),
-        ([{"a": 1}], "cannot be or hold"),
-        ([[["k"]]], "cannot be or hold"),
+        ([object()], "cannot be or contain"),
+        ([{"a": 1}], "cannot be or contain"),
+        ([[["k"]]], "cannot be or contain"),
         ([2**64], "64 bits"),
         (["\ud800"], "surrogates"),
         (None, "parameter"),

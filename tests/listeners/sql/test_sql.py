@@ -388,7 +388,7 @@ async def test_an_endless_query_ends_at_its_deadline_and_holds_up_nobody(store):
         async with anyio.create_task_group() as tasks:
 
             async def endless():
-                with pytest.raises(SqlDeadlineError, match="not done in 500 ms"):
+                with pytest.raises(SqlDeadlineError, match="did not finish within 500 ms"):
                     await queries.run(ENDLESS, deadline_ms=500)
 
             tasks.start_soon(endless)
@@ -683,7 +683,7 @@ async def test_errors_come_back_as_what_they_are(service):
     ):
         with pytest.raises(error):
             await query_socket_async(service.path, sql)
-    with pytest.raises(SqlDeadlineError, match="not done in 100 ms"):
+    with pytest.raises(SqlDeadlineError, match="did not finish within 100 ms"):
         await anyio.to_thread.run_sync(
             partial(query_socket, service.path, ENDLESS, deadline_ms=100)
         )

@@ -133,7 +133,7 @@ async def test_retries_are_refused_while_a_query_is_stuck(engine):
 async def test_a_caller_gets_only_a_few_stuck_queries(engine):
     await engine.stick("slow a", "greedy")
     await engine.stick("slow b", "greedy")
-    with pytest.raises(SqlBusyError, match="2 queries of yours"):
+    with pytest.raises(SqlBusyError, match="2 of your queries"):
         await engine.queries.run("quick", caller="greedy")
     await engine.queries.run("quick", caller="another")
     await engine.let_go("slow a")
@@ -162,13 +162,13 @@ async def test_an_http_client_gets_a_share_of_each_limit(monkeypatch, tmp_path):
     with anyio.fail_after(NAP_S):
         crowd = [asyncio.create_task(ask("greedy")) for _ in range(16)]
         await anyio.wait_all_tasks_blocked()
-        with pytest.raises(RefusedError, match="16 queries of yours"):
+        with pytest.raises(RefusedError, match="16 of your queries"):
             await ask("greedy")
         await ask("another")
         assert asked == ["greedy", "greedy", "another"]
         gate.set()
         await asyncio.gather(*crowd)
-        with pytest.raises(RefusedError, match="your earlier answers"):
+        with pytest.raises(RefusedError, match="your earlier queries"):
             await ask("greedy")
         await ask("another")
     assert not client._waiting

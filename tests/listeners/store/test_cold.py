@@ -76,7 +76,7 @@ async def test_the_state_can_be_asked_at_once_and_history_once_it_is_filled(vote
         assert keys.rows == ((len(one.state.config),),)
         assert one.status.filled == 0
         for text in ("FROM ballots", f"FROM members_at({voters.tip})", "SELECT 1 FROM Commits"):
-            with pytest.raises(SqlDeadlineError, match=f"up to slot 0 of {voters.tip}. Ask again"):
+            with pytest.raises(SqlDeadlineError, match=f"up to slot 0 of {voters.tip}. Try again"):
                 await one.sql(text, deadline_s=0.2)
         with pytest.raises(SqlInvalidError, match="nosuch"):
             await one.sql("SELECT nosuch FROM members", deadline_s=DEADLINE_S)
@@ -165,6 +165,6 @@ async def test_who_resumes_while_a_snapshot_is_fetched_gets_every_change(voters)
 
 @pytest.mark.parametrize("wanted", ["some", "-1", -1, "1.5", ""])
 async def test_a_bad_length_of_history_is_refused(voters, tmp_path, wanted):
-    with pytest.raises(ConfigError, match='"all", "none" or a number of slots'):
+    with pytest.raises(ConfigError, match='"all", "none", a number of slots'):
         async with following(voters, history=wanted, directory=tmp_path):
             pass

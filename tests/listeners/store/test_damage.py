@@ -135,8 +135,8 @@ def test_a_store_that_this_program_has_open_is_left_until_it_is_closed(path):
     [
         (duckdb.Error("Failure while replaying WAL file: std::bad_alloc"), "too little memory"),
         (duckdb.InternalException("Allocation failure"), "too little memory"),
-        (duckdb.Error("Failure while replaying WAL file: something new"), "left as it is"),
-        (duckdb.InternalException("something new"), "left as it is"),
+        (duckdb.Error("Failure while replaying WAL file: something new"), "left in place"),
+        (duckdb.InternalException("something new"), "left in place"),
     ],
 )
 def test_an_error_that_proves_no_damage_moves_nothing(path, monkeypatch, error, words):

@@ -498,7 +498,9 @@ def test_a_store_can_be_opened_on_a_full_disk(path):
     with full_disk():
         store = open_store(path)
         assert "File too large" in str(store.refusal)
-        with pytest.raises(SqlUnavailableError, match=r"File too large\. SQL works again when"):
+        with pytest.raises(
+            SqlUnavailableError, match=r"File too large\. SQL will be available again when"
+        ):
             rows(store, "SELECT 1")
         with pytest.raises(StoreDiskError):
             store.write(feed.batch(feed.start()))
@@ -734,10 +736,10 @@ def test_the_column_for_bytes_comes_with_level_3(path, before, jumps):
 def test_a_foreign_or_damaged_file_is_refused_with_what_to_do(path):
     with duckdb.connect(path) as connection:
         connection.execute("CREATE TABLE theirs (a INTEGER)")
-    with pytest.raises(StoreError, match=r"no store of TRex\. Move this file away"):
+    with pytest.raises(StoreError, match=r"not a TRex store\. Move this file away"):
         open_store(path)
     path.write_bytes(b"hello " * 10_000)
-    with pytest.raises(StoreError, match=r"damaged or no store of TRex .* Move this file away"):
+    with pytest.raises(StoreError, match=r"damaged or is not a TRex store .* Move this file away"):
         open_store(path)
     path.unlink()
     open_store(path).close()

@@ -122,13 +122,13 @@ def test_no_listener_starts_during_the_copy_and_no_open_store_is_copied(crashed,
 @pytest.mark.parametrize("name", ["copy", "copy.wal"])
 def test_nothing_is_overwritten(crashed, out, name):
     (out / name).write_text("mine")
-    with pytest.raises(StoreError, match="exists already"):
+    with pytest.raises(StoreError, match="already exists"):
         save(crashed, out / "copy")
     assert content_of(out) == {name: b"mine"}
 
 
 def test_nor_is_a_file_that_appears_meanwhile(crashed, out):
-    with pytest.raises(StoreError, match="exists already"):
+    with pytest.raises(StoreError, match="already exists"):
         save(crashed, out / "copy", partial((out / "copy").write_text, "mine"))
     assert content_of(out) == {"copy": b"mine"}
 
@@ -142,7 +142,7 @@ def test_what_cannot_be_saved_is_explained(crashed, tmp_path, out):
         ((crashed, "SELECT 1", *target), 2, "either one SELECT, or --save"),
         ((tmp_path, *target), 1, "there is no store"),
         ((damaged, *target), 1, "cannot complete the copy"),
-        ((crashed, "--save", out / "absent" / "copy"), 1, "there is no folder"),
+        ((crashed, "--save", out / "absent" / "copy"), 1, "does not exist. Create it"),
         ((crashed, "--read", "linearizable", *target), 1, "needs the listener"),
         ((crashed, "--at-least", 5, *target), 1, "ends at slot 4"),
     ):
@@ -156,7 +156,7 @@ def test_a_store_that_fills_its_history_is_refused(tmp_path, out):
     feed.start()
     with closing(Store.open(tmp_path / "store.duckdb", CLUSTER_ID, "l", fills=True)) as store:
         store.reset(feed.slot, feed.chain, GENESIS, feed.sessions, feed.metadata)
-    with pytest.raises(StoreError, match="still fills its history"):
+    with pytest.raises(StoreError, match="backfilling its history"):
         save(tmp_path, out / "copy")
     assert content_of(out) == {}
 
@@ -236,14 +236,14 @@ async def test_a_pause_ends_by_itself_and_the_copy_is_dropped(
         # The later check of the copy's slot would refuse it too, but would blame the store's file.
         with pytest.raises((SqlUnavailableError, StoreError)) as refused:
             await save_while(tmp_path, out / "copy", meanwhile)
-        assert refused.type is SqlUnavailableError and refused.match("could not pause until")
+        assert refused.type is SqlUnavailableError and refused.match("could not stay paused until")
     assert content_of(out) == {}
 
 
 async def test_a_running_store_that_fills_its_history_is_refused(backbone, tmp_path, out):
     async with running(backbone, tmp_path) as (listener, _):
         replica_of(listener).storage.store._filled = 1
-        with pytest.raises(SqlUnavailableError, match="still fills its history"):
+        with pytest.raises(SqlUnavailableError, match="backfilling its history"):
             await run_sync(save, tmp_path / "s", out / "copy")
         replica_of(listener).storage.store._filled = None
 

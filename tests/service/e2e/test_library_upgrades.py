@@ -207,7 +207,7 @@ async def check_journal_of_a_crash(deployment):
     metadata.write_text(metadata.read_text().replace("2.5", "2.6"))
     words = ("-m", "trex_paxos.voters", "run", "--id", str(leader), "--service")
     said = await deployment.refusal("2.5", *words, "placement:Placement")
-    assert "other results" in said and "uhashring was 2.5 then, and is 2.6 now" in said, said
+    assert "different results" in said and "uhashring was 2.5 then, and is 2.6 now" in said, said
 
 
 @pytest.mark.long

@@ -168,7 +168,10 @@ async def test_a_caller_has_the_rights_that_a_voter_gives_it(cluster, web, tmp_p
         cluster_id = read_cluster(cluster.config_path)[0].cluster_id_bytes
         own = Credentials(cluster.credentials("voter-1"), cluster_id)
         voter = Caller(secure.address, own.client)
-        assert "only reads at a listener" in (await add(voter, "by a voter")).json["message"]
+        assert (
+            "has read-only access through a listener"
+            in (await add(voter, "by a voter")).json["message"]
+        )
 
 
 async def test_no_caller_has_more_rights_than_the_listener(cluster, tmp_path):

@@ -211,7 +211,7 @@ async def test_a_class_that_is_too_old_stops_the_replica(by_snapshot):
     [
         (lambda: ServiceMachine(Pair), "the service Pair"),
         (None, "no service"),
-        (Echo, "a Machine of its user's"),
+        (Echo, "a custom Machine"),
     ],
 )
 async def test_a_replica_of_another_machine_is_refused(machine, words):

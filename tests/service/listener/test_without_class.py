@@ -126,7 +126,7 @@ async def test_on_a_machine_of_the_users_it_follows_the_log_and_says_that_it_has
         assert listener.status.machine == "machine"
         vitals = listener.vitals(0)
         assert "has no keys" in dict(checks(vitals, vitals.at_s))["state"]
-        with pytest.raises(NoCaptureError, match="a Machine of its user's"):
+        with pytest.raises(NoCaptureError, match="a custom Machine"):
             listener.capture()
 
 

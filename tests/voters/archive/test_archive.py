@@ -367,7 +367,7 @@ def test_no_snapshot_no_log_is_told(tmp_path: Path) -> None:
             path.write_bytes(data[:-50] + b"damaged" + data[-43:])
             answer = await follower.ask(CatchupRequest("test", 1))
             assert isinstance(answer, AskOther)
-            assert "reaches slot 1" in answer.reason
+            assert "covers slot 1" in answer.reason
             gone = await follower.ask(SnapshotRequest(12345, 0))
             assert isinstance(gone, AskOther)
             assert "12345" in gone.reason

@@ -301,7 +301,7 @@ async def test_a_lost_disk_is_replaced_under_its_id(cluster):
             lambda fake: fake.seats.update({4: msgspec.structs.replace(fake.seat(4), peer_port=1)}),
             (4, 4),
             (),
-            "Two of the new voters are voter 4",
+            "Two of the new voters have the id 4",
         ),
         (
             lambda fake: fake.seats.update(
@@ -311,7 +311,7 @@ async def test_a_lost_disk_is_replaced_under_its_id(cluster):
             (),
             "but not at 127.0.0.1:1, where the others would look for it",
         ),
-        (lambda _: None, (2,), (3,), "Voter 2, which is to come, votes already"),
+        (lambda _: None, (2,), (3,), "Voter 2, which you are adding, is already a voter"),
         (lambda _: None, (4,), (33,), "There is no voter 33. The voters are 1, 2, 3"),
         (lambda fake: setattr(fake, "eras", None), (4,), (), "Upgrade all voters first"),
     ],
@@ -336,7 +336,7 @@ async def test_the_leader_says_what_to_do_first(cluster):
 async def test_addresses_written_meanwhile_are_no_other_change(cluster):
     """The leader writes them by itself, and only then is the change made."""
     fake, change = cluster.fake, cluster.fake.change
-    why = "The voters were changed meanwhile, in slot 7. `trex voters` shows those of today"
+    why = "The voters were changed meanwhile, in slot 7. `trex voters` shows the current voters"
 
     def meanwhile(number):
         def written(request):
@@ -365,7 +365,7 @@ async def test_who_gets_no_answer_is_told_whether_it_was_asked(cluster):
     with anyio.fail_after(50):
         while asked._contact.has_leader:
             await anyio.lowlevel.checkpoint()
-    with pytest.raises(NoQuorum, match="surely was not proposed"):
+    with pytest.raises(NoQuorum, match="definitely was not proposed"):
         await asked.change_seats((), (2,), 0, deadline_s=2)
 
 

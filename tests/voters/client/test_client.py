@@ -256,7 +256,7 @@ async def test_voters_without_a_leader_are_no_quorum():
     async with FakeCluster() as fake:
         fake.leader = 0
         async with open_driver(fake.config, folder(fake.config), deadline_s=1) as driver:
-            with pytest.raises(NoQuorum, match="surely was not proposed") as caught:
+            with pytest.raises(NoQuorum, match="definitely was not proposed") as caught:
                 await driver.submit(put("a"))
             assert caught.value.retry_safe
             with pytest.raises(NoQuorum):

@@ -180,7 +180,7 @@ async def test_a_holder_that_stood_still_writes_nothing_past_the_token_check(her
     async with client_of(here) as other, anyio.create_task_group() as group:
 
         async def expect_fenced():
-            with pytest.raises(Fenced, match="a holder with token"):
+            with pytest.raises(Fenced, match="the newer token"):
                 await anyio.to_thread.run_sync(work)
 
         group.start_soon(expect_fenced)
@@ -265,9 +265,9 @@ async def test_a_barrier_opens_when_the_last_has_left_and_a_counter_counts_each(
         assert await counter.value() == 12
         for odd in ("many", b"\xff"):
             await client.put("c", odd)
-            with pytest.raises(Rejected, match="'c' is no counter"):
+            with pytest.raises(Rejected, match="'c' is not a counter"):
                 await counter.add()
-        with pytest.raises(TypeError, match="counts whole numbers"):
+        with pytest.raises(TypeError, match="must be an integer"):
             await counter.add(1.5)
 
 

@@ -228,7 +228,7 @@ async def test_a_limited_writer_revokes_a_lease_that_holds_nothing_else(admin, h
     async with holder(CACHE) as client, client.lease(600_000) as held:
         await client.join("cache/3", lease=held.id)
         await admin.put("other", "", lease=held.id)
-        with pytest.raises(Unauthorized, match="nothing but names that begin with 'cache/'"):
+        with pytest.raises(Unauthorized, match="has a name that begins with 'cache/'"):
             await client.revoke(held.id)
         assert held.held and await admin.member("cache/3")
         await admin.delete("other")

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.anyio
         ({}, Unavailable, "not connected yet"),
         ({"answered_at": 9.0}, Unavailable, "no voter could be reached"),
         ({"answered_at": 10.0, "trouble": "no voter leads"}, NoQuorum, "no voter leads"),
-        ({"has_leader": True}, NoQuorum, "surely was not proposed"),
+        ({"has_leader": True}, NoQuorum, "definitely was not proposed"),
         ({"has_leader": True, "closed": True}, Unavailable, "was closed"),
     ],
 )

@@ -146,7 +146,7 @@ async def test_a_read_that_overslept_its_deadline_says_which_slot_is_missing(mon
         began_s = driver.loop_time()
         monkeypatch.setattr(driver, "loop_time", lambda: began_s)
         monkeypatch.setattr(anyio, "sleep", oversleep)
-        with pytest.raises(Unavailable, match=f"slot {slot + 1} was not there"):
+        with pytest.raises(Unavailable, match=f"slot {slot + 1} was not reached"):
             await ours.get("a", at_least=slot + 1, deadline_s=20)
         monkeypatch.undo()  # or closing the session would wait 20 s for the real clock
 
@@ -155,7 +155,7 @@ async def test_a_slot_that_never_comes_is_waited_for_until_the_deadline(fake):
     async with client(fake) as ours:
         slot = (await ours.put("a", "1")).slot
         for read in ("local", "linearizable"):
-            with pytest.raises(Unavailable, match=f"slot {slot + 1} was not there"):
+            with pytest.raises(Unavailable, match=f"slot {slot + 1} was not reached"):
                 await ours.get("a", read=read, at_least=slot + 1, deadline_s=0.5)
         with pytest.raises(ValueError, match='"local" or "linearizable"'):
             await ours.get("a", read="fresh")

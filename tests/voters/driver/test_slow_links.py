@@ -49,7 +49,7 @@ async def test_commands_beyond_the_window_wait_in_the_client_and_can_be_given_up
         tickets = [await client.driver.begin(bytes(WINDOW_BYTES_MAX // 8)) for _ in range(9)]
         await fake.until(lambda: len(fake.seen) >= before + 8)
         await client.driver.renew((7,))  # a renewal passes
-        with pytest.raises(NoQuorum, match="surely was not proposed"):
+        with pytest.raises(NoQuorum, match="definitely was not proposed"):
             await client.driver.finish(tickets[-1], 0.0)
 
 
@@ -115,6 +115,6 @@ async def test_a_write_that_an_overload_leaves_out_fails_at_its_deadline_unsent(
         before = len(fake.seen)
         late = asyncio.ensure_future(client.put("a", "2", deadline_s=0.2))
         await asyncio.ensure_future(client.put("a", "3", deadline_s=NEVER_S))
-        with pytest.raises(NoQuorum, match="surely was not proposed"):
+        with pytest.raises(NoQuorum, match="definitely was not proposed"):
             await late
         assert judged[-1] == NEVER_S and len(fake.seen) == before + 1

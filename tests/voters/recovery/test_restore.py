@@ -118,7 +118,7 @@ async def test_voters_that_begin_with_different_data_form_no_cluster(cluster, tm
         assert not any(voter.state.genesis for voter in voters)
     told = {record.trex_fields["why"] for record in caplog.records if "differs" in record.message}
     assert told and all(
-        "formatted with other data" in why and "voter 3" in why.lower() for why in told
+        "formatted with different data" in why and "voter 3" in why.lower() for why in told
     )
 
 

@@ -179,7 +179,7 @@ def test_where_the_journal_is_damaged_the_newest_snapshot_is_named(cluster, tmp_
     _, whole = Disk(cluster, tmp_path / "3", 3).holds((ONE, 1, LOG), fixed=4).salvaged()
     data = (tmp_path / "3.seed").read_bytes()
     Snapshots(disk.paths.snapshots).save(whole.snapshot.slot, [split_seed(data)[0]])
-    with pytest.raises(JournalError, match=r"holds all up to slot 4.*trex init --seed"):
+    with pytest.raises(JournalError, match=r"contains everything up to slot 4.*trex init --seed"):
         disk.salvaged()
     assert not disk.seed.exists()
 
@@ -248,7 +248,7 @@ def test_a_voter_begins_with_the_seed_of_its_own_cluster_only(life, tmp_path):
             read_life(tmp_path / "none", new)
         damaged = tmp_path / "damaged"
         damaged.write_bytes(seed.read_bytes()[:-1])
-        with pytest.raises(ConfigError, match="no intact seed"):
+        with pytest.raises(ConfigError, match="not a valid seed"):
             read_life(damaged, new)
 
         paths = VoterPaths(tmp_path, tmp_path / "journal", tmp_path / "snapshots")
@@ -260,6 +260,6 @@ def test_a_voter_begins_with_the_seed_of_its_own_cluster_only(life, tmp_path):
             LIFE_SLOTS, LIFE_SLOTS, found.chain,
         )  # fmt: skip
         later = made(tmp_path, life, 2 * LIFE_SLOTS, new)
-        with pytest.raises(JournalError, match="formatted once"):
+        with pytest.raises(JournalError, match="formatted only once"):
             format_files(paths, new.cluster_id_bytes, 1, later)
         assert Snapshots(paths.snapshots).slots == (LIFE_SLOTS,)  # as it was

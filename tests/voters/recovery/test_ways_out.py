@@ -216,7 +216,9 @@ async def test_a_restored_cluster_is_restored_again_and_repaired(tmp_path):
 async def test_a_failed_stop_says_how_to_repair_the_state(tmp_path, is_own):
     async with site_with(tmp_path, *([OWN_SNAPSHOT] if is_own else [])) as site:
         paid = await site.jam()
-        with pytest.raises(VoterFailedError, match=r"without its snapshot: .*Stall\..*salvage"):
+        with pytest.raises(
+            VoterFailedError, match=r"without writing its final snapshot: .*Stall\..*salvage"
+        ):
             await site.stop(1)
         await site.up()
         await site.trex(f"snapshot {site.options}", 1)
@@ -297,7 +299,7 @@ async def test_an_edit_is_named_at_each_replay_until_the_old_code_is_back(tmp_pa
         assert named in await site.init("wrong", "--seed seed --service stall:Stall")
         site.edit(("cents: int) -> None:", "cents: int) -> None:\n        1 / 0"))
         said = await site.init("worse", "--seed seed --service stall:Stall")
-        assert "with other results (`pay` in slot" in said
+        assert "with different results (`pay` in slot" in said
 
 
 async def test_results_of_chance_are_saved_from_a_running_voter_or_accepted(tmp_path):
@@ -344,7 +346,7 @@ async def test_a_machine_whose_snapshot_raises_is_restored_by_a_corrected_one(tm
         await site.crash()
     await site.salvage()
     said = await site.trex(f"init new --voters 1 --seed seed --machine {__name__}:Jammed", 1)
-    assert "KeyError: 'gone'. Give a version of the machine whose `snapshot` works" in said
+    assert "KeyError: 'gone'. Use a version of the machine whose `snapshot` works" in said
     await site.init("new", f"--seed seed --machine {__name__}:Adder")
     site.code = {"machine": Adder()}
     await site.up()

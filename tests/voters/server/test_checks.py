@@ -55,7 +55,7 @@ def test_a_revocation_is_passed_on_once_and_outlasts_an_unreadable_list(caplog):
     ("had_seat", "voters", "advice"),
     [
         (True, (1, 2), "Another disk now votes as voter 1. Stop this process"),
-        (True, (2,), "was removed and does not vote. Stop it, or undo it: trex voters add a:7"),
+        (True, (2,), "was removed and does not vote. Stop it, or add it back: trex voters add a:7"),
         (False, (1, 2), "does not vote yet. Next: trex voters replace 1"),
         (False, (2,), "does not vote yet. Next: trex voters add a:7"),
     ],

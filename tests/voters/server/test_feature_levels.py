@@ -167,7 +167,7 @@ async def test_an_older_cluster_waits_until_all_can_follow_and_an_admin_asks(her
         seen = await client.driver.levels(leader.config.voter)
         assert (seen.level, seen.listeners[0].name, seen.listeners[0].level_known) == (1, "old", 1)
         leader._roster.heard(msgspec.structs.replace(report, leaving=True), now_ms)
-        with pytest.raises(Rejected, match=f"knows feature levels up to {LEVEL}"):
+        with pytest.raises(Rejected, match=f"supports feature levels only up to {LEVEL}"):
             await client.driver.raise_level(LEVEL + 1)
         assert await client.driver.raise_level() == LEVEL
         assert (await client.execute(Txn())).held
@@ -210,7 +210,9 @@ async def test_a_raise_is_refused_while_listeners_are_left_out(here, monkeypatch
     monkeypatch.setattr(roster._KnownListener, "silent", lambda *_: False)
     assert hear(here, 2) and not hear(here, 1, level=1, name="old")
     async with client_of(here) as client:
-        with pytest.raises(Rejected, match=r"More listeners run than the 16,384 .* 17 minutes"):
+        with pytest.raises(
+            Rejected, match=r"More listeners are running than the 16,384 .* 17 minutes"
+        ):
             await client.driver.raise_level()
         assert levels(here) == [1, 1, 1]
         monkeypatch.setattr(roster, "LEFT_OUT_MS", -1)

@@ -33,8 +33,8 @@ def test_the_target_is_another_voter_of_the_cluster():
     assert [handovers.why_invalid(leading(), to) for to in (0, 1, 2, 4)] == [
         "",
         "",
-        "voter 2 leads already. Name another voter",
-        "voter 4 is not in this cluster. Name another voter",
+        "voter 2 leads already. Choose another voter",
+        "voter 4 is not in this cluster. Choose another voter",
     ]
 
 

@@ -124,7 +124,7 @@ async def test_three_voters_become_five_and_three_again_while_clients_write(five
     entry = five.cluster.voter(1)
     await five.until(lambda: said(caplog, "voter.seat.none", voter=1))
     assert said(caplog, "voter.seat.none", voter=1)["why"] == (
-        "Voter 1 was removed and does not vote. Stop it, or undo it: trex voters add "
+        "Voter 1 was removed and does not vote. Stop it, or add it back: trex voters add "
         f"{entry.host}:{entry.client_port}"
     )
     await five.until(lambda: not five.running[1]._clients.connections)
@@ -190,8 +190,8 @@ async def test_the_same_request_again_is_answered_as_done(three):
     assert msgspec.msgpack.decode(again.body, type=Eras) == first
     other = await asked(three, remove=(2,), after=0)
     assert other.detail == (
-        f"The voters were changed meanwhile, in slot {first.now.slot}. `trex voters` shows those "
-        "of today"
+        f"The voters were changed meanwhile, in slot {first.now.slot}. `trex voters` shows the "
+        "current voters"
     )
 
 
@@ -410,12 +410,12 @@ def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=(),
         (
             leads(),
             {"remove": (3,), "after": 7},
-            "The voters were changed meanwhile, in slot 0. `trex voters` shows those of today",
+            "The voters were changed meanwhile, in slot 0. `trex voters` shows the current voters",
         ),
         (
             leads(),
             {"remove": (1, 2, 3)},
-            "A cluster has 1 to 7 voters, not 0. `trex voters` shows those of today",
+            "A cluster has 1 to 7 voters, not 0. `trex voters` shows the current voters",
         ),
         (
             leads(),
@@ -428,14 +428,14 @@ def answer(state, *, add=(), remove=(), learned=(5000,) * 7, after=0, speaks=(),
         (
             leads(),
             {"add": (replace(seat(4), key=b""),)},
-            "Voter 4 does not say which disk it has, or which key. Nothing was changed",
+            "Voter 4 has no valid incarnation (disk id) or signing key. Nothing was changed",
         ),
         (
             leads(),
             {"add": (replace(seat(4), peer_port=2),)},
             (
-                "The voters cannot be so: voters: two of them share a host and port. Nothing was "
-                "changed"
+                "That set of voters is not valid: voters: two of them share a host and port. "
+                "Nothing was changed"
             ),
         ),
     ],

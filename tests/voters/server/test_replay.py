@@ -157,7 +157,7 @@ async def test_new_results_are_accepted_once(tmp_path):
             assert here.total() == 6
             await here.crash()
         here.edit()
-        with pytest.raises(StartError, match="other results"):
+        with pytest.raises(StartError, match="different results"):
             await here.start()
 
 
@@ -285,7 +285,9 @@ async def test_a_stop_without_its_snapshot_fails_and_loses_nothing(
         here.running[1].replica.machine.snapshot = Chunks
         if event.endswith("late"):
             monkeypatch.setattr(server, "STOP_SNAPSHOT_S", 0.05)
-        with pytest.raises(VoterFailedError, match="has stopped without its snapshot"):
+        with pytest.raises(
+            VoterFailedError, match="has stopped without writing its final snapshot"
+        ):
             await here.stop(1)
         released.set()
         assert event in caplog.text

@@ -98,7 +98,7 @@ async def test_a_leader_without_tcp_is_named_and_hands_over_at_a_large_value(tmp
                 await here.until(lambda: leader.state.fixed >= slot)
                 assert findings() == named
             await here.until(lambda: not findings())
-    assert "its values do not reach" in resignations(caplog)[0]["why"]
+    assert "its proposals are not reaching" in resignations(caplog)[0]["why"]
 
 
 def test_answers_to_heartbeats_pass_between_this_version_and_0_8_0():

@@ -1518,7 +1518,7 @@ async def test_a_rolled_back_disk_stops_with_the_reason(here):
         with pytest.raises(VoterFailedError, match="rolled back"):
             await stopped
     for _ in range(3):  # each start would raise its boot number, until it were let in
-        with pytest.raises(JournalError, match="told to stop for good"):
+        with pytest.raises(JournalError, match="told to stop permanently"):
             await here.start(other)
 
 

@@ -228,7 +228,7 @@ def test_a_batch_under_way_is_finished_by_close(directory: Path) -> None:
 
 
 def test_format_refuses_what_is_there(directory: Path) -> None:
-    with pytest.raises(JournalError, match="formatted once in its life"):
+    with pytest.raises(JournalError, match="formatted only once"):
         format_journal(directory, CLUSTER, VOTER)
 
 
@@ -309,7 +309,7 @@ def test_a_voter_that_ran_is_not_formatted_again_when_its_segments_are_gone(
 ) -> None:
     opened(directory).close()
     (directory / segment_name(1)).unlink()
-    with pytest.raises(JournalError, match=r"lock is there.*formatted once in its life"):
+    with pytest.raises(JournalError, match=r"lock is there.*formatted only once"):
         format_journal(directory, CLUSTER, VOTER)
 
 
@@ -594,7 +594,7 @@ def test_damage_below_a_stop_record_and_data_behind_it_are_refused(directory: Pa
     behind = bytearray(good)
     behind[len(good.rstrip(b"\0")) + 5000] = 1
     path.write_bytes(behind)
-    with pytest.raises(JournalError, match="behind the record of an orderly stop"):
+    with pytest.raises(JournalError, match="after the record of a clean shutdown"):
         opened(directory)
 
 
@@ -987,7 +987,7 @@ def test_an_entry_that_cannot_stand_there_is_refused() -> None:
     header, tail = open_segment(identity, 1, first_state(CLUSTER), 0, 0)
     for entry in (Batch(tail.offset + 1, ()), Stop(tail.offset + 1)):
         data = header.data + encode_entry(identity, 1, tail.offset, entry)
-        with pytest.raises(JournalError, match="cannot stand here"):
+        with pytest.raises(JournalError, match="not valid at this position"):
             recover([(1, data)], CLUSTER, VOTER)
 
 

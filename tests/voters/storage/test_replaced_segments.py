@@ -128,7 +128,7 @@ def test_the_newest_segments_of_another_journal_are_rejected(voter, tmp_path):
     other = stopped_voter(tmp_path / "other")
     for number in (6, 7, 8):
         shutil.copy(other.paths.journal / segment_name(number), voter.paths.journal)
-    with pytest.raises(JournalError, match="not the successor"):
+    with pytest.raises(JournalError, match="from a different journal"):
         opened(voter, voter.slot_in[6])
 
 

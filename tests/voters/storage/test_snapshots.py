@@ -154,7 +154,7 @@ def test_a_download_that_is_not_what_was_offered_leaves_nothing(tmp_path: Path, 
         download.abort()
         download.abort()
     elif fault == "long":
-        with pytest.raises(SnapshotError, match="more bytes"):
+        with pytest.raises(SnapshotError, match="larger than the snapshot"):
             download.add(data + b"x")
     else:
         download.add(data[:-1] if fault == "short" else data)

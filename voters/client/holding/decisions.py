@@ -121,13 +121,13 @@ def surprises(found: Member, fields: MemberJoin, marks: Marks) -> Iterator[str]:
     name, word = f"member {found.id!r}", shlex.quote(found.id)
     if marks.set_state == "draining":
         yield (
-            f"{name} starts drained, so it gets no requests. "
-            f"To end that, run `trex members drain {word} --undo`"
+            f"{name} starts drained, so it gets no requests. To undo that, run `trex members "
+            f"drain {word} --undo`"
         )
     elif marks.set_state:
         yield (
-            f"{name} was set to {marks.set_state}, so it gets no requests. "
-            f"To end that, run `trex members update {word} --state up`"
+            f"{name} was set to {marks.set_state}, so it gets no requests. To undo that, run "
+            f"`trex members update {word} --state up`"
         )
     places = {
         "weight": (found.weight, fields.weight),

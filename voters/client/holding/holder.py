@@ -118,8 +118,9 @@ class Holder:
             if checker.unclear_type and not has_warned:
                 self._report(
                     "client.member.check_unclear",
-                    f"the check has returned a value of type {checker.unclear_type}. Any true "
-                    "value passes, even one that describes a failure. Return True or False",
+                    f"the check has returned a value of type {checker.unclear_type}. Any truthy "
+                    "value counts as a pass, even one that describes a failure. Return True or "
+                    "False",
                 )
             await anyio.sleep_until(next_s)
 
@@ -392,7 +393,7 @@ class Holder:
                 raise Rejected(
                     Reason.LEVEL,
                     f"member {self._id!r} has not joined, because voter {voter} is too old for "
-                    "members with a grace time. Upgrade all voters, or give no grace time",
+                    "members with a grace time. Upgrade all voters, or do not set a grace time",
                 )
 
     def _note_join(self, held: HeldLease, slot: int, joined_slot: int) -> None:

@@ -48,7 +48,7 @@ class Options:
         self._validate_check()
         if self.is_plain:
             if not self.wait or self.linger_s != LINGER_S:
-                raise ValueError("wait and linger_s need check or grace_s. Give one of those too")
+                raise ValueError("wait and linger_s can be set only together with check or grace_s")
             return
         if self.grace_s is not None:
             _validate_seconds("grace_s", self.grace_s)
@@ -61,7 +61,7 @@ class Options:
     def _validate_check(self) -> None:
         settings = self.check_interval_s, self.check_timeout_s, self.rules
         if self.checker is None and settings != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S, Rules()):
-            raise ValueError("strict and the settings of a check need a check. Give check too")
+            raise ValueError("strict and the check_* options can be set only together with check")
         _validate_seconds("check_interval_s", self.check_interval_s)
         _validate_seconds("check_timeout_s", self.check_timeout_s)
         failures = self.rules.failures
@@ -69,8 +69,8 @@ class Options:
             raise ValueError(f"check_failures must be a whole number above 0, not {failures!r}")
         if self.rules.is_strict and self.grace_s is not None:
             raise ValueError(
-                "a strict member has no grace time, because a silent member may get requests. "
-                "Omit grace_s"
+                "a strict member cannot have a grace time, because it could receive requests "
+                "after its lease has expired. Omit grace_s"
             )
 
 
@@ -78,7 +78,7 @@ def seconds_in(text: str) -> float:
     """The seconds in a time such as "2m". Raises ``ValueError``."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)
     if match is None or (seconds := float(match[1]) * UNITS_S[match[2]]) >= SECONDS_MAX:
-        raise ValueError(f"{text!r} is no usable time. Give one such as 30s, 2m or 1h")
+        raise ValueError(f"{text!r} is not a valid duration. Use a value such as 30s, 2m or 1h")
     return seconds
 
 

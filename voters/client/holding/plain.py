@@ -197,7 +197,9 @@ class Registrar:
             if not isinstance(error, Rejected):
                 raise
             if error.reason == Reason.LEASE_NOT_FOUND:
-                raise _Overtaken(error.reason, "the lease ended before the join came") from error
+                raise _Overtaken(
+                    error.reason, "the lease ended before the member could join"
+                ) from error
             raise Rejected(error.reason, error.detail.removeprefix("then[0]: ")) from None
         if not done.held:
             self._leases.remove(lease)

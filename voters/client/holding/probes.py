@@ -60,8 +60,8 @@ def parse_url(text: str) -> SplitResult:
             if is_tcp or url.scheme in DEFAULT_PORTS:
                 return url
     raise ValueError(
-        f"{text!r} cannot be checked. Give http://HOST:PORT/PATH, https://HOST:PORT/PATH or "
-        "tcp://HOST:PORT, in ASCII, without spaces or a user's name"
+        f"{text!r} cannot be checked. Use http://HOST:PORT/PATH, https://HOST:PORT/PATH or "
+        "tcp://HOST:PORT, in ASCII, without spaces or a user name"
     )
 
 

@@ -80,7 +80,7 @@ def addresses_of(via: Via) -> tuple[PortAddress, ...]:
     words = [word.strip() for text in texts for word in text.split(",") if word.strip()]
     if not words:
         raise ConfigError(
-            f"a watch needs the HTTP or etcd port of a listener. Give `via` or set {VARIABLE}: "
+            f"a watch needs the HTTP or etcd port of a listener. Pass `via` or set {VARIABLE}: "
             f"{_FORMS}"
         )
     return tuple(map(_address, dict.fromkeys(words)))
@@ -105,7 +105,7 @@ def _address(text: str) -> PortAddress:
         raise wrong
     is_here = host == "localhost" or is_loopback(host)
     if url.scheme == "http" and not is_here:
-        raise ConfigError(f"{text}: a listener serves other machines by TLS only. Write https://")
+        raise ConfigError(f"{text}: a listener on another machine requires TLS. Use https://")
     return PortAddress(text, url.path.rstrip("/"), host, port, url.scheme == "https" or not is_here)
 
 
@@ -167,7 +167,7 @@ class PortDialer:
             streams[1].transport.abort()
         assert grant is not None
         raise ConfigError(
-            f"its certificate belongs to {grant.name!r} ({grant.role}), which is no listener. "
+            f"its certificate belongs to {grant.name!r} ({grant.role}), which is not a listener. "
             "Check the address. An etcd endpoint needs the role writer"
         )
 
@@ -231,5 +231,5 @@ def _why_untrusted(
     reason = error.verify_message.rstrip(".")
     return (
         f"its certificate is not of this cluster, and is not trusted for {address.host} "
-        f"({reason}). Check the address. SSL_CERT_FILE names an authority of your own"
+        f"({reason}). Check the address. To trust your own CA, set SSL_CERT_FILE"
     )

@@ -19,7 +19,7 @@ TEXT_BYTES_MAX: Final = 2 << 30
 """The longest line or answer, in bytes: the largest state, with an escape for each character."""
 SHORT_BYTES_MAX: Final = 64 << 10
 """The longest error or greeting, in bytes."""
-NO_LISTENER: Final = "it does not answer as a listener's HTTP or etcd port does. Check the address"
+NO_LISTENER: Final = "it does not respond like a listener's HTTP or etcd port. Check the address"
 _COMPACTED: Final = "mvcc: required revision has been compacted"
 
 
@@ -62,8 +62,8 @@ def error_of(status: int, failure: PortFailure, address: PortAddress) -> Excepti
         )
     if failure.error == "unauthorized":
         return ConfigError(
-            "it asks for a token, and a watch shows only a certificate, by TLS. Use a port that "
-            "serves TLS, or one without --http-token"
+            "it requires a token, but a watch can authenticate only with a TLS certificate. Use a "
+            "port that serves TLS, or one without --http-token"
         )
     return ConfigError(why or f"{NO_LISTENER} (HTTP status {status})")
 
@@ -91,7 +91,10 @@ class PortExchange:
         """GET ``path``, or POST ``body`` as JSON. Returns the HTTP status, and leaves the answer's
         body unread. Raises ``TimeoutError`` if no status comes within ``silence_s``."""
         if self._http.their_state is h11.MUST_CLOSE:
-            raise ConfigError("it closes each connection. Let the proxy keep connections open")
+            raise ConfigError(
+                "it closes the connection after each response. Configure the proxy to keep "
+                "connections open"
+            )
         if self._http.our_state is h11.DONE:
             self._http.start_next_cycle()
         data = b"" if body is None else msgspec.json.encode(body)

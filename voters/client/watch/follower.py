@@ -115,7 +115,8 @@ class PortFollower:
                 if now_s() >= until_s:
                     raise Unavailable(
                         f"no listener has served this watch for {patience_s:g} s ({whys}). Check "
-                        "that one runs there with --http or --etcd, and that it hears the voters"
+                        "that a listener is running there with --http or --etcd, and that it is "
+                        "in contact with the voters"
                     )
                 if turn % len(addresses) == 0:
                     spread = random.uniform(0.5, 1)  # noqa: S311 - all watches return at once
@@ -218,7 +219,8 @@ class PortFollower:
         if self.keys_only not in (None, is_etcd) and not etcd_port.shows_all(prefix, kind):
             raise ConfigError(
                 "an HTTP port shows members, locks and the cluster's own keys, and an etcd port "
-                "does not. To use both in one watch, give the kind config and a prefix of your own"
+                "does not. To use both in one watch, set the kind to config, and use a prefix "
+                "that excludes the cluster's own keys"
             )
         if is_etcd:
             return etcd_port.etcd_news(port, self.position, prefix, first_slot)

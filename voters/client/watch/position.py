@@ -13,8 +13,8 @@ from trex_paxos.core.metadata.commands import Change, Row, RowKind
 from trex_paxos.runtime.deliveries import CompactedError, Lagged, Progress, Reset, SlotChanges
 
 ANOTHER_CLUSTER: Final = (
-    "it serves another cluster than this watch has followed, or one that was made again. Begin "
-    "again with the whole state"
+    "it serves a different cluster from the one that this watch was following, or the cluster was "
+    "recreated. Start a new watch from the whole state"
 )
 _ORDER: Final = {"config": 0, "lease": 1, "member": 2, "claim": 3}
 """The order of the kinds of row, as in a listener's ``Reset``."""

@@ -54,9 +54,9 @@ restarted.
 UPGRADE: Final = "Upgrade {} first"
 UPGRADE_OR_STOP: Final = "Upgrade {} first, or stop {} and wait a minute"
 LEFT_OUT: Final = (
-    f"More listeners run than the {LISTENERS_MAX:,} that a voter keeps track of, so some may run "
-    "an older version unnoticed, which would stop at the new level. Stop listeners until no more "
-    f"than that run, and wait {math.ceil(LEFT_OUT_MS / 60_000)} minutes"
+    f"More listeners are running than the {LISTENERS_MAX:,} that a voter can track. Some of them "
+    "may run an older version, which would stop at the new level. Reduce the number of listeners "
+    f"to that limit, and wait {math.ceil(LEFT_OUT_MS / 60_000)} minutes"
 )
 VIEW_MS: Final = 1000
 """How long a view of the levels is reused, if there are too many listeners to list them all."""
@@ -234,12 +234,16 @@ class LevelRaiser:
             return "The state machine of this cluster has no feature levels"
         if level > replica.level_known:
             return (
-                f"Voter {me}, which leads, knows feature levels up to {replica.level_known}. To "
-                f"raise the cluster to level {level}, upgrade all voters and listeners first"
+                f"Voter {me}, the leader, supports feature levels only up to "
+                f"{replica.level_known}. To raise the cluster to level {level}, upgrade all "
+                "voters and listeners first"
             )
         proposed, reached, slot = self._proposed
         if proposed == role.ballot and reached >= level and replica.applied >= slot:
-            return f"The state machine stayed at level {replica.level}, though it was to be raised"
+            return (
+                f"The state machine stayed at level {replica.level}, although the command to "
+                "raise it was applied"
+            )
         if why := self._who_is_silent():
             return why
         voters, stop = sorted(self._seats.peers), f", which would stop at feature level {level}"
@@ -286,8 +290,8 @@ class LevelRaiser:
             return ""
         who, them = _named("Voter", silent), "them" if silent[1:] else "it"
         return (
-            f"{who} {'do' if silent[1:] else 'does'}n't answer. Only who runs can say which "
-            f"version that is. Start {them}, or replace {them} (`trex voters replace`), first"
+            f"{who} {'do' if silent[1:] else 'does'}n't answer. Only a running voter can report "
+            f"its version. Start {them}, or replace {them} (`trex voters replace`), first"
         )
 
 

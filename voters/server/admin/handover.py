@@ -63,7 +63,7 @@ class HandOvers:
         me = self._config.voter
         if to and (to == me or to not in voters_now(self._config, state)):
             problem = "leads already" if to == me else "is not in this cluster"
-            return f"voter {to} {problem}. Name another voter"
+            return f"voter {to} {problem}. Choose another voter"
         return ""
 
     def start(self, state: State, to: int, reply: Reply) -> StartHandOver:

@@ -209,14 +209,14 @@ class Reconfiguration:
     ) -> str:
         """What must be done before this change can be proposed; "" if nothing."""
         if self._config.quorum is not None:
-            return "This cluster does not count by majority, so its voters cannot be changed"
+            return "This cluster does not use majority quorums, so its voters cannot be changed"
         if why := why_no_effect(eras, change):
-            return f"{why}. `trex voters` shows those of today"
+            return f"{why}. `trex voters` shows the current voters"
         for seat in change.seats:
             if why := why_no_seat(seat):
                 return f"Voter {seat.id} {why}. Nothing was changed"
         if why := self._why_not_together(change.seats):
-            return f"The voters cannot be so: {why}. Nothing was changed"
+            return f"That set of voters is not valid: {why}. Nothing was changed"
         fresh = {ack.voter: ack for ack in role.acks if self._is_fresh(state, ack)}
         old = [ack.voter for ack in fresh.values() if not ack.knows_eras]
         if old:

@@ -34,8 +34,8 @@ from trex_paxos.voters.storage.results import CODE_FILE, MEANING_FILE, VERSIONS_
 SLOTS_NAMED: Final = 5
 """Maximum number of slots that a message names for each method."""
 CHANGED_CODE_ADVICE: Final = (
-    "Check the data. To get the old state back, end this voter with SIGKILL before it writes a "
-    "snapshot, which a clean stop does, and start the old code."
+    "Check the data. To get the old state back, kill this voter with SIGKILL before it writes a "
+    "snapshot, and start the old code. Do not stop it cleanly, because that writes a snapshot."
 )
 
 _FAILED: Final = OutcomeStatus.FAILED
@@ -157,12 +157,13 @@ class ReplayCheck:
         if changes := self._code.changes:
             found.append(f"under changed code ({parts_in_words(changes)})")
         if self._counts or self._changes:
-            found.append(f"with other results ({self._differences()})")
+            found.append(f"with different results ({self._differences()})")
         if not found:
             return ""
         return (
-            f"Logged calls have been replayed {' and '.join(found)}. So the state may differ from "
-            "the one that they made the first time, also where their results are the same"
+            f"Logged calls have been replayed {' and '.join(found)}. The state may therefore "
+            "differ from the one that they originally produced, even where their results are the "
+            "same"
         )
 
     def warn_of_changed_code(self) -> None:

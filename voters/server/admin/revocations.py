@@ -67,7 +67,7 @@ class RevocationFile:
                 "how to shorten the list"
             )
         if not all(map(SERIAL.fullmatch, added)):
-            return "a serial number has 1 to 40 hexadecimal digits, in lower case"
+            return "a serial number must consist of 1 to 40 lowercase hexadecimal digits"
         self._expired |= leaving
         return await self._store(serials)
 
@@ -103,7 +103,7 @@ def _read(path: Path) -> frozenset[str]:
         why = error.strerror if isinstance(error, OSError) else "it is damaged"
         raise JournalError(
             path,
-            f"the list of revoked certificates cannot be read: {why}. Without it this voter would "
-            f"accept them. Copy the {REVOKED_FILE} of another voter, or of the folder `authority`, "
-            "in its place",
+            f"the list of revoked certificates cannot be read: {why}. Without it, this voter "
+            f"would accept revoked certificates. Replace it with the {REVOKED_FILE} from another "
+            "voter, or from the `authority` directory",
         ) from error

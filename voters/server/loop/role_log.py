@@ -68,8 +68,8 @@ class RoleLog:
         ):
             self._logged_other_data = True
             why = (
-                f"Voter {event.sender} was formatted with other data than voter {self._me}, so they"
-                " form no cluster. Stop both, delete their folders, and format them with the same "
-                "seed"
+                f"Voter {event.sender} was formatted with different data from voter {self._me}, "
+                "so they cannot form a cluster. Stop both, delete their directories, and format "
+                "them with the same seed"
             )
             log(logging.ERROR, "voter.data.differs", voter=self._me, peer=event.sender, why=why)

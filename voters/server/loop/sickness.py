@@ -66,7 +66,7 @@ class Sickness:
             why = f"its disk has not finished a sync for {self._journal.sync_wait_s:.1f} s"
         else:
             voters = ", ".join(map(str, still))
-            why = f"its values do not reach these voters by TCP (peer_port): {voters}"
+            why = f"its proposals are not reaching these voters over TCP (peer_port): {voters}"
         me, successor = self._config.voter, resignation.event.to
         log(logging.WARNING, "voter.leader.resigns", voter=me, to=successor, why=why)
         return resignation.event

@@ -66,5 +66,5 @@ class LeaseGuard:
                 "outside of your prefixes. Use a certificate that may change that member"
             )
         if replica.applied < max(self._barrier, self._named.get(lease, 0)):
-            return RefusalReason.BUSY, "the lease may be about to hold a member. Try again"
+            return RefusalReason.BUSY, "a pending command may put a member on this lease. Try again"
         return None

@@ -29,6 +29,6 @@ class MassExpiryLog:
                     lost_so_far=loss.count,
                     members=loss.total,
                     some=", ".join(loss.names),
-                    advice="Check whether their machines run, and whether they reach the voters",
+                    advice="Check that the members' machines are running and can reach the voters",
                 )
         self._logged = {loss.ring for loss in losses}

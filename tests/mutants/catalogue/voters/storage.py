@@ -256,8 +256,8 @@ MUTANTS = (
         "data-behind-a-stop",
         "nothing follows the record of an orderly stop",
         SEGMENTS,
-        '    if stopped:\n        raise JournalError(path, f"data behind',
-        '    if stopped and not data:\n        raise JournalError(path, f"data behind',
+        '    if stopped:\n        raise JournalError(path, f"there is data after',
+        '    if stopped and not data:\n        raise JournalError(path, f"there is data after',
         "voters/storage/test_journal.py::test_damage_below_a_stop_record_and_data_behind_it_are_refused",
     ),
     one(

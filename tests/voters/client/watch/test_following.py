@@ -199,7 +199,7 @@ async def test_a_watch_of_members_never_goes_on_at_an_etcd_port(ports):
     async with client.watch(ports.prefix, via=relay.address) as watch:
         relay.cut(etcd)
         await ports.admin.put(ports.prefix, "")
-        with pytest.raises(ConfigError, match="give the kind config"):
+        with pytest.raises(ConfigError, match="set the kind to config"):
             await following(watch)
     with pytest.raises(ConfigError, match="shows only keys"):
         await following(client.watch(via=etcd, kind="member"))
@@ -274,7 +274,7 @@ async def test_another_program_is_no_listener(ports, answer):
             writer.write(answer)
 
     via = f"http://127.0.0.1:{await ports.server(handle)}"
-    with pytest.raises(ConfigError, match="does not answer as a listener"):
+    with pytest.raises(ConfigError, match="does not respond like a listener"):
         await following((await ports.client()).watch(via=via))
 
 
@@ -317,7 +317,7 @@ async def test_blocking(ports, monkeypatch):
     ("arguments", "error"),
     [
         ({"via": ""}, "TREX_VIA"),
-        ({"via": "http://192.0.2.1:1"}, "by TLS only"),
+        ({"via": "http://192.0.2.1:1"}, "requires TLS"),
         *(
             ({"via": via}, "is not the address")
             for via in ("h", "h:0", "h:x", "ftp://h:1", "unix:", "https://u@h:1", "[::1", "a b:1")

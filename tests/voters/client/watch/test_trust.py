@@ -32,8 +32,8 @@ async def whole(ports, via):
         ("writer", {}, "does not name the host"),
         ("writer", {"name": "localhost"}, "does not name the host"),
         ("writer", {"hosts": ("elsewhere",)}, "does not name the host"),
-        ("reader", {}, "is no listener"),
-        ("reader", {"hosts": HERE}, "is no listener"),
+        ("reader", {}, "is not a listener"),
+        ("reader", {"hosts": HERE}, "is not a listener"),
     ],
 )
 async def test_certificates_of_the_cluster(ports, role, rights, refusal):
@@ -76,7 +76,7 @@ async def test_a_listener_of_another_cluster_is_refused(ports):
             relay = await ports.relay(await ports.serve(kind, None))
             async with client.watch(ports.prefix, via=relay.address) as watch:
                 relay.cut(await other.serve(kind, None))
-                with pytest.raises(ConfigError, match="another cluster"):
+                with pytest.raises(ConfigError, match="a different cluster"):
                     await following(watch)
 
 
