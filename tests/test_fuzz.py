@@ -162,6 +162,7 @@ KNOWN = {
     "voters/net/archive_channel.py": None,  # lines that its own voter writes
     "voters/driver/admin.py": None,  # of a reply that wire.decode_reply took, from a voter by TLS
     "voters/driver/driver.py": None,  # the same
+    "voters/driver/arguments.py": None,  # what it has just encoded itself
     "listeners/sql/queries.py": None,  # the tree that DuckDB's parser made of a query
     "listeners/sql/unix_socket.py": "sql.",
     "listeners/store/load.py": None,  # what it wrote itself, in a database with checksums

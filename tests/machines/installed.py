@@ -34,7 +34,7 @@ from trex_paxos import connect_blocking
 
 with connect_blocking(deadline_s=60) as client:
     for number in itertools.count():
-        if os.path.exists("/root/stop-writing"):
+        if os.path.exists(os.path.expanduser("~/stop-writing")):
             break
         client.put(f"load/{number % 50}", str(number))
         print(number, flush=True)
@@ -127,15 +127,15 @@ class Operator:
         """Write all the time. No write may fail, and the acknowledged ones must be there."""
 
         def log() -> list[str]:
-            return self.on(OWN, "cat /root/written").splitlines()
+            return self.on(OWN, "cat ~/written").splitlines()
 
-        start = f"python3 -c {shlex.quote(WRITER)} < /dev/null >> /root/written 2>&1 &"
-        self.on(OWN, f"{SETTINGS}; rm -f /root/stop-writing; : > /root/written; {start}")
+        start = f"python3 -c {shlex.quote(WRITER)} < /dev/null >> ~/written 2>&1 &"
+        self.on(OWN, f"{SETTINGS}; rm -f ~/stop-writing; : > ~/written; {start}")
         try:
             before = len(until(log, 60))
             yield
         finally:
-            self.on(OWN, "touch /root/stop-writing")
+            self.on(OWN, "touch ~/stop-writing")
         until(lambda: not log()[-1].isdecimal(), 120)
         *numbers, last = log()
         assert last == "stopped" and len(numbers) > before, log()[-20:]

@@ -96,7 +96,7 @@ def check_a_mounted_journal_is_left_to_the_operator(operator):
     operator.on("trex2", f"mount --bind {journal} {journal}")
     command = f"{operator.refused('replace_voter 2', 'can start')} replace_voter 2"
     operator.refused(command, f"{journal} is a mount point")
-    operator.on("trex2", f"ls {journal}/*.journal && mkdir /root/kept && mv {journal}/* /root/kept")
+    operator.on("trex2", f"ls {journal}/*.journal && mkdir $HOME/kept && mv {journal}/* $HOME/kept")
     operator.do(command)
     assert operator.healthy_voters() == FIVE
 
@@ -291,7 +291,7 @@ def test_a_cluster_of_0_12_0_is_recovered_without_upgrading_a_server(tmp_path):
 INTERRUPTING_SSH = r"""#!/bin/bash
 # Kills the command before each remote step that it has not seen yet. The next time, it lets the
 # step run and then kills the command. From then on, the step runs undisturbed.
-seen=/root/seen/$(printf '%s\0' "$@" | sha256sum | cut -c 1-32)
+seen=$HOME/seen/$(printf '%s\0' "$@" | sha256sum | cut -c 1-32)
 if mkdir "$seen" 2> /dev/null; then kill -9 0; fi
 /usr/local/sbin/ssh "$@"
 code=$?
@@ -305,7 +305,7 @@ def with_ssh(operator, program, command):
     """``command`` in a process group of its own, and with ``program`` in front of ssh."""
     write = f"printf %s {shlex.quote(program)} > trap/ssh && chmod +x trap/ssh"
     operator.on(OWN, f"rm -rf seen && mkdir -p trap seen && {write}")
-    script = f". ~/trex/settings.sh; PATH=/root/trap:$PATH; {command}"
+    script = f". ~/trex/settings.sh; PATH=$HOME/trap:$PATH; {command}"
     return f"setsid --wait bash -c {shlex.quote(script)} || exit $?"
 
 
