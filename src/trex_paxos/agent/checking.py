@@ -1,5 +1,5 @@
-"""``trex agent check``: finds configuration errors before they reach a running agent. The check
-does not need a cluster."""
+"""``trex agent check``: finds errors in the configuration or the installation that would make a
+running agent fail. The check does not need a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tracks whether each value in a template came from a key or from a member.
+"""Tracks where each value in a template came from, such as a key or a member.
 
 Invalid text in a key must fail the whole file, but invalid text in a member must only leave that
 member out. A Jinja2 filter sees nothing but the value, so each value carries its *origin*.

@@ -1,10 +1,11 @@
 """Keeps a ring's members in a rendered file when all of them lose their leases together.
 
-A member is *silent* when its lease has expired. The leader removes silent members one by one, and a
-file is normally not replaced when its member list becomes empty. A file that followed each removal
-would therefore send all requests to the last member for as long as the outage lasted. To prevent
-that, removed members stay in the list while only silent members are serving. They are remembered
-only in memory, so a restart or a reload forgets them.
+A member with a grace period is *silent* if it is down only because the lease of its process has
+ended. The leader removes silent members one by one, and a file is normally not replaced when its
+member list becomes empty. A file that followed each removal would therefore send all requests to
+the last member for as long as the outage lasted. To prevent that, removed members stay in the list
+while only silent members are serving, provided that there were at least SILENT_MIN of those. They
+are remembered only in memory, so a restart or a reload forgets them.
 """
 
 from __future__ import annotations

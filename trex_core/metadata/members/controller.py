@@ -1,10 +1,10 @@
 """Schedules when the leader examines each member that has a health check or a grace period.
 ``control`` decides what the leader then writes.
 
-Each new leader examines every such member once. After that, it examines a member only when its row
-or lease changes, when its ring enters or leaves a total silence (see ``silence``), or when its
-grace period runs out. Members that do not change therefore cost nothing. The caller passes in the
-time.
+Each new leader examines every such member once. After that, it examines a member when its row or
+lease changes, when its ring enters or leaves a total silence (see ``silence``), when its grace
+period or the delay of its removal runs out, and to retry a command that has had no effect. Members
+in a steady state therefore cost nothing. The caller passes in the time.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Delays the removal of members when a whole ring loses its leases together.
 
-A member is *silent* when its lease has expired. In a *total silence*, no member of the ring is up,
-and three or more are silent. The likely cause is then the connection to the voters, and the members
-themselves are probably still working.
+A member with a grace period is *silent* if it is down only because the lease of its process has
+ended. In a *total silence*, no member of the ring is up, and three or more are silent. The likely
+cause is then the connection to the voters, and the members themselves are probably still working.
 
 - Q1. In a total silence, the removal of a silent member waits, for up to DELAY_MS_MAX.
 - Q2. If one of the silent members returns and so ends the silence, the others are *awaited*: they
