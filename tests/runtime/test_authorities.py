@@ -79,11 +79,11 @@ ONLY_THERE = x509.NameConstraints([x509.IPAddress(ipaddress.ip_network("10.0.0.0
     ("before", "after", "days", "words"),
     [
         ((ROOT, OTHER), (ROOT,), 9, "user app"),
-        ((ROOT, OTHER), (OTHER,), 0, "403 the CA that issued your certificate is no longer in"),
+        ((ROOT, OTHER), (OTHER,), 0, "403 your certificate's CA is no longer in"),
         ((TEAM, OTHER), (OTHER,), 0, "no longer in"),
         ((ROOT,), (Issued("root"),), 0, "no longer in"),
         ((ROOT,), (), 0, "503 this listener cannot use its --client-ca file"),
-        ((ROOT,), (ROOT,), 11, "403 the CA that issued your certificate has expired"),
+        ((ROOT,), (ROOT,), 11, "403 your certificate's CA has expired"),
         ((TEAM,), (TEAM,), 11, "has expired"),
         ((ROOT,), (TEAM,), 0, "user app"),
         ((ROOT,), (Issued("root", renews=ROOT),), 0, "user app"),

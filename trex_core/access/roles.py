@@ -130,8 +130,8 @@ def _lacks(grant: Grant, what: str, roles: frozenset[str]) -> str:
         return ""
     if grant.rule and roles == _ADMINS:
         return (
-            f"{grant.name!r} may not {what}: that needs the role admin, which only the cluster's "
-            "own CA can grant"
+            f"{grant.name!r} may not {what}: that needs the role admin, which a trust rule cannot "
+            "give. Use an admin's certificate from the cluster's own CA"
         )
     if grant.rule:
         return f"{grant.name!r} has the role {grant.role}, and may not {what}. {from_rule(grant)}"

@@ -129,9 +129,9 @@ class Peers:
             return f"A leader needs a majority of the voters{unheard}"
         if state.tick - self._electing_tick > ELECTING_TICKS:
             return (
-                "Enough voters are reachable, but no election finishes. Check that each voter has "
-                "the right addresses for the others. If a round trip or a sync takes over 20 "
-                f"ticks, use a longer tick interval at all voters{unheard}"
+                "Messages are arriving from enough voters, but no election finishes. Check that "
+                "each voter has the right addresses for the others. If a round trip or a sync "
+                f"takes over 20 ticks, use a longer tick interval at all voters{unheard}"
             )
         return f"An election is under way{unheard}"
 

@@ -14,16 +14,16 @@ _PAGE: Final = "See docs/troubleshooting.md, Replicas differ."
 LISTENER_ADVICE: Final = (
     "First save both sides. Save the voters' state with `trex snapshot save FILE`. Save the "
     "listener's by copying its directory or, for a read replica, by querying it before its program "
-    "exits. If the voters were restarted or restored after the listener started, it may hold the "
-    "only correct copy. Otherwise it is running different code, its program has changed the state, "
-    "or its memory or store is damaged. Only if the voters are right, fix that cause, and start "
-    f"the listener with an empty directory. {_PAGE}"
+    "exits. If the voters were restarted or restored since the listener first followed them, it "
+    "may hold the only correct copy. Otherwise it is running different code, its program has "
+    "changed the state, or its memory or store is damaged. Only if the voters are right, fix that "
+    f"cause, and start the listener with an empty directory. {_PAGE}"
 )
 UNCOMPARED_WORDS: Final = "cannot compare its state with that of the voters"
 UNCOMPARED_ADVICE: Final = (
-    "A difference could go unnoticed. Run it with the same versions as the voters of the class, "
-    "TRex, Python and the libraries that its state uses. See docs/add-ons/operating-services.md, "
-    "What is compared."
+    "A difference could go unnoticed. Make sure that it and the voters run the same versions of "
+    "the class, TRex, Python and the libraries that its state uses. See "
+    "docs/add-ons/operating-services.md, What is compared."
 )
 SNAPSHOT_ADVICE: Final = (
     "Nothing is lost: its journal is kept, and grows until a snapshot succeeds. Never delete the "

@@ -104,7 +104,7 @@ _FIRST: Final = (
     Metric(
         "trex_http_port_certificate_due",
         "gauge",
-        "1 if the HTTP port's certificate is due for renewal",
+        "1 if the first certificate to expire in the HTTP port's chain is due for renewal",
         lambda v, _: _due(v.port_certificate_until_s, v.is_port_certificate_due),
     ),
 )

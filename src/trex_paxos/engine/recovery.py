@@ -72,7 +72,8 @@ def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> byt
     if not merged.is_whole:
         _warn(
             "The intact storages are not a majority of the voters. Acknowledged commands may be "
-            "missing, and unacknowledged ones may be included. Never restart any of the old voters"
+            "missing, and unacknowledged ones may be included. All old voters must stay stopped "
+            "permanently"
         )
     return saved_state(merged.newest.tail.cluster_id, merged.last_slot, replica.capture().machine)
 

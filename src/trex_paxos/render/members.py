@@ -109,7 +109,9 @@ class TemplateMember(_Guarded):
             case "address" | "host" | "ip" | "port":
                 parts = _address_parts(member.address or "")
                 if not parts:
-                    self._leave_out("its address is not a single HOST:PORT or HOST")
+                    self._leave_out(
+                        "its address is not the HOST:PORT or HOST of a specific machine"
+                    )
                 part = traced(parts.get(name), Origin(f"its {name}", self._leave_out))
                 return part or Absent(f"its address has no {name}", self._leave_out)
             case _:

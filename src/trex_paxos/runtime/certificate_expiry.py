@@ -78,8 +78,8 @@ class Expiry:
             self._logged, self._again_s = found, time.monotonic() + AGAIN_S
             if why:
                 advice = (
-                    "This process can neither open nor accept a connection until its certificate "
-                    "is valid."
+                    "This process can neither open nor accept a connection until its credentials "
+                    "are valid."
                 )
                 self._log(logging.ERROR, "invalid", why, advice)
             else:

@@ -288,4 +288,4 @@ def test_advice_for_too_few_rights_names_the_rule():
     assert why_no_stream(reader).endswith(f"a writer with --follow. {FROM_RULE}")
     assert why_unreadable(reader, "the key 'b'").endswith(f"not the key 'b'. {FROM_RULE}")
     assert denied(reader, Submit(1, Kind.COMMAND, 1, 1, 1, b"")).endswith(FROM_RULE)
-    assert denied(reader, HandOverRequest(1, 0)).endswith("only the cluster's own CA can grant")
+    assert denied(reader, HandOverRequest(1, 0)).endswith("from the cluster's own CA")

@@ -233,7 +233,7 @@ class Guard:
         ways = (
             []
             if self.is_local or self.is_plain
-            else [("present a certificate issued by the cluster")]
+            else ["present a certificate issued by the cluster"]
         )
         if self.tokens is not None:
             ways.append("send a valid token (Authorization: Bearer TOKEN)")
@@ -325,7 +325,7 @@ class Guard:
             )
             raise RefusedError(503, "unavailable", why)
         fate = "has expired" if until_s else "is no longer in --client-ca"
-        why = f"the CA that issued your certificate {fate}. Connect with a new certificate"
+        why = f"your certificate's CA {fate}. Connect with a new certificate"
         raise RefusedError(403, "forbidden", why, {"connection": "close"})
 
     def check_page(self, shown: Presented) -> None:
