@@ -1,7 +1,8 @@
-"""What the commands of level 4 do. The voters only compare and write.
+"""Applies etcd's write commands (feature level 4). The voters only compare and write.
 
-An endpoint works out what a transaction reads, by running :class:`KvWork` on its own state from
-before the slot. So a result is a few numbers, however much was read.
+An etcd endpoint works out the results of a transaction's reads itself, by running :class:`KvWork`
+on its own copy of the state from before the slot. A command's result is therefore only a few
+numbers, however much the transaction reads.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What an operator asks of a ring: who is not current, what is at risk, and what waits for whom."""
+"""Works out the health of a data store's ring for operators: which nodes are not current, which
+shares of the ring are short of copies, and what each node or plan is waiting for.
+
+A node is *current* if it has every acknowledged write of its ranges.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""A cache of what is slow to compute about a ring, valid until a member's place changes."""
+"""Caches the slow computations about a ring, such as each member's ranges. The results are valid
+until a member's *place* changes (see ``rings.places``)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Sets of tokens, as a node's program gets them to copy or to delete."""
+"""``TokenRanges``: a part of the ring, in the form in which a node's program is told what to copy
+or delete."""
 
 from __future__ import annotations
 

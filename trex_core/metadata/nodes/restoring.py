@@ -1,4 +1,9 @@
-"""What becomes of the nodes of a data store when their cluster is restored from a backup."""
+"""Protects a data store when its cluster is restored from a backup, which may be older than the
+nodes' disks.
+
+After the restore, all nodes are down, and none counts as having the newest writes. A configuration
+key also keeps the nodes from deleting data that they do not own.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The settings of a ring that concern the nodes, and do not affect where data is placed."""
+"""Reads the ring settings that control a data store's nodes, such as how many owners a write needs.
+These settings do not affect where data is placed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The status of a node, and how the node's row changes with the status."""
+"""Derives the status of a data store's node from its member row, and builds the new row when that
+status changes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""The one check that the voters make for groups of workers: no damage by accident.
+"""Rejects commands that would damage a group of workers by accident. This is the only check that
+the voters make for such groups.
 
-If an owner key is deleted while the owner's function runs, a second worker takes the partition
-(W1). Commands that clear "all keys" come from older versions and from etcd's clients, which
-know nothing of groups. So only the state machine can refuse them.
+If the key that records a partition's owner is deleted while that worker's function is running, a
+second worker takes the partition (rule W1 in ``partitions.core``). Commands that clear "all keys"
+come from older versions and from etcd's clients, which know nothing about groups, so only the state
+machine can reject them.
 """
 
 from __future__ import annotations
