@@ -15,9 +15,9 @@ exit   meaning
 Data goes to stdout, everything else to stderr. To start quickly, ``trex`` loads only the requested
 command, which imports slow modules (Rich, the client, the listener) when it runs.
 
-Most flags can also be set by an environment variable, ``TREX_<FLAG>``. If several commands could
-share that name, the variable includes the command (``TREX_MEMBERS_UPDATE_ZONE``). Otherwise, a
-variable that was set for one command could change what another writes.
+Most flags can also be set by an environment variable, ``TREX_<FLAG>``. Where that name could be
+meant for another command, the variable includes the command (``TREX_MEMBERS_UPDATE_ZONE``). This
+keeps a variable that was set for one command from changing what another writes.
 """
 
 from __future__ import annotations

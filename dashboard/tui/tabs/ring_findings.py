@@ -1,5 +1,5 @@
 """Describes a ring's health for the Members tab: missing copies of data, the effect of losing a
-zone, and which members are waiting.
+zone, and what the ring is waiting for.
 
 The numbers come from ``core.metadata.nodes.health``, and this module does no I/O.
 :class:`RingExaminer` visits every range after the ring changes, so it runs in a thread. Formatting
