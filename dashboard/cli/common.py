@@ -53,7 +53,8 @@ Credentials = Annotated[
         envvar="TREX_CREDENTIALS",
         help=(
             "Folder of your certificate and keys (default: credentials/admin beside the cluster "
-            "file). If that does not exist, read-only commands use this machine's own credentials."
+            "file). If the default folder does not exist, read-only commands use this machine's "
+            "own credentials."
         ),
     ),
 ]

@@ -206,7 +206,7 @@ def examine(path: Path, name: str = "") -> EventFile:
             earlier = latest.get(event.row)
             if earlier is not None and earlier.after != event.before:
                 raise ValueError(
-                    f"its `prev` differs from the value that line {earlier.line} set for "
+                    f"its `prev` differs from the state in which line {earlier.line} left "
                     f"{event.row}"
                 )
             if earlier is not None and commit == last and earlier in commits[commit]:

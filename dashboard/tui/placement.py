@@ -417,7 +417,9 @@ MEANING: Final = {
         "It is known not to work, but **still owns its ranges**: the ring does not move for a "
         "short outage. If it will not come back, remove it, so that others take over."
     ),
-    "standby": "Its strict health check is failing, so it gets no requests.",
+    "standby": (
+        "Its strict health check reports that it should not serve now, so it gets no requests."
+    ),
     "joining": "It owns nothing yet. Once it reports that it is up, it takes its ranges.",
     "draining": "It owns nothing any more, and gets no new requests: others took its ranges. Once "
     "it has finished its work, it can stop or leave.",

@@ -437,7 +437,7 @@ def keys_rotate(
     folders to their machines, and those of processes of 0.5.0 or older. Newer listeners fetch the
     key from the voters. Take the next step when `trex keys show` lists no process that lacks this
     one. Directories that were issued elsewhere with --out are not updated. If one of them needs the
-    new keys, issue its certificate again after each step.
+    new keys, issue its certificate again with the same --out after each step.
 
     If a running voter lacks the previous step, the command warns you, but still takes the step.
     """
@@ -458,8 +458,9 @@ def keys_rotate(
     say(
         f"The folders in {base / FOLDER} were written. Copy only the voters' folders to their "
         "machines, and those of processes of 0.5.0 or older. If one of those was created with "
-        "--out, issue its certificate again. Before the next step, check with `trex keys show` "
-        "that every process has this one, except any whose credentials were stolen."
+        "--out, issue its certificate again with the same --out. Before the next step, check with "
+        "`trex keys show` that every process has this step, except any whose credentials were "
+        "stolen."
     )
     folder = call.credentials_folder(base)
     if warning := anyio.run(rotation_warning, cluster, folder, before, authority.keys):

@@ -172,8 +172,8 @@ def _run(
 
 lease_app = typer.Typer(
     help=(
-        "Grant, renew and revoke leases. A member that is on a lease is removed when the lease "
-        "expires."
+        "Grant, renew and revoke leases. When a lease expires, a member that is on it is removed. "
+        "A data store's node that has finished joining is marked as down instead."
     ),
     no_args_is_help=True,
 )

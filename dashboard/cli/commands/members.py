@@ -415,17 +415,17 @@ def members_drain(
         typer.Option(
             "--fail-on-warning",
             help=(
-                "If the drain would leave a ring with no member that is up, or make a ring fail "
+                "If the drain would take out a ring's last member that is up, or make a ring fail "
                 "open, change nothing and exit with 1. Other warnings do not count."
             ),
         ),
     ] = False,
     ring: RingName = None,
 ) -> None:
-    """Move each MEMBER's requests and keys to the other members, until you run this with --undo.
+    """Reassign each MEMBER's requests and keys to other members, until you run this with --undo.
 
     If MEMBER has a grace period, the drain survives restarts, and MEMBER is never removed
-    automatically. To remove a machine, stop it without draining it.
+    automatically while it is drained. To remove a machine, stop it without draining it.
     """
     from trex_paxos.dashboard.admin.draining import Drain
     from trex_paxos.voters.client.marked import LINGER_S

@@ -59,8 +59,8 @@ def cert_revoke(
     agree. `authority/revoked.json` keeps the removed certificates, so that no renewal or restore
     undoes a revocation.
 
-    With a `Machine` of your own, each voter must confirm. Otherwise, the command lists those that
-    have not, and exits with 4 if one of them is unreachable.
+    With a `Machine` of your own, each voter must confirm. If some do not, the command lists them.
+    It then exits with 4 if one of them is unreachable, and otherwise with 1.
     """
     import anyio
 

@@ -76,8 +76,8 @@ def save(
     if call.groups and (stored or str(file) == "-"):
         end(
             USAGE,
-            "Groups are saved from their voters into a folder. To save a single cluster, pass "
-            "--config",
+            "Groups are saved from their voters into a folder. To save a single group, pass its "
+            "cluster file with --config instead",
         )
     elif call.groups:
         from trex_paxos.add_ons import load_add_on

@@ -217,7 +217,7 @@ def test_what_may_not_be_issued_is_told_and_rotation_says_what_it_does_not_know(
     assert ran.code == 1 and "'voter-2' is reserved for the role voter" in ran.err
     ran = Ran("keys", "rotate")
     assert ran.code == 0 and "step 1 of 3" in ran.err
-    assert "created with --out, issue its certificate again" in ran.err
+    assert "created with --out, issue its certificate again with the same --out" in ran.err
 
 
 # --- exit codes -----------------------------------------------------------------------------

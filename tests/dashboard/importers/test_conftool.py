@@ -124,7 +124,7 @@ def test_the_recorded_history_is_read_whole(conftool_events):
         ([JOIN, UPDATE, PUT], "line 3: the events of commit c1 are not on consecutive lines"),
         (
             [JOIN, {**UPDATE, "prev": []}],
-            "line 2: its `prev` differs from the value that line 1 set for member eq",
+            "line 2: its `prev` differs from the state in which line 1 left member eq",
         ),
         ([JOIN, {**UPDATE, "commit": "c1"}], "line 2: commit c1 has changed member eqiad/web/mw1"),
         ([], "has no events"),
