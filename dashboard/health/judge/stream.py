@@ -220,8 +220,8 @@ def turned_away(evidence: Evidence) -> Iterator[Finding]:
             )
         yield Finding(
             "archives", "warn", f"voter {voter}",
-            f"its archive turns away {plural(overflow.turned_away, 'listener')} without a relay. "
-            "They only poll, and `trex listeners` does not show them",
+            f"has an archive that turns away {plural(overflow.turned_away, 'listener')} without a "
+            "relay. They only poll, and `trex listeners` does not show them",
             f"{cure} Or let the listeners reach each other on all TCP ports, so that they relay.",
             "listeners_turned_away", "turns listeners away",
         )  # fmt: skip

@@ -21,7 +21,7 @@ from tests.dashboard.health.evidence import (
 )
 from trex_paxos.core.credentials import CERTIFICATE_WARN_S
 from trex_paxos.core.metadata.state import QUOTAS
-from trex_paxos.core.wire.messages import Ballot, ListenerReport
+from trex_paxos.core.wire.messages import Ballot, ListenerReport, Overflow
 from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
 from trex_paxos.dashboard.health.evidence.heard import Opened, Span
 from trex_paxos.dashboard.health.evidence.majority import RENEW
@@ -244,3 +244,10 @@ def test_the_status_loads_nothing_of_the_doctor_or_the_dashboard():
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     heavy = {f"trex_paxos.{each}" for each in ("dashboard.tui", "listeners", "voters.server")}
     assert not set(ran.stdout.split()) & {*heavy, "textual", "duckdb"}
+
+
+def test_the_status_says_in_a_whole_sentence_that_an_archive_turns_listeners_away():
+    reports = {voter: status(voter) for voter in VOTERS}
+    reports[2] = status(2, overflow=Overflow(followers=8, places=8, turned_away=3))
+    (said,) = (each for each in status_report.status_words(asked(reports)) if "turns away" in each)
+    assert said.startswith("Voter 2 has an archive that turns away 3 listeners without a relay. ")
