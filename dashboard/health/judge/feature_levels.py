@@ -51,10 +51,14 @@ class Upgrade(msgspec.Struct, frozen=True):
         """What the operator should do next about the upgrade of the feature level, as text."""
         silent = [f"{each.kind} {each.name}" for each in self.missing if each.level_known is None]
         if self.newest <= self.level and silent:
+            unknown = (
+                f"{silent[0]} runs, because it does not answer. Start it"
+                if len(silent) == 1
+                else f"{' and '.join(silent)} run, because they do not answer. Start them"
+            )
             return (
-                f"The cluster is at feature level {self.level}. It is not known what "
-                f"{' and '.join(silent)} run, because they do not answer. Start them, then run "
-                "this command again."
+                f"The cluster is at feature level {self.level}. It is not known what {unknown}, "
+                "then run this command again."
             )
         if self.newest <= self.level:
             return f"The cluster is at feature level {self.level}. There is nothing to do."

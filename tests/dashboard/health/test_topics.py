@@ -25,6 +25,7 @@ from trex_paxos.core.wire.messages import Ballot, ListenerReport, Overflow
 from trex_paxos.dashboard.health.evidence.evidence import Place, Reply
 from trex_paxos.dashboard.health.evidence.heard import Opened, Span
 from trex_paxos.dashboard.health.evidence.majority import RENEW
+from trex_paxos.dashboard.health.judge import feature_levels
 from trex_paxos.dashboard.health.judge.certificates import own_ends
 from trex_paxos.dashboard.health.judge.disks import (
     FREE_BYTES_LOW,
@@ -251,3 +252,15 @@ def test_the_status_says_in_a_whole_sentence_that_an_archive_turns_listeners_awa
     reports[2] = status(2, overflow=Overflow(followers=8, places=8, turned_away=3))
     (said,) = (each for each in status_report.status_words(asked(reports)) if "turns away" in each)
     assert said.startswith("Voter 2 has an archive that turns away 3 listeners without a relay. ")
+
+
+@pytest.mark.parametrize(
+    ("silent", "said"),
+    [
+        ((3,), "what voter 3 runs, because it does not answer. Start it, "),
+        ((2, 3), "what voter 2 and voter 3 run, because they do not answer. Start them, "),
+    ],
+)
+def test_the_upgrade_speaks_of_one_silent_voter_in_the_singular(silent, said):
+    found = {voter: None if voter in silent else status(voter) for voter in VOTERS}
+    assert said in feature_levels.judge(found, feature_levels.nodes_of(found, ())).words
