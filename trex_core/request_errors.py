@@ -14,11 +14,13 @@ _Error = TypeVar("_Error", bound="TrexError")
 
 
 class TrexError(BaseTrexError):
-    """A request to the cluster failed, or may have failed. ``retry_safe`` is true if the request
-    can be repeated without the risk of being applied twice. It is false if the object is closed, or
-    belongs to another process, because no retry can succeed. ``ran`` is true if the method of a
-    service or machine has run, false if not, and None if that is unknown, or the error is about
-    something else.
+    """A request to the cluster failed, or may have failed.
+
+    - ``retry_safe``: true if you can repeat the request without the risk of applying it twice. It
+      is false if the object that you called is closed or belongs to another process, because no
+      retry can then succeed.
+    - ``ran``: whether the method of a service or state machine ran. It is None if that is unknown,
+      or if the error is not about such a method.
     """
 
     retry_safe: bool = False
@@ -36,15 +38,18 @@ def _restored(kind: type[TrexError], args: tuple[object, ...]) -> TrexError:
 
 
 class Unavailable(TrexError):
-    """No voter could be reached by the deadline. Nothing was proposed."""
+    """No voter could be reached before the timeout, so the request was not applied.
+
+    A closed client raises this too, so check ``retry_safe`` before you retry.
+    """
 
     retry_safe = True
     ran: ClassVar[bool | None] = False
 
 
 class NoQuorum(TrexError):
-    """Voters answered, but none could lead or accept the command by the deadline. The command
-    surely was not proposed and never will be."""
+    """Voters responded, but none could lead or accept the command before the timeout. The command
+    was definitely not proposed, and will never be applied."""
 
     retry_safe = True
     ran: ClassVar[bool | None] = False
@@ -75,12 +80,17 @@ def was_late_at_leader(error: TrexError) -> bool:
 
 
 class Rejected(TrexError):
-    """The cluster definitely refused the request. ``reason`` is one word from a fixed vocabulary,
-    ``detail`` explains the reason, and ``slot`` is the version at which the request was refused (0:
-    not applicable). Only for the subclass :class:`Failed` has a method run.
+    """The cluster definitely rejected the request.
 
-    The reasons are ``not_found``, ``exists``, ``cas_failed``, ``lease_not_found``, ``invalid``,
-    ``quota``, ``malformed``, and ``level``: the command needs a higher feature level.
+    - ``reason``: a fixed word that your code can test. The reasons are ``not_found``, ``exists``,
+      ``cas_failed``, ``lease_not_found``, ``invalid``, ``quota``, ``malformed``, and ``level``,
+      which means that the command needs a higher feature level.
+    - ``detail``: an explanation for people.
+    - ``slot``: the version that caused the rejection, such as the key's actual version after
+      ``cas_failed``. It is 0 if that does not apply.
+
+    No method of a service or state machine has run, unless the error is the subclass
+    :class:`Failed`.
     """
 
     ran = False
@@ -154,25 +164,31 @@ class Unauthorized(TrexError):
 
 
 class Compacted(TrexError):
-    """The command was applied, but the result was acknowledged before and is no longer kept."""
+    """The command was applied, but its result was already acknowledged and is no longer kept."""
 
     ran = True
 
 
 class Fenced(TrexError):
-    """The lease can no longer be relied on: another client may have taken over. Stop the work that
-    the lease protects, then grant a new lease.
+    """You can no longer rely on a lock or a lease, and another client may have taken over.
+
+    Stop the work that it protects. Then acquire the lock again, or create a new lease.
     """
 
 
 class NotGranted(TrexError, TimeoutError):
-    """Other clients held the lock or the barrier until the deadline. The request is withdrawn."""
+    """A wait timed out while other clients held the lock or kept the barrier closed. Your request
+    for the lock has been withdrawn.
+
+    :meth:`Registration.wait_joined` also raises this when it times out.
+    """
 
     retry_safe = True
 
 
 class Behind(TrexError, TimeoutError):
-    """At the deadline, ``members`` had not applied the slot, or had not fetched their ranges."""
+    """A wait timed out before some members had applied the slot, or had fetched their ranges.
+    ``members`` has their ids."""
 
     retry_safe = True
 
@@ -182,9 +198,13 @@ class Behind(TrexError, TimeoutError):
 
 
 class OutcomeUnknown(TrexError):
-    """The command was sent and may be applied, now or later. A repeated command could be applied
-    twice: use ``await driver.resolve(error)`` to wait for the result. ``summary`` is the message
-    without the advice for programmers. A pickled copy has no ``token``, and cannot be resolved.
+    """A command was sent, but its result is unknown. It may have been applied, or may be later.
+
+    Do not repeat the command, because it could then be applied twice. Instead, pass this error to
+    the ``resolve`` method of the client or driver that raised it, which waits for the result. A
+    pickled copy of the error has no ``token``, and cannot be resolved.
+
+    ``summary`` is the message without its advice for programmers.
     """
 
     def __init__(self, summary: str, token: Any, advice: str = "") -> None:  # noqa: ANN401 - a driver's Ticket

@@ -48,7 +48,8 @@ __all__ = [
 
 
 def put(key: str, value: str | bytes, *, lease: int = 0) -> ConfigPut | KeyPut | BytesPut:
-    """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends."""
+    """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease expires or is
+    revoked. Without it, the key becomes permanent."""
     held = text_or_bytes(value)
     if isinstance(held, bytes):
         return BytesPut(key, held, lease)
@@ -80,9 +81,11 @@ def get(key: str) -> ConfigGet:
 def list(  # noqa: A001 - as the method of the client
     prefix: str = "", *, start: str = "", end: str = "", limit: int = 0
 ) -> ConfigRange:
-    """Read the entries whose key begins with ``prefix``, optionally only from ``start`` up to but
-    excluding ``end``, and at most ``limit`` (0: all). The result has ``entries``, and ``more`` if
-    there are further entries.
+    """Read the entries whose key starts with ``prefix``. The result has ``entries``, and its
+    ``more`` is true if there are further entries.
+
+    - ``start``, ``end``: read only the keys from ``start`` up to but excluding ``end``.
+    - ``limit``: the maximum number of entries. 0 means no limit.
     """
     return ConfigRange(*range_of(prefix, start, end), limit)
 
@@ -138,7 +141,11 @@ def members(prefix: str = "", *, start: str = "", end: str = "", limit: int = 0)
 
 
 def grant(ttl_ms: int) -> LeaseGrant:
-    """Grant a lease, at most one per transaction. The slot of the transaction is the lease's id."""
+    """Create a lease. A transaction can create at most one.
+
+    The lease's id is the transaction's slot. Later operations in the same transaction can refer to
+    it as ``do.GRANTED``.
+    """
     return LeaseGrant(ttl_ms)
 
 

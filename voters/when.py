@@ -28,8 +28,12 @@ def config(
     slot: int | None = None,
     value: str | bytes | None = None,
 ) -> ConfigCompare:
-    """Compare whether ``key`` exists, the ``slot`` of the key's last write (0: the key is absent),
-    or the key's ``value``.
+    """A condition on one key. It is true if all the arguments that you pass match.
+
+    - ``exists``: whether the key exists.
+    - ``slot``: the key's version, which is the slot of its last write. 0 matches a key that does
+      not exist.
+    - ``value``: the key's value.
     """
     held = None if value is None else text_or_bytes(value)
     if isinstance(held, bytes):
@@ -45,9 +49,13 @@ def configs(
     exists: bool | None = None,
     slot_max: int | None = None,
 ) -> ConfigRangeCompare:
-    """Compare the keys that begin with ``prefix``, optionally only from ``start`` up to but
-    excluding ``end``: whether any ``exists``, and that none was written after ``slot_max``. (A
-    deleted key is not noticed.)"""
+    """A condition on all the keys that start with ``prefix``. It is true if all the arguments that
+    you pass match.
+
+    - ``start``, ``end``: consider only the keys from ``start`` up to but excluding ``end``.
+    - ``exists``: whether there is any such key.
+    - ``slot_max``: none of the keys was written after this slot. This does not detect deletions.
+    """
     return ConfigRangeCompare(*range_of(prefix, start, end), exists, slot_max)
 
 
@@ -64,10 +72,15 @@ def member(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberCompare:
-    """Compare whether a member exists, the ``slot`` of the member's last write (0: no such member),
-    or the member's fields. An empty ``address``, ``zone`` or ``tokens``, and ``lease=0``, match a
-    member that has none. Only the named ``attributes`` are compared, and None matches a missing
-    attribute.
+    """A condition on one member. It is true if all the arguments that you pass match.
+
+    - ``exists``: whether the member exists.
+    - ``slot``: the slot of the member's last write. 0 matches a member that does not exist.
+    - ``attributes``: only the attributes that you list are compared. A value of None matches a
+      missing attribute.
+
+    The other arguments are compared with the member's fields. An empty ``address``, ``zone`` or
+    ``tokens``, or ``lease=0``, matches a member that does not have that field set.
     """
     given = None if attributes is None else dict(attributes)
     return MemberCompare(member, exists, slot, address, zone, weight, state, given, tokens, lease)
@@ -81,10 +94,12 @@ def members(
     exists: bool | None = None,
     slot_max: int | None = None,
 ) -> MemberRangeCompare:
-    """As :func:`configs`, for the ids of members."""
+    """A condition on all the members whose ids start with ``prefix``. The arguments work as for
+    :func:`configs`."""
     return MemberRangeCompare(*range_of(prefix, start, end), exists, slot_max)
 
 
 def lease(lease: int, *, alive: bool = True) -> LeaseCompare:
-    """Compare whether a lease is alive: granted, and neither revoked nor expired."""
+    """A condition that the lease with this id is alive: it was granted, and has neither expired nor
+    been revoked. ``alive=False`` tests the opposite."""
     return LeaseCompare(lease, alive)

@@ -54,37 +54,55 @@ if TYPE_CHECKING:
 
 
 class Client(BaseClient):
-    """A client of the metadata service. Created by :func:`connect`.
+    """A client that reads and writes a cluster's keys, members, leases and locks.
 
-    Every method raises Unavailable or NoQuorum (both: surely not done) and Rejected (with a
-    reason). Writes also raise OutcomeUnknown (see :meth:`resolve`) and TooLarge.
+    Open it with :func:`connect`. It belongs to the event loop that opened it, but its block may
+    begin in one task and end in another. In a notebook, enter the block with an ``AsyncExitStack``,
+    and close the stack in the last cell.
 
-    With ``read="local"`` (or ``linearizable=False``), any voter answers, as of the slot that this
-    voter has applied, which takes load off the leader. With ``at_least``, the answer is as of that
-    slot or a later one. Pass this client's :attr:`slot` to read your own writes and never go back
-    in time, or a slot that you got from another client.
+    Many methods share these parameters:
 
-    A value is a ``str``, or ``bytes`` from feature level 3 on. Bytes that are UTF-8 are kept as
-    text. A distant or busy cluster needs only a longer ``deadline_s``: a first write takes up to
-    eight round trips.
+    - ``deadline_s``: the call's timeout in seconds. Unless the method says otherwise, None means
+      the ``deadline_s`` that you passed to :func:`connect`. A distant or busy cluster needs only a
+      longer timeout: a client's first write takes up to eight round trips.
+    - ``read``: by default, a read includes every write that was acknowledged before the call. With
+      ``read="local"`` (or ``linearizable=False``), any voter responds from the state that it has
+      applied so far. That takes load off the leader, but the result may be stale.
+    - ``at_least``: the result is as of this slot (position in the log) or a later one. Pass this
+      client's :attr:`slot` to read your own writes and never go back in time, or pass a slot that
+      you got from another client.
 
-    A client belongs to its event loop, but its block may begin in one task and end in another. In a
-    notebook, enter the block with an ``AsyncExitStack``, and close that in the last cell."""
+    A value is a ``str``, or ``bytes`` from feature level 3 on. Bytes that are valid UTF-8 are
+    stored as text.
+
+    Any request can raise :class:`Unavailable` or :class:`NoQuorum`, which both mean that it was not
+    applied, or :class:`Rejected`, which has a ``reason``. A write can also raise :class:`TooLarge`,
+    or :class:`OutcomeUnknown` if it may have been applied (see :meth:`resolve`).
+    """
 
     # --- locks and recipes -----------------------------------------------------------------
 
     def lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """Hold the lock ``name`` for the block. Waiters get the lock in the order of their
-        requests.
+        """Acquire a cluster-wide lock, and hold it until the ``async with`` block exits.
 
-        ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
-        which NotGranted is raised. If the lock is lost, the block is cancelled and ends with
-        Fenced. The lock is free again ``ttl_ms`` after its holder died.
+        Waiters acquire the lock in the order of their requests. The lock is not reentrant: a nested
+        block for the same name waits for the outer block, even on the same client.
 
-        The lock is not reentrant: a nested block for the same name waits for the outer block, even
-        on the same client.
+        If the lock is lost, the block is cancelled and raises :class:`Fenced`. A paused process
+        notices the loss late, so pass the fencing token to the resource that you are protecting
+        (see :class:`TokenGuard`). For example:
+
+            async with client.lock("nightly-report", deadline_s=30) as lock:
+                print("writing the report with fencing token", lock.token)
+
+        - ``ttl_ms``: about how long the lock stays taken after this process dies. It takes longer
+          if the voters elect a new leader meanwhile.
+        - ``deadline_s``: how long to wait for the lock. None waits indefinitely, and 0 does not
+          wait for other holders.
+
+        Raises :class:`NotGranted` if the wait times out.
         """
         block = hold(self, self._keeper, "lock", name, ttl_ms=ttl_ms, deadline_s=deadline_s)
         return named("lock", block)
@@ -94,8 +112,15 @@ class Client(BaseClient):
     def read_lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """As :meth:`lock`, but shared with other readers. A :meth:`write_lock` of the same name
-        excludes all readers."""
+        """Acquire a lock that other readers can hold too, until the ``async with`` block exits.
+
+        A :meth:`lock` (also called :meth:`write_lock`) of the same name excludes all readers. The
+        parameters and errors are those of :meth:`lock`, and losing the lock cancels the block.
+        For example:
+
+            async with client.read_lock("schema"):
+                print("no writer holds the lock, but other readers may")
+        """
         block = hold(
             self, self._keeper, "lock", name, shared=True, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
@@ -104,8 +129,14 @@ class Client(BaseClient):
     def semaphore(
         self, name: str, permits: int, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """As :meth:`lock`, for ``permits`` holders at once. All clients must pass the
-        same number."""
+        """Acquire one of ``permits`` permits, and hold it until the ``async with`` block exits.
+
+        All clients must pass the same ``permits`` for a name. The other parameters and the errors
+        are those of :meth:`lock`, and losing the permit cancels the block. For example:
+
+            async with client.semaphore("backups", permits=3):
+                print("at most three backups hold a permit at a time")
+        """
         block = hold(
             self, self._keeper, "lock", name, permits=permits, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
@@ -119,22 +150,50 @@ class Client(BaseClient):
         ttl_ms: int = TTL_MS,
         deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[HeldClaim]:
-        """Run in the election ``name``, and lead for the block. Otherwise as :meth:`lock`.
-        ``value`` is what :meth:`elections` shows to other clients, such as an address."""
+        """Wait to win the election ``name``, and lead until the ``async with`` block exits.
+
+        An election works like a :meth:`lock`, with the same ``ttl_ms``, ``deadline_s`` and errors.
+        If this client loses the leadership, the block is cancelled and raises :class:`Fenced`.
+        For example:
+
+            async with client.election("scheduler", "10.0.0.7:8000"):
+                leader, *waiting = await client.elections("scheduler")
+                assert leader.value == "10.0.0.7:8000"
+
+        - ``value``: text that other clients can read with :meth:`elections`, such as your address.
+        """
         block = hold(
             self, self._keeper, "election", name, value=value, ttl_ms=ttl_ms, deadline_s=deadline_s
         )
         return named("election", block)
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> Barrier:
-        """The barrier ``name``. ``async with`` closes the barrier for the block, and ``wait()``
-        waits until the barrier is open."""
+        """Return the barrier ``name``, which makes other clients wait while you keep it closed.
+
+        The barrier is closed while any client is inside an ``async with`` block on it. Its
+        ``wait()`` returns once it is open. For example:
+
+            async with client.barrier("migration"):
+                print("migrating, while other clients wait")
+
+            await client.barrier("migration").wait(deadline_s=30)  # in the other clients
+
+        - ``ttl_ms``: about how long the barrier stays closed after this process dies, as for
+          :meth:`lock`.
+        """
         from trex_paxos.voters.client.recipes import Barrier  # few programs need recipes
 
         return Barrier(self, name, partial(self.read_lock, name, ttl_ms=ttl_ms))
 
     def counter(self, name: str) -> Counter:
-        """The integer counter at the configuration key ``name``, with ``add()`` and ``value()``."""
+        """Return the shared integer counter that is stored at the key ``name``.
+
+        The counter is 0 while the key does not exist. For example:
+
+            invoices = client.counter("invoices/last-number")
+            number = await invoices.add(1)
+            assert await invoices.value() >= number
+        """
         from trex_paxos.voters.client.recipes import Counter  # few programs need recipes
 
         return Counter(self, name)
@@ -173,32 +232,47 @@ class Client(BaseClient):
         _on_event: OnEvent | None = None,  # for TRex's own commands
         _start: CrowdedStart | None = None,
     ) -> AbstractAsyncContextManager[Registration]:
-        """Keep ``member`` registered during the block: join on a lease, join again whenever the
-        lease is lost, and leave at the end. A member that another client removes stays out. The
-        block is never cancelled.
+        """Register this process as a member, and keep it registered until the block exits.
 
-        ``on_lost`` is called after each loss, and the next join waits until that call returns.
-        ``on_joined`` is called after each join. Both get the registration, and may be async.
+        The member joins on a lease that the client renews, and joins again whenever that lease is
+        lost. It does not rejoin if another client removes it. Unlike a lock's block, this block is
+        never cancelled. For example:
 
-        If the id is on another lease, the first join waits for the end of that lease, or for
-        ``deadline_s``. Raises Rejected with the reason exists if the id stays taken. Raises
-        ``ValueError`` if ``ttl_ms`` is too short.
+            async with client.registered("api-1", address="10.0.0.7:8000"):
+                member = await client.member("api-1")
+                assert member.state == "up"
 
-        With ``check``, the member is up only while the check passes. That is a URL (``http``,
-        ``https`` or ``tcp``), or a function, which fails by raising or by returning a false value
-        other than None. A check begins every ``check_interval_s``, and has failed after
-        ``check_timeout_s``. The member goes down after ``check_failures`` failures in a row. A
-        ``strict`` member then gets no requests, even if most of its ring is down. That is for a
-        role, such as a database's primary, and excludes ``grace_s``.
+        - ``member``, ``address``, ``zone``, ``weight``, ``state``, ``attributes``, ``tokens``: the
+          member's id and fields, as for :meth:`join`.
+        - ``ttl_ms``: the time to live of the member's lease.
+        - ``on_joined``, ``on_lost``: called with the :class:`Registration` after each join or loss.
+          They may be async. The next join waits until ``on_lost`` has returned.
+        - ``deadline_s``: how long to wait for the first join. If the id is attached to another
+          lease, the default is to wait as long as that lease needs to expire.
+        - ``check``: a health check. The member is up only while it passes. Pass a URL (``http``,
+          ``https`` or ``tcp``) or a function. A function fails by raising, or by returning a false
+          value other than None.
+        - ``check_interval_s``, ``check_timeout_s``, ``check_failures``: how often a check starts,
+          how long it may take, and how many failures in a row mark the member as down.
+        - ``strict``: once its check has marked the member as down, send it no requests, even if
+          most of its ring is down. Use this for a role, such as a database's primary. It requires
+          ``check``, and cannot be combined with ``grace_s``.
+        - ``grace_s``: how long the member stays in the cluster, marked as down, after its process
+          has stopped. Without this, the member leaves when the block exits.
 
-        With ``grace_s``, the member outlives its process by that time, as down. With ``check`` or
-        ``grace_s``:
+        With ``check`` or ``grace_s``, the behaviour differs:
 
-        - The block begins without waiting for the check. With ``wait=False``, it does not wait for
-          the join either. It ends with :meth:`Registration.unlist`, which takes ``linger_s``.
-        - A loss means that others may have served the member's keys: its lease has ended, its check
-          has failed, or it was drained. Silent voters are no loss. ``on_lost`` is called again if
-          it raises, and the member is down until it has returned.
+        - The block starts without waiting for the check. With ``wait=False``, it does not wait for
+          the join either.
+        - On exit, the block calls :meth:`Registration.unlist`, which marks the member as down and
+          waits ``linger_s`` seconds for routers to notice.
+        - A loss means that other members may have served this member's keys, because its lease
+          expired, its check failed, or it was drained. Unresponsive voters do not count as a loss.
+        - The member stays down until ``on_lost`` has returned. If ``on_lost`` raises, it is called
+          again.
+
+        Raises :class:`Rejected` with the reason ``exists`` if the id stays taken, and
+        ``ValueError`` if ``ttl_ms`` is too short or the options conflict.
         """
         # Not imported at the top: the modules load the rules of nodes and plans, which would slow
         # every command's start.
@@ -230,15 +304,15 @@ class Client(BaseClient):
 
     @property
     def rings(self) -> Rings:
-        """Creates, lists and deletes named rings."""
+        """The methods that create, list and delete named rings. See :class:`Rings`."""
         from trex_paxos.voters.client.rings import Rings
 
         return Rings(self)
 
     @property
     def plans(self) -> Plans:
-        """Plans: step-by-step changes of the ring, so that data can move before the data's owners
-        change."""
+        """The methods that change a ring step by step, so that data can move before its owners
+        change. See :class:`Plans`."""
         from trex_paxos.voters.client.plans.api import Plans
 
         return Plans(self)
@@ -251,13 +325,19 @@ class Client(BaseClient):
         deadline_s: float | None = None,
         ring: str | None = None,
     ) -> None:
-        """Wait until all live members that match ``where`` have applied ``slot``. The keys of
-        ``where`` name attributes or fields. Members that are down, or leave meanwhile, are skipped,
-        and so are nodes over HTTP. A node that returns is live.
-        A member's progress is reported by the listener of the same name. With ``ring``, only the
-        members of that ring count.
+        """Wait until the listeners of all live members have applied ``slot``.
 
-        Raises Behind at the deadline (None: no deadline).
+        Use this to learn that a write has reached your servers. A member's progress is reported by
+        the listener that has the member's id as its name. The wait skips members that are down or
+        that leave meanwhile, and data store nodes that connect over HTTP. A node that is returning
+        from an outage counts as live.
+
+        - ``where``: wait only for members whose attributes or fields have these values, such as
+          ``{"zone": "eu-1"}``.
+        - ``ring``: wait only for the members of this ring.
+        - ``deadline_s``: how long to wait. None waits indefinitely.
+
+        Raises :class:`Behind` if the wait times out.
         """
         from trex_paxos.voters.client.wait_applied import wait_applied  # as in registered()
 
@@ -275,14 +355,32 @@ class Client(BaseClient):
         progress: bool = False,
         deadline_s: float | None = None,
     ) -> PrefixWatch:
-        """Follow ``prefix`` through the HTTP or etcd port of a listener, with any certificate.
-        ``via`` is one address or several to fail over between (default: TREX_VIA). ``since``,
-        ``kind``, ``progress`` and the deliveries are those of ``Listener.changes``.
+        """Stream the changes under ``prefix`` from a listener that runs elsewhere.
 
-        ``async with`` waits until the watch follows the prefix. Reading raises Unavailable if no
-        port has served the watch for ``deadline_s`` seconds (default: the client's deadline at
-        first, later a minute), Unauthorized, ``CompactedError``, and ConfigError if no address is
-        of any use.
+        The watch connects to the listener's HTTP or etcd port, and does not need a certificate with
+        a particular role. ``async with`` waits until the watch has started. For example:
+
+            async with client.watch("billing/") as watch:
+                await client.put("billing/rate", "5")
+                async for delivery in watch:
+                    print(delivery)
+                    break
+
+        - ``via``: the port's address, such as ``https://HOST:PORT``, or several addresses to fail
+          over between. Defaults to the environment variable TREX_VIA.
+        - ``since``: deliver the changes after this slot. None starts from now.
+        - ``kind``: deliver only changes of this kind: "config" (keys), "member", "lease" or
+          "claim".
+        - ``progress``: also yield :class:`Progress` whenever the watch has caught up.
+        - ``deadline_s``: how long the watch may go without a working port. The default is the
+          client's timeout until the watch has started, and a minute after that.
+
+        The deliveries are those of :meth:`Listener.changes`. :class:`PrefixWatch` has the details.
+
+        Entering or reading the watch raises :class:`Unavailable` after ``deadline_s``,
+        :class:`Unauthorized` if the certificate is rejected, :class:`CompactedError` if the changes
+        after ``since`` are no longer kept, and :class:`ConfigError` if none of the addresses is
+        usable.
         """
         from trex_paxos.voters.client.watch.watches import watch_of
 
@@ -291,18 +389,28 @@ class Client(BaseClient):
     # --- the voters ------------------------------------------------------------------------
 
     async def status(self, voter: int, *, deadline_s: float | None = None) -> Status:
-        """The status of one voter. Raises Unavailable if the voter does not answer."""
+        """Return the status of the voter with this id. Raises :class:`Unavailable` if it does not
+        respond."""
         return await self.driver.status(voter, deadline_s)
 
     async def hand_over(self, to: int = 0, *, deadline_s: float | None = None) -> int:
-        """Hand leadership to voter ``to`` (0: the most up to date). Returns the new leader's id.
-        Raises Rejected if leadership does not move, and OutcomeUnknown if it may still move."""
+        """Transfer the leadership to the voter with the id ``to``, and return the new leader's id.
+
+        With ``to=0``, the most up-to-date voter is chosen.
+
+        Raises :class:`Rejected` if the leadership does not move, and :class:`OutcomeUnknown` if it
+        may still move.
+        """
         return await self.driver.hand_over(to, deadline_s)
 
     async def raise_level(self, level: int = 0, *, deadline_s: float | None = None) -> int:
-        """Raise the feature level of the cluster to ``level`` (0: the highest that a voter
-        supports, and the level of the cluster's service too). Returns the resulting feature level.
-        Raises Rejected, with their names, if voters or listeners are too old."""
+        """Raise the cluster's feature level to ``level``, and return the resulting level.
+
+        With ``level=0``, this chooses the highest level that a voter supports, and also raises the
+        level of the cluster's service, if it has one.
+
+        Raises :class:`Rejected` if any voters or listeners are too old. The message lists them.
+        """
         return await self.driver.raise_level(level, deadline_s)
 
     async def change_voters(
@@ -313,9 +421,20 @@ class Client(BaseClient):
         copied: Callable[[Copied], None] | None = None,
         deadline_s: float = CHANGE_S,
     ) -> Eras:
-        """Add the voters at ``add`` (``HOST:PORT``, their client ports) and remove those in
-        ``remove``, in one change; see :func:`trex_paxos.voters.client.change_voters.change_voters`.
-        Returns the new eras: ``now.voters`` has the ids of the voters."""
+        """Add and remove voters in a single change.
+
+        Returns the new :class:`Eras`, whose ``now.voters`` has the ids of the voters.
+
+        - ``add``: the ``HOST:PORT`` address of each new voter's client port.
+        - ``remove``: the ids of the voters to remove. A voter that is both added and removed moves
+          to another disk or machine.
+        - ``copied``: called with each new voter's progress.
+        - ``deadline_s``: the longest time to wait without any progress.
+
+        Raises :class:`ConfigError`, :class:`Rejected` (whose message says what to do first),
+        :class:`Unavailable` or :class:`NoQuorum`. Raises :class:`OutcomeUnknown` if the change may
+        still happen.
+        """
         return await change_voters(self.driver, add, remove, copied, deadline_s)
 
 
@@ -327,12 +446,30 @@ async def connect(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> AsyncIterator[Client]:
-    """Open a client of ``cluster``: the result of ``read_cluster``, a configuration, the path of a
-    cluster file, or None for the file that TREX_CONFIG names. ``credentials`` is the folder of the
-    client's certificate. The default is the folder that TREX_CREDENTIALS names, or else
-    ``credentials/admin`` beside the cluster file. Raises ConfigError if these files cannot be used.
-    A cluster that is down is only noticed at the first call, and so is a cluster that runs a
-    ``Machine`` of your own: there, all but the administrative calls raise :class:`Rejected`."""
+    """Open a :class:`Client`, which reads and writes a cluster's keys, members, leases and locks.
+
+    Use it with ``async with``. In a program without asyncio, use :func:`connect_blocking`.
+    For example:
+
+        async with connect() as client:
+            await client.put("flags/dark-mode", "on")
+            entry = await client.get("flags/dark-mode")
+            assert entry.value == "on"
+
+    - ``cluster``: the path of a cluster file, a :class:`ClusterConfig`, or the result of
+      :func:`read_cluster`. Defaults to the file in the environment variable TREX_CONFIG.
+    - ``credentials``: the directory that holds the client's certificate. Defaults to
+      TREX_CREDENTIALS, or else to ``credentials/admin`` next to the cluster file.
+    - ``deadline_s``: the default timeout of a request, in seconds. It does not limit open-ended
+      waits, such as those of ``lock`` and ``wait_applied``.
+    - ``in_flight_max``: how many writes, and separately how many reads, may be waiting for a
+      response. Further calls wait their turn.
+
+    Raises :class:`ConfigError` if the cluster file or the credentials cannot be used. Opening
+    succeeds even if the cluster is down: you find out at the first call. The same goes for a
+    cluster that runs your own :class:`Machine`, where all but the administrative calls raise
+    :class:`Rejected`.
+    """
     find = partial(find_cluster, cluster, credentials, ADMIN)
     cluster, folder = await found_on_disk(find, deadline_s)
     make = partial(Driver, cluster, folder, deadline_s, in_flight_max, machine=METADATA)

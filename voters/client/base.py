@@ -101,8 +101,11 @@ row."""
 
 
 class Rows(msgspec.Struct, Generic[T], frozen=True):
-    """The rows of a list, as of ``slot``. A long list is read page by page; then ``slot`` is the
-    slot of the last page."""
+    """The result of a listing, such as :meth:`Client.list`. Iterate over it, or index ``rows``.
+
+    ``slot`` is the position in the log as of which the rows were read. A long list is read in
+    several pages, and ``slot`` is then that of the last page.
+    """
 
     slot: int
     rows: tuple[T, ...]
@@ -142,18 +145,26 @@ class BaseClient:
 
     @property
     def state(self) -> ConnectionState:
-        """Whether the leader answers, and whether this client still has its session and leases.
-        Once this property has been read, the client also watches the leader while idle.
+        """The :class:`ConnectionState`: whether the leader is responding, and whether this client
+        still has its session and leases.
 
-        The client then asks the leader every 10 seconds. With the default ``[timing]``, the client
-        notices a silent leader within 12 seconds, and a broken connection at once. A new client is
-        SUSPENDED. A client that keeps no lease never becomes LOST through time alone."""
+        A new client is ``SUSPENDED``. Once you have read this property, the client checks on the
+        leader every 10 seconds, even while it is idle. With the default ``[timing]`` settings, it
+        notices an unresponsive leader within 12 seconds, and a broken connection immediately. A
+        client that is not renewing a lease never becomes ``LOST`` merely because time passes.
+        """
         self._keeper.drop_overdue()
         return self.driver.state
 
     def states(self) -> States:
-        """The current state, and then each new state, until the client is closed. A slow reader
-        gets the newest state, but never misses a LOST."""
+        """Iterate over the current :attr:`state` and each later one, until the client is closed.
+
+        A slow reader skips to the newest state, but never misses a ``LOST``. For example:
+
+            async for state in client.states():
+                if state == ConnectionState.CONNECTED:
+                    break
+        """
         self._keeper.drop_overdue()
         return self.driver.states()
 
@@ -162,9 +173,20 @@ class BaseClient:
     async def put(
         self, key: str, value: str | bytes, *, lease: int = 0, deadline_s: float | None = None
     ) -> Done:
-        """Write ``value`` at ``key``. With ``lease``, the key is deleted when that lease ends.
-        Without ``lease``, the key is permanent, even if it was attached to a lease before.
-        Raises Rejected with the reason lease_not_found if the lease is gone."""
+        """Write ``value`` at ``key``, replacing any existing value.
+
+        The result's ``slot`` is the key's new version. For example:
+
+            done = await client.put("flags/new-checkout", "on")
+            entry = await client.get("flags/new-checkout")
+            assert entry.slot == done.slot
+
+        - ``lease``: the id of a lease (see :meth:`lease`). The key is deleted when that lease
+          expires or is revoked. Without ``lease``, the key becomes permanent, even if it was
+          attached to a lease before.
+
+        Raises :class:`Rejected` with the reason ``lease_not_found`` if the lease no longer exists.
+        """
         if type(key) is str and type(value) is str and not lease:  # nothing is left to check
             return done(
                 await self.driver.submit(encode_command(rows.ConfigPut(key, value)), deadline_s)
@@ -180,14 +202,33 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> ConfigEntry | None:
-        """The entry of ``key``, or None if the key is absent. The entry's ``slot`` is the key's
-        version. If the value is not UTF-8 text, ``value`` is None. ``raw`` always has the bytes."""
+        """Return the :class:`ConfigEntry` at ``key``, or None if the key does not exist.
+
+        The entry's ``value`` is the text, or None if the value is not valid UTF-8. Its ``raw``
+        always has the bytes, and its ``slot`` is the key's version. For example:
+
+            entry = await client.get("limits/requests-per-second")
+            limit = int(entry.value) if entry else 100
+
+        - ``read``: by default, the result includes every write that was acknowledged before the
+          call. With "local" (or ``linearizable=False``), any voter responds, and the result may be
+          stale.
+        - ``at_least``: the result is as of this slot or a later one. Pass ``client.slot`` so that a
+          local read includes your own writes.
+        """
         reply, _ = await self._ask(ConfigGet(key), deadline_s, read, at_least, linearizable)
         assert reply is None or isinstance(reply, ConfigEntry), _odd(reply)
         return reply
 
     async def delete(self, key: str, *, deadline_s: float | None = None) -> Done:
-        """Remove ``key``. Raises Rejected with the reason not_found if the key is absent."""
+        """Delete ``key``. For example:
+
+            await client.put("flags/old-checkout", "on")
+            await client.delete("flags/old-checkout")
+            assert await client.get("flags/old-checkout") is None
+
+        Raises :class:`Rejected` with the reason ``not_found`` if the key does not exist.
+        """
         return await self.execute(ConfigDelete(key), deadline_s=deadline_s)
 
     async def cas(
@@ -198,18 +239,31 @@ class BaseClient:
         *,
         deadline_s: float | None = None,
     ) -> Done:
-        """Compare and set: write ``value`` (None: remove the key) if the version of ``key`` is
-        ``expected_slot`` (0: if the key is absent). Otherwise raises Rejected with the reason
-        cas_failed, whose ``slot`` is the version found. The reason is not_found if the key is to be
-        removed and is absent as expected.
+        """Compare and set: write ``value`` only if the version of ``key`` is ``expected_slot``.
 
         The write detaches the key from its lease, so the key no longer expires. To keep the lease,
-        use a transaction that passes the lease again, and check the result's ``held``:
+        use a transaction that passes the lease again, and check the result's ``held``. For example:
 
-            result = await client.txn(
-                compare=[when.config(key, slot=expected_slot)],
-                then=[do.put(key, value, lease=lease_id)],
-            )
+            from trex_paxos.voters import do, when
+
+            written = await client.put("jobs/7", "queued")
+            await client.cas("jobs/7", written.slot, "running")
+
+            async with client.lease(ttl_ms=10_000) as lease:  # the same for a key with a lease
+                written = await client.put("workers/a", "idle", lease=lease.id)
+                result = await client.txn(
+                    compare=[when.config("workers/a", slot=written.slot)],
+                    then=[do.put("workers/a", "busy", lease=lease.id)],
+                )
+                assert result.held
+
+        - ``expected_slot``: the ``slot`` of the entry that you read or the write that you made.
+          Pass 0 to require that the key does not exist.
+        - ``value``: the new value, or None to delete the key.
+
+        Raises :class:`Rejected` with the reason ``cas_failed`` if the version differs. The error's
+        ``slot`` is then the actual version. The reason is ``not_found`` if you pass 0 and None for
+        a key that does not exist.
         """
         return await self.execute(cas_of(key, expected_slot, value), deadline_s=deadline_s)
 
@@ -222,10 +276,17 @@ class BaseClient:
         linearizable: bool = True,
         deadline_s: float | None = None,
     ) -> Rows[ConfigEntry]:
-        """All entries whose key begins with ``prefix``, sorted by key.
+        """Return all entries whose key starts with ``prefix``, sorted by key.
 
         A long list is fetched in several requests. If keys change meanwhile, the result can mix
-        older and newer values.
+        older and newer values. For example:
+
+            await client.put("regions/eu", "open")
+            await client.put("regions/us", "closed")
+            entries = await client.list("regions/")
+            assert [entry.value for entry in entries] == ["open", "closed"]
+
+        ``read``, ``at_least`` and ``linearizable`` work as for :meth:`get`.
         """
         return await self._ask_pages(ConfigList(prefix), deadline_s, read, at_least, linearizable)
 
@@ -237,9 +298,23 @@ class BaseClient:
         table: Literal["config", "member"] = "config",
         deadline_s: float | None = None,
     ) -> int:
-        """Wait until the version of ``key`` differs from ``slot``, and return the new version (0:
-        the key is absent). At the deadline, return ``slot``. With ``table="member"``, ``key`` is
-        the id of a member. If the key is absent now, pass 0 as ``slot``."""
+        """Wait until the version of ``key`` differs from ``slot``, and return the new version.
+
+        A key's version is the slot of its last write, or 0 if the key does not exist. If the wait
+        times out without a change, this returns ``slot`` instead of raising. For example:
+
+            entry = await client.get("flags/banner")
+            seen = entry.slot if entry else 0
+            if await client.wait_changed("flags/banner", seen, deadline_s=1) != seen:
+                print("it has changed to", await client.get("flags/banner"))
+
+        - ``table``: pass "member" to wait for a change of the member whose id is ``key``.
+        - ``deadline_s``: how long to wait. None means the client's default timeout, not an
+          unlimited wait.
+
+        Raises :class:`Unavailable` or :class:`NoQuorum` if the client has no leader when the wait
+        times out, because it may then have missed a change.
+        """
         return await self.driver.changed(table, key, slot, deadline_s)
 
     # --- members and ring -------------------------------------------------------------------
@@ -257,8 +332,25 @@ class BaseClient:
         lease: int = 0,
         deadline_s: float | None = None,
     ) -> Done:
-        """Add a member. With ``lease``, the member leaves when that lease ends. Raises Rejected
-        with the reason exists or lease_not_found."""
+        """Add a member with the id ``member`` to the cluster.
+
+        Without ``lease``, the member stays until it is removed. To register a process for as long
+        as it runs, use :meth:`registered` instead. For example:
+
+            await client.join("cache-1", address="10.0.0.8:6379", zone="eu-1")
+            member = await client.member("cache-1")
+            assert member.address == "10.0.0.8:6379"
+
+        - ``weight``: the member's relative share of the ring, from 1 to 128.
+        - ``state``: "up", "down", "joining" or "draining". Only members that are up or down own
+          ranges of the ring.
+        - ``attributes``: your own labels for the member.
+        - ``tokens``: the member's positions on the ring. By default, TRex chooses them.
+        - ``lease``: the id of a lease. The member leaves when that lease expires or is revoked.
+
+        Raises :class:`Rejected` with the reason ``exists`` if the id is taken, or
+        ``lease_not_found`` if the lease no longer exists.
+        """
         command = MemberJoin(
             member, address, zone, weight, state, dict(attributes or {}), tokens, lease
         )
@@ -277,12 +369,23 @@ class BaseClient:
         lease: int | None = None,
         deadline_s: float | None = None,
     ) -> Done:
-        """Change the fields of a member that are not given as None. ``attributes`` replaces all
-        attributes. An empty ``address`` or ``zone`` removes that field. Raises Rejected with the
-        reason not_found or lease_not_found.
+        """Change some of a member's fields. A field that you omit, or pass as None, stays as it is.
 
-        A member with a check or a grace time keeps its attributes ``trex.*``. Its ``state`` lasts
-        until you set "up", after which the member is up whenever its process serves."""
+        ``attributes`` replaces all of the member's attributes. An empty ``address`` or ``zone``
+        clears that field. For example:
+
+            await client.join("cache-2", zone="eu-1")
+            await client.update("cache-2", weight=2)
+            member = await client.member("cache-2")
+            assert (member.zone, member.weight) == ("eu-1", 2)
+
+        A member with a health check or a grace period (see :meth:`registered`) keeps its ``trex.*``
+        attributes. A ``state`` that you set on it lasts until you set "up". From then on, the
+        member is up whenever its process is serving.
+
+        Raises :class:`Rejected` with the reason ``not_found`` if there is no such member, or
+        ``lease_not_found`` if the lease no longer exists.
+        """
         given = None if attributes is None else dict(attributes)
         command = MemberUpdate(member, address, zone, weight, state, given, tokens, lease)
         if not state and (attributes, address, lease) == (None, None, None):
@@ -314,9 +417,19 @@ class BaseClient:
     async def drain(
         self, member: str, *, undo: bool = False, deadline_s: float | None = None
     ) -> Done:
-        """Give the keys of ``member`` to the others, until a call with ``undo``. Logs a warning if
-        a restart will undo the drain, because the member has no grace time. Raises Rejected with
-        the reason not_found."""
+        """Hand the keys that ``member`` owns to the other members, until you pass ``undo=True``.
+
+        This logs a warning if restarting the member's process will undo the drain, because the
+        member has no grace period. For example:
+
+            await client.join("cache-3")
+            await client.drain("cache-3")
+            member = await client.member("cache-3")
+            assert member.state == "draining"
+            await client.drain("cache-3", undo=True)
+
+        Raises :class:`Rejected` with the reason ``not_found`` if there is no such member.
+        """
         left_s = self._countdown(deadline_s)
         found = await self.member(member, deadline_s=left_s())
         if undo and found and found.state != "draining":
@@ -354,8 +467,17 @@ class BaseClient:
         deadline_s: float | None = None,
         ring: str | None = None,
     ) -> Rows[Member]:
-        """All members, or the members of one ``ring`` ("": the default ring), sorted by id. Raises
-        Rejected with the reason not_found for an unknown ring."""
+        """Return the members, sorted by id. For example:
+
+            for member in await client.members():
+                print(member.id, member.state, member.address)
+
+        - ``ring``: return only the members of this ring, where "" is the default ring. None returns
+          the members of all rings.
+        - ``read``, ``at_least``, ``linearizable``: as for :meth:`get`.
+
+        Raises :class:`Rejected` with the reason ``not_found`` if there is no such ring.
+        """
         if ring is not None:
             with _without_rings(ring):
                 question = RingMembers(ring)
@@ -372,9 +494,21 @@ class BaseClient:
         deadline_s: float | None = None,
         ring: str = "",
     ) -> Placement:
-        """The owners of ``key`` on the ring, beginning with the first owner, and the key's token.
-        ``ring`` is the name of a named ring. Raises Rejected with the reason not_found for an
-        unknown ring."""
+        """Look up which members own ``key`` on the ring.
+
+        The result's ``replicas`` has the owners' ids, with the first owner first, and its ``token``
+        is the key's hash. Each call is a request to a voter, whereas :meth:`Listener.pick` looks up
+        a key in memory. For example:
+
+            await client.join("cache-4")
+            placement = await client.owner("user:42")
+            print("the first owner is", placement.replicas[0])
+
+        - ``ring``: the name of the ring. The default ring's name is "".
+        - ``read``, ``at_least``, ``linearizable``: as for :meth:`get`.
+
+        Raises :class:`Rejected` with the reason ``not_found`` if there is no such ring.
+        """
         question = RingOwner(key) if ring == "" else NamedOwner(ring, key)
         reply = None
         with _without_rings(ring):
@@ -387,14 +521,23 @@ class BaseClient:
     # --- leases -----------------------------------------------------------------------------
 
     async def grant(self, ttl_ms: int, *, deadline_s: float | None = None) -> Done:
-        """Grant a lease. The slot of the result is the lease's id. The lease is not renewed: see
-        :meth:`lease`."""
+        """Create a lease that expires after ``ttl_ms`` milliseconds unless it is renewed.
+
+        The result's ``slot`` is the lease's id. The client does not renew this lease automatically:
+        for that, use :meth:`lease`. For example:
+
+            granted = await client.grant(ttl_ms=60_000)
+            await client.put("banner", "Back in a minute", lease=granted.slot)
+        """
         return await self.execute(LeaseGrant(ttl_ms), deadline_s=deadline_s)
 
     async def revoke(self, lease: int, *, deadline_s: float | None = None) -> Done:
-        """End a lease now. The members on the lease leave. Raises Rejected with the reason
-        lease_not_found if the lease is gone. A writer with prefixes gets Unauthorized if the lease
-        holds anything outside those prefixes."""
+        """End the lease with this id now, and remove the keys, members and locks attached to it.
+
+        Raises :class:`Rejected` with the reason ``lease_not_found`` if the lease no longer exists.
+        If your certificate may write only under certain prefixes, raises :class:`Unauthorized` when
+        the lease holds anything outside them.
+        """
         if not (prefixes := (await known_grant(self.driver, deadline_s)).prefixes):
             return await self.execute(LeaseRevoke(lease), deadline_s=deadline_s)
         try:
@@ -415,7 +558,7 @@ class BaseClient:
     async def renew(
         self, leases: tuple[int, ...], *, deadline_s: float | None = None
     ) -> tuple[int, ...]:
-        """Renew leases once. Returns the leases that are alive."""
+        """Renew the leases with these ids once, and return the ids of those that still exist."""
         return await self.driver.renew(leases, deadline_s)
 
     async def lease_info(self, lease: int, *, deadline_s: float | None = None) -> Lease | None:
@@ -432,9 +575,24 @@ class BaseClient:
     async def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
-        """Hold a lease for the block. The lease is renewed meanwhile and revoked at the end. If the
-        block raises, or no voter can be reached at the end, the lease is left to expire. Check
-        ``held`` or wait for ``lost``. After the block, ``held`` is false."""
+        """Create a lease, keep renewing it during the ``async with`` block, and then revoke it.
+
+        Keys and members that you attach to the lease are removed with it. If the block raises, or
+        no voter can be reached when it exits, the lease is left to expire instead of being revoked.
+
+        Losing the lease does not cancel the block. Check the lease's ``held``, or wait for its
+        ``lost`` event. After the block, ``held`` is false. For example:
+
+            async with client.lease(ttl_ms=10_000) as lease:
+                await client.put("workers/b", "busy", lease=lease.id)
+                assert lease.held
+            assert await client.get("workers/b") is None
+
+        - ``ttl_ms``: how long the lease lasts without a renewal.
+        - ``deadline_s``: the timeout for creating the lease, and for revoking it.
+
+        Raises ``ValueError`` if ``ttl_ms`` is too short.
+        """
         self._keeper.check_ttl(ttl_ms)
         sent_s = clock_s()
         granted = await self.grant(ttl_ms, deadline_s=deadline_s)
@@ -450,10 +608,22 @@ class BaseClient:
     async def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AsyncIterator[HeldLease]:
-        """Renew an existing lease for the block. ``sent_s`` is ``clock_s()`` from just before the
-        grant was requested. Without ``sent_s``, the lease is renewed first, and the lease's own
-        time to live applies if that is shorter than ``ttl_ms``. Raises Fenced if the lease is
-        gone. A ``sent_s`` in the future, such as one from ``time.time()``, is ignored."""
+        """Keep renewing an existing lease during the ``async with`` block.
+
+        Unlike :meth:`lease`, this does not revoke the lease afterwards. For example:
+
+            granted = await client.grant(ttl_ms=10_000)
+            async with client.keep_alive(granted.slot, ttl_ms=10_000) as lease:
+                assert lease.held
+
+        - ``ttl_ms``: the time to live that the lease was granted with.
+        - ``sent_s``: the value of TRex's ``clock_s()`` from just before you requested the grant. If
+          you omit it, the client first renews the lease, and uses the lease's real time to live if
+          that is shorter than ``ttl_ms``. A time in the future, such as one from ``time.time()``,
+          counts as omitted.
+
+        Raises :class:`Fenced` if that first renewal finds that the lease no longer exists.
+        """
         check_argument("lease", lease, int)  # or the task that renews all leases would fail
         if sent_s is None or not sent_s <= clock_s():
             sent_s = clock_s()
@@ -467,12 +637,26 @@ class BaseClient:
     # --- locks and elections ----------------------------------------------------------------
 
     async def locks(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """The holders and waiters of the locks and semaphores whose name begins with ``prefix``.
-        Sorted by name, then in the order in which they are served. A waiter's ``token`` is 0."""
+        """Return the holders and waiters of the locks and semaphores whose names start with
+        ``prefix``.
+
+        The result has one :class:`Claim` for each holder or waiter. It is sorted by name, and then
+        in the order in which the claims are granted. A waiter's ``token`` is 0. For example:
+
+            for claim in await client.locks():
+                print(claim.name, "is held by" if claim.token else "is awaited by", claim.value)
+        """
         return await self._ask_pages(ClaimList("lock", prefix), deadline_s)
 
     async def elections(self, prefix: str = "", *, deadline_s: float | None = None) -> Rows[Claim]:
-        """As :meth:`locks`, for elections. The leader comes first."""
+        """Return the leaders and candidates of the elections whose names start with ``prefix``.
+
+        The result has one :class:`Claim` for each, with the ``value`` that was passed to
+        :meth:`election`. It is sorted by name. Within an election, the leader comes first, and then
+        the waiting candidates in order, whose ``token`` is 0. For example:
+
+            leaders = {claim.name: claim.value for claim in await client.elections() if claim.token}
+        """
         return await self._ask_pages(ClaimList("election", prefix), deadline_s)
 
     # --- transactions -----------------------------------------------------------------------
@@ -485,14 +669,26 @@ class BaseClient:
         otherwise: Iterable[Operation] = (),
         deadline_s: float | None = None,
     ) -> TxnDone:
-        """Run ``then`` if all of ``compare`` hold, otherwise ``otherwise``: atomically, in one
-        slot.
+        """Run a transaction: apply ``then`` if all conditions in ``compare`` are true, and
+        ``otherwise`` if not.
 
-        Build comparisons with the functions of ``trex_paxos.voters.when``, and operations with
-        those of ``trex_paxos.voters.do``. An operation sees the effects of the earlier operations.
-        In the result, ``held`` is True if the comparisons held, and ``results`` has an item for
-        each operation that ran. If any operation would be rejected, none is applied: this raises
-        Rejected, whose ``detail`` names the operation.
+        The whole transaction is atomic and takes one slot. Each operation sees the effects of those
+        before it. Build conditions with ``when``, and operations with ``do``.
+
+        A false condition does not raise an error, so check the result's ``held``, which is true if
+        ``then`` ran. Its ``results`` has one item for each operation that ran. For example:
+
+            from trex_paxos.voters import do, when
+
+            result = await client.txn(
+                compare=[when.config("jobs/8/owner", exists=False)],
+                then=[do.put("jobs/8/owner", "web-1")],
+                otherwise=[do.get("jobs/8/owner")],
+            )
+            owner = "web-1" if result.held else result.results[0].value
+
+        Raises :class:`Rejected` if any operation that is to run is rejected. Nothing is then
+        applied, and the error's ``detail`` identifies the operation.
         """
         command = Txn(tuple(compare), tuple(then), tuple(otherwise))
         for name, parts, kinds, module in (
@@ -540,8 +736,19 @@ class BaseClient:
             return result
 
     async def resolve(self, error: OutcomeUnknown, *, deadline_s: float | None = None) -> Done:
-        """Wait for the result of a command after OutcomeUnknown. Raises OutcomeUnknown again if the
-        result is still unknown."""
+        """Wait for the result of a write that raised :class:`OutcomeUnknown`.
+
+        Use this instead of repeating the write, which could apply it twice. Call it on the client
+        that sent the write. For example:
+
+            try:
+                done = await client.put("orders/17", "paid")
+            except OutcomeUnknown as error:
+                done = await client.resolve(error, deadline_s=60)
+
+        Raises :class:`Rejected` if the write was rejected, and :class:`OutcomeUnknown` again if its
+        result is still unknown.
+        """
         return done(await self.driver.resolve(error, deadline_s))
 
     async def _ask(

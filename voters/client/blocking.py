@@ -57,7 +57,11 @@ def _closed_too_early() -> Fenced:
 
 
 class BlockingClient(Threaded[Client]):
-    """The methods of :class:`Client` for threaded programs. Created by :func:`connect_blocking`."""
+    """The methods of :class:`Client`, for programs without asyncio.
+
+    Open it with :func:`connect_blocking`. Several threads can share one client. :class:`Client`
+    describes the common parameters and errors.
+    """
 
     @property
     def slot(self) -> int:
@@ -79,8 +83,12 @@ class BlockingClient(Threaded[Client]):
             raise
 
     def states(self) -> Iterator[ConnectionState]:
-        """As :meth:`Client.states`, for a thread of the program. The iteration also ends when the
-        main thread has ended, so that the iterating thread does not keep the program alive."""
+        """Iterate over the current :attr:`state` and each later one, until the client is closed.
+
+        A slow reader skips to the newest state, but never misses a ``LOST``. The iteration also
+        stops when the main thread has finished, so that the iterating thread does not keep the
+        program alive.
+        """
         return iter(()) if self._closed else _states(self._thread())
 
     put = blocking(Client.put)
@@ -115,18 +123,27 @@ class BlockingClient(Threaded[Client]):
     def lock(
         self, name: str, *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractContextManager[HeldClaim]:
-        """Hold the lock ``name`` for the ``with`` block. Waiters get the lock in the order of their
-        requests.
+        """Acquire a cluster-wide lock, and hold it until the ``with`` block exits.
 
-        If the lock is lost, your thread is not interrupted, and only the end of the block raises
-        Fenced. Call ``ensure()`` before each step, or poll ``lost.is_set()``. Do not call
-        ``lost.wait()``: it is a coroutine function, so in a thread it returns without waiting.
+        Waiters acquire the lock in the order of their requests. The lock is not reentrant: a nested
+        block for the same name waits for the outer block, even in the same thread.
 
-        The lock is not reentrant: a nested block for the same name waits for the outer block, even
-        in the same thread.
+        If the lock is lost, your thread is not interrupted, and :class:`Fenced` is raised only when
+        the block exits. So call ``ensure()`` before each step, or poll ``lost.is_set()``. Do not
+        call ``lost.wait()``: it is a coroutine function, so in a thread it returns without waiting.
+        For example:
 
-        ``deadline_s`` limits the wait (None: no limit; 0: do not wait for other holders), after
-        which NotGranted is raised. The lock is free again ``ttl_ms`` after its holder died.
+            with client.lock("nightly-report", deadline_s=30) as lock:
+                for page in range(3):
+                    token = lock.ensure()  # raises Fenced if the lock is lost
+                    print("writing page", page, "with fencing token", token)
+
+        - ``ttl_ms``: about how long the lock stays taken after this process dies. It takes longer
+          if the voters elect a new leader meanwhile.
+        - ``deadline_s``: how long to wait for the lock. None waits indefinitely, and 0 does not
+          wait for other holders.
+
+        Raises :class:`NotGranted` if the wait times out.
         """
         return self._held(self.client.lock(name, ttl_ms=ttl_ms, deadline_s=deadline_s))
 
@@ -152,10 +169,19 @@ class BlockingClient(Threaded[Client]):
     def election(
         self, name: str, value: str = "", *, ttl_ms: int = TTL_MS, deadline_s: float | None = None
     ) -> AbstractContextManager[HeldClaim]:
-        """Wait to win the election ``name``, and lead for the ``with`` block. ``value`` is what
-        :meth:`elections` shows to other clients, such as an address. Otherwise this works like
-        :meth:`lock`: losing the election does not interrupt your thread, so call ``ensure()``
-        before each step."""
+        """Wait to win the election ``name``, and lead until the ``with`` block exits.
+
+        An election works like a :meth:`lock`, with the same ``ttl_ms``, ``deadline_s`` and errors.
+        Losing the leadership does not interrupt your thread, so call ``ensure()`` before each step.
+        For example:
+
+            with client.election("scheduler", "10.0.0.7:8000") as leader:
+                for job in ("backup", "report"):
+                    leader.ensure()  # raises Fenced if another client may be leading
+                    print("starting", job)
+
+        - ``value``: text that other clients can read with :meth:`elections`, such as your address.
+        """
         return self._held(self.client.election(name, value, ttl_ms=ttl_ms, deadline_s=deadline_s))
 
     def _held(
@@ -194,7 +220,18 @@ class BlockingClient(Threaded[Client]):
         progress: bool = False,
         deadline_s: float | None = None,
     ) -> BlockingWatch:
-        """As :meth:`Client.watch`. Returns once the watch follows the prefix."""
+        """Stream the changes under ``prefix`` from a listener that runs elsewhere.
+
+        The parameters and errors are those of :meth:`Client.watch`, but this call itself waits
+        until the watch has started. Close the watch, or use it in a ``with`` statement.
+        For example:
+
+            with client.watch("billing/") as watch:
+                client.put("billing/rate", "5")
+                for delivery in watch:
+                    print(delivery)
+                    break
+        """
         from trex_paxos.voters.client.watch.watches import BlockingWatch
 
         async def begin() -> PrefixWatch:
@@ -205,7 +242,18 @@ class BlockingClient(Threaded[Client]):
         return BlockingWatch(self, self._thread(), self.run(begin))
 
     def barrier(self, name: str, *, ttl_ms: int = TTL_MS) -> BlockingBarrier:
-        """As :meth:`Client.barrier`."""
+        """Return the barrier ``name``, which makes other clients wait while you keep it closed.
+
+        The barrier is closed while any client is inside a ``with`` block on it. Its ``wait()``
+        returns once it is open. ``ttl_ms`` works as for :meth:`lock`. Losing your hold on the
+        barrier does not interrupt your thread, so call ``ensure()`` before each step. For example:
+
+            with client.barrier("migration") as closed:
+                closed.ensure()
+                print("migrating, while other clients wait")
+
+            client.barrier("migration").wait(deadline_s=30)  # in the other clients
+        """
         return BlockingBarrier(self, name, ttl_ms)
 
     def counter(self, name: str) -> BlockingCounter:
@@ -215,8 +263,17 @@ class BlockingClient(Threaded[Client]):
     def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
     ) -> AbstractContextManager[HeldLease]:
-        """As :meth:`Client.lease`. Check ``held`` or call ``ensure()`` on the lease. In a thread,
-        ``lost.wait()`` returns without waiting, so poll ``lost.is_set()`` instead."""
+        """Create a lease, keep renewing it during the ``with`` block, and then revoke it.
+
+        This works like :meth:`Client.lease`. To notice a loss, check the lease's ``held``, call its
+        ``ensure()``, or poll ``lost.is_set()``. Do not call ``lost.wait()``, which returns without
+        waiting in a thread. For example:
+
+            with client.lease(ttl_ms=10_000) as lease:
+                client.put("workers/b", "busy", lease=lease.id)
+                assert lease.held
+            assert client.get("workers/b") is None
+        """
         thread = self._thread()
         return thread.within(thread.value.lease(ttl_ms, deadline_s=deadline_s), owner=self)
 
@@ -243,12 +300,18 @@ class BlockingClient(Threaded[Client]):
         linger_s: float = LINGER_S,
         wait: bool = True,
     ) -> AbstractContextManager[BlockingRegistration]:
-        """As :meth:`Client.registered`. ``on_joined`` and ``on_lost`` run in a separate thread,
-        where they may block and call this client.
+        """Register this process as a member, and keep it registered until the block exits.
 
-        If one of them is an ``async def``, it runs in a new event loop in that thread. It therefore
-        cannot use objects that belong to another loop, such as an async client or a connection
-        pool."""
+        :meth:`Client.registered` describes the parameters and errors. For example:
+
+            with client.registered("api-1", address="10.0.0.7:8000"):
+                assert client.member("api-1").state == "up"
+
+        ``on_joined`` and ``on_lost`` run in a separate thread, where they may block and call this
+        client. If one of them is an ``async def``, it runs in a new event loop in that thread. It
+        therefore cannot use objects that belong to another loop, such as an async client or a
+        connection pool.
+        """
         thread = self._thread()
         block = thread.value.registered(
             member,
@@ -276,7 +339,10 @@ class BlockingClient(Threaded[Client]):
     def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
     ) -> AbstractContextManager[HeldLease]:
-        """As :meth:`Client.keep_alive`. Check for a loss as :meth:`lease` describes."""
+        """Keep renewing an existing lease during the ``with`` block.
+
+        This works like :meth:`Client.keep_alive`. Check for a loss as :meth:`lease` describes.
+        """
         thread = self._thread()
         return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s), owner=self)
 
@@ -366,13 +432,18 @@ def connect_blocking(
     deadline_s: float = DEADLINE_S,
     in_flight_max: int = IN_FLIGHT_MAX,
 ) -> BlockingClient:
-    """As :func:`connect`, for programs with threads: the client's event loop runs in a separate
-    thread.
+    """Open a :class:`BlockingClient`, for programs without asyncio.
 
-    Use the client in a ``with`` statement, or call ``close()`` when you no longer need it.
+    It takes the same arguments as :func:`connect`. The client runs its own event loop in a
+    background thread, and your threads can share it. Use it in a ``with`` statement, or call
+    ``close()`` when you no longer need it. For example:
 
-    The blocking API needs real threads. With gevent, use ``monkey.patch_all(thread=False)``. With
-    trio, call it through ``trio.to_thread.run_sync``.
+        with connect_blocking() as client:
+            client.put("flags/dark-mode", "on")
+            assert client.get("flags/dark-mode").value == "on"
+
+    The client needs real threads. With gevent, use ``monkey.patch_all(thread=False)``. With Trio,
+    call it through ``trio.to_thread.run_sync``.
     """
     cluster, folder = find_cluster(cluster, credentials, ADMIN)
     return BlockingClient(

@@ -56,10 +56,14 @@ _random = random.SystemRandom()
 
 
 class HeldLease:
-    """A lease that this client keeps alive. ``id`` is the slot of the grant, and also the fencing
-    token. The event ``lost`` is set as soon as the client can no longer be sure of holding the
-    lease, or if the program closes the client during the block. The end of the block does not set
-    ``lost``.
+    """A lease that this client is renewing. You get one from :meth:`Client.lease` or
+    :meth:`Client.keep_alive`.
+
+    - ``id``: the lease's id, to pass as ``lease=`` to methods such as ``put``. It is the slot in
+      which the lease was granted, and also serves as a fencing token.
+    - ``lost``: an event that is set as soon as the client can no longer be sure that it holds the
+      lease, or if the program closes the client during the block. Leaving the block does not set
+      it.
     """
 
     # Invariants:
@@ -108,14 +112,17 @@ class HeldLease:
 
     @property
     def held(self) -> bool:
-        """True if this client surely holds the lease now. A forked process does not: the lease
-        still belongs to the parent process."""
+        """True if this client is certain that it holds the lease right now.
+
+        It is false in a forked process, because the lease still belongs to the parent.
+        """
         if self.lost.is_set() or os.getpid() != self._process:
             return False
         return self.is_kept and not self.revocations and clock_s() < self.sure_until_s
 
     def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
+        """Return the fencing token (the lease's id), or raise :class:`Fenced` if :attr:`held` is
+        false."""
         if not self.held:
             raise Fenced(
                 f"lease {self.id} may have expired or was given up, or belongs to the process "

@@ -48,14 +48,28 @@ left to expire."""
 
 
 class HeldClaim:
-    """A lock that this client holds, or an election that this client has won. ``token`` is the slot
-    of the grant, and is larger than the token of every earlier holder. The event ``lost`` is set as
-    soon as the client can no longer be sure of holding the claim, or if the program closes the
-    client during the block.
+    """A lock that this client holds, or an election that it has won.
 
-    ``lease`` is the id of the lease behind the lock. To write to TRex only while you hold the lock,
-    put ``when.lease(lock.lease)`` in a transaction's ``compare``, and check the result's ``held``.
-    Do not attach keys or members to that lease, because they would be deleted with it."""
+    You get one by entering the block of :meth:`Client.lock`, :meth:`Client.election` or a similar
+    method.
+
+    - ``token``: the fencing token, which is larger than that of every earlier holder. It is the
+      slot in which the lock was granted.
+    - ``lost``: an event that is set as soon as the client can no longer be sure that it holds the
+      lock, or if the program closes the client during the block.
+    - ``lease``: the id of the lease behind the lock. Do not attach keys or members to it, because
+      they would be deleted with it.
+
+    To write to TRex only while you hold the lock, make the lease a condition of a transaction, and
+    check the result's ``held``. For example:
+
+        from trex_paxos.voters import do, when
+
+        async with client.lock("planner") as lock:
+            result = await client.txn(compare=[when.lease(lock.lease)], then=[do.put("plan", "B")])
+            if not result.held:
+                print("the lock was lost, so nothing was written")
+    """
 
     def __init__(
         self, name: str, token: int, lease: HeldLease, *, _keeper: LeaseKeeper | None = None
@@ -74,7 +88,7 @@ class HeldClaim:
 
     @property
     def held(self) -> bool:
-        """True if this client surely holds the lock or election now."""
+        """True if this client is certain that it holds the lock or leads the election right now."""
         return self._lease.held and not self._released
 
     def release(self) -> None:
@@ -92,7 +106,10 @@ class HeldClaim:
         self._released = True
 
     def ensure(self) -> int:
-        """The fencing token, if :attr:`held`. Otherwise raises :class:`Fenced`."""
+        """Return the fencing token, or raise :class:`Fenced` if :attr:`held` is false.
+
+        Call this before each step that needs the lock. It sends no request.
+        """
         if not self.held:
             raise _fenced(self.name)
         return self.token
@@ -106,17 +123,27 @@ def _fenced(name: str) -> Fenced:
 
 
 class TokenGuard:
-    """A fencing check for the resource that a lock protects. The guard remembers the highest token
-    seen so far, and refuses older holders. Store ``highest`` with the resource if the resource
-    outlives this process. The check and the write must be atomic: let no other write come between
-    them."""
+    """Protects a resource from a client that has lost its lock without noticing.
+
+    Keep the guard with the resource, and check each writer's fencing token. The guard remembers the
+    highest token that it has seen, and rejects lower ones. For example:
+
+        guard = TokenGuard()
+        async with client.lock("ledger") as lock:
+            guard.check(lock.token)  # raises Fenced if a later holder has already written
+            print("writing to the ledger")
+
+    The check and the write must be atomic: let no other write come between them. If the resource
+    outlives this process, store the attribute ``highest`` with it, and pass that value to the next
+    guard.
+    """
 
     def __init__(self, highest: int = 0) -> None:
         self.highest = highest
         self._lock = threading.Lock()
 
     def check(self, token: int) -> None:
-        """Admit the holder of ``token``. Raises :class:`Fenced` if a newer token was seen."""
+        """Accept and remember ``token``, or raise :class:`Fenced` if a higher one has been seen."""
         with self._lock:
             if token < self.highest:
                 raise Fenced(

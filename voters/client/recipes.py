@@ -18,10 +18,15 @@ from trex_paxos.voters.driver.driver import known_grant
 
 
 class Barrier:
-    """A barrier that blocks :meth:`wait` while any client holds it closed. ``async with`` closes
-    the barrier for the block. Several clients can do so at once: the barrier opens when the last of
-    them has left or died. The barrier is the read lock of the same name. Created by
-    :meth:`Client.barrier`."""
+    """A barrier that makes :meth:`wait` block while any client keeps it closed.
+
+    Get one from :meth:`Client.barrier`. It is closed for the duration of an ``async with`` block.
+    Several clients can keep it closed at the same time, and it opens when the last of them has left
+    its block or died.
+
+    Closing the barrier acquires the :meth:`Client.read_lock` of the same name. If that lock is
+    lost, the block is cancelled and raises :class:`Fenced`.
+    """
 
     def __init__(
         self,
@@ -49,7 +54,11 @@ class Barrier:
         await self._closed.pop().__aexit__(kind, error, traceback)
 
     async def wait(self, *, deadline_s: float | None = None) -> None:
-        """Wait until the barrier is open. Raises :class:`NotGranted` at the deadline."""
+        """Wait until the barrier is open.
+
+        Raises :class:`NotGranted` if it is still closed after ``deadline_s`` seconds. None waits
+        indefinitely.
+        """
         grant = await known_grant(self._client.driver)
         # The list of locks is cut, so the barrier would seem open.
         if not may_read(grant, self._name):
@@ -68,8 +77,10 @@ class Barrier:
 
 
 class Counter:
-    """An integer that clients share: the value of the configuration key of the same name, or 0 if
-    that key is absent. Created by :meth:`Client.counter`."""
+    """An integer that clients share. Get one from :meth:`Client.counter`.
+
+    It is stored as text at the key of the same name, and is 0 while that key does not exist.
+    """
 
     def __init__(self, client: BaseClient, name: str) -> None:
         self._client = client
@@ -82,17 +93,22 @@ class Counter:
         return
 
     async def value(self, *, deadline_s: float | None = None) -> int:
-        """The current value; 0 if the key is absent. Raises Rejected if the key holds no
-        integer."""
+        """Return the current value, which is 0 if the key does not exist.
+
+        Raises :class:`Rejected` if the key's value is not an integer.
+        """
         return (await self._read(deadline_s))[0]
 
     async def add(self, amount: int = 1, *, deadline_s: float | None = None) -> int:
-        """Add ``amount`` and return the new value. After OutcomeUnknown, use
-        ``client.resolve(error)`` to find out whether the amount was added. Raises ``TypeError`` if
-        ``amount`` is not an integer.
+        """Atomically add ``amount``, and return the new value.
 
         If the counter's key was attached to a lease, the write detaches it, so the key no longer
-        expires. :meth:`Client.cas` shows a transaction that keeps the lease."""
+        expires. :meth:`Client.cas` shows a transaction that keeps the lease.
+
+        Raises ``TypeError`` if ``amount`` is not an integer, and :class:`Rejected` if the key's
+        value is not. After :class:`OutcomeUnknown`, call ``client.resolve(error)`` to find out
+        whether the amount was added.
+        """
         if type(amount) is not int:
             raise TypeError(f"the amount must be an integer, not {amount!r}")
         given_s = self._client.driver.deadline_s if deadline_s is None else deadline_s

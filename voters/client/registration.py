@@ -39,22 +39,24 @@ OnEvent: TypeAlias = Callable[[MemberEvent, str], None]
 
 
 class Registration:
-    """A member that this client keeps in the cluster. Created by :meth:`Client.registered`.
+    """A member that this client keeps registered. You get one from :meth:`Client.registered`.
 
-    ``lease`` and ``slot`` are the lease and the slot of the latest join. ``losses`` counts how
-    often the member was lost. ``error`` is the reason why the member is not in the cluster now, or
-    None. ``failure`` is the exception with which ``on_joined`` has last ended, or None. Once
-    ``is_removed`` is true, the member does not join again.
+    - ``lease``, ``slot``: the lease's id and the slot of the latest join.
+    - ``losses``: how many times the member has been lost.
+    - ``error``: why the member is not in the cluster now, or None.
+    - ``failure``: the exception that the latest call of ``on_joined`` raised, or None.
+    - ``is_removed``: true once the member has been removed. It then does not join again.
 
-    - After a lost lease the member joins again on a new lease, with the fields last seen. A member
-      that began as ``joining`` and has left begins as ``joining`` again. Keys on the old lease are
-      deleted.
-    - If another process has taken the id meanwhile, the client waits until the id is free.
-    - If the certificate is refused, the client tries every 2 seconds.
-    - A loss cancels ``on_joined``, unless the callback runs in a thread.
-    - If ``on_joined`` raises while the member is ``joining``, the callback is called again, and
-      `trex doctor` shows the error. Any other exception in a callback is logged.
-    - Each loss and return is a warning of the logger ``trex.client.leases``."""
+    If the lease is lost, the keys attached to it are deleted. The member joins again on a new
+    lease, with the fields that it last had. A member that started in the state ``joining``, and has
+    left the cluster, starts as ``joining`` again. If another process has taken the id meanwhile,
+    the client waits until the id is free. If its certificate is rejected, it retries every 2
+    seconds. Each loss and each return is logged as a warning by the logger ``trex.client.leases``.
+
+    A loss cancels a running ``on_joined``, unless the callback runs in a thread. If ``on_joined``
+    raises while the member is ``joining``, it is called again, and ``trex doctor`` shows the error.
+    Any other exception from a callback is logged.
+    """
 
     def __init__(
         self,
@@ -80,24 +82,32 @@ class Registration:
 
     @property
     def joined(self) -> bool:
-        """True if the member is in the cluster now: the lease is surely held, and no removal has
-        been seen."""
+        """True if the member is in the cluster now: the client is certain that it holds the lease,
+        and has not seen the member being removed."""
         held = self._held
         return held is not None and held.held
 
     async def wait_lost(self, losses: int = 0, *, deadline_s: float | None = None) -> int:
-        """Wait until the member has been lost more than ``losses`` times, and return how often. So
-        no loss is missed, however short. At the deadline (None: no limit), return the number so
-        far. Raises Fenced if the member was removed before, or the block has ended."""
+        """Wait until the member has been lost more than ``losses`` times, and return the new count.
+
+        Pass the previous result to the next call, and you will not miss a loss, however brief.
+        After ``deadline_s`` seconds, this returns the count so far. None waits indefinitely.
+
+        Raises :class:`Fenced` if no further loss can happen, because the member has already been
+        removed or the block has exited.
+        """
         with anyio.move_on_after(deadline_s):
             while self.losses <= losses:
                 await self._next_change()
         return self.losses
 
     async def wait_joined(self, *, deadline_s: float | None = None) -> None:
-        """Wait until the member is in the cluster. Raises NotGranted at the deadline (None: no
-        limit), Unauthorized while the certificate is refused, and Fenced if the member was removed
-        or the block has ended."""
+        """Wait until the member is in the cluster.
+
+        Raises :class:`NotGranted` after ``deadline_s`` seconds (None waits indefinitely),
+        :class:`Unauthorized` while the certificate is being rejected, and :class:`Fenced` if the
+        member was removed or the block has exited.
+        """
         with anyio.move_on_after(deadline_s):
             while self._held is None or self._held.lost.is_set():
                 if isinstance(self.error, Unauthorized):
@@ -110,9 +120,13 @@ class Registration:
         )
 
     async def unlist(self) -> None:
-        """Take the member down for good, and return ``linger_s`` later, when routers know that.
-        Keep serving meanwhile. Voters that are away add one second. Does nothing in a forked
-        process. Raises ``ValueError`` if the member has neither a check nor a grace time."""
+        """Mark the member as down for the rest of the block, and wait for routers to notice.
+
+        Keep serving requests until this returns. It takes ``linger_s`` seconds, and one second more
+        if the voters are unreachable. In a forked process, it does nothing.
+
+        Raises ``ValueError`` if the member was registered with neither ``check`` nor ``grace_s``.
+        """
         if self._unlist is None:
             raise ValueError(
                 "this member cannot be unlisted. Pass check or grace_s to registered()"

@@ -53,11 +53,25 @@ class Rings:
         report_after_ms: int | None = None,
         deadline_s: float | None = None,
     ) -> Done:
-        """Create a ring of the members whose ids begin with ``prefix``. ``min_current``,
-        ``remove_after_s`` and ``report_after_ms`` are settings for the nodes of a data store.
-        Raises Rejected with the reason exists, invalid (also while there are such members), quota,
-        or level. A ring needs feature level 5; ``min_current``, ``remove_after_s`` and the spread
-        "balanced" need 7; ``report_after_ms`` needs 8."""
+        """Create a named ring, which consists of the members whose ids start with ``prefix``.
+
+        Create the ring before any such member joins. For example:
+
+            await client.rings.create("sessions", prefix="sessions/", replicas=2)
+            await client.join("sessions/a", address="10.0.0.9:6379")
+            placement = await client.owner("user:42", ring="sessions")
+            assert placement.replicas == ("sessions/a",)
+
+        - ``replicas``: how many members own each key.
+        - ``min_current``, ``remove_after_s``, ``report_after_ms``: settings for the nodes of a data
+          store.
+
+        A named ring needs feature level 5. ``min_current``, ``remove_after_s`` and
+        ``spread="balanced"`` need level 7, and ``report_after_ms`` needs level 8.
+
+        Raises :class:`Rejected` with the reason ``exists``, ``invalid``, ``quota`` or ``level``.
+        The reason is also ``invalid`` if members with the prefix already exist.
+        """
         _check_name(name)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be str, not {prefix!r:.100}")
@@ -105,8 +119,11 @@ class Rings:
         return Done(result.slot)
 
     async def delete(self, name: str, *, deadline_s: float | None = None) -> Done:
-        """Delete a ring with its settings. Raises Rejected with the reason not_found, or invalid
-        while the ring has members."""
+        """Delete a named ring and its settings.
+
+        Raises :class:`Rejected` with the reason ``not_found`` if there is no such ring, or
+        ``invalid`` if it still has members.
+        """
         _check_name(name)
         ends_s = self._ends_s(deadline_s)
         left_behind = await self._keys_of_nodes(name, deadline_s)

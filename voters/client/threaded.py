@@ -108,8 +108,8 @@ class Threaded(Closable, Generic[C_co]):
         return self, self.client
 
     def close(self) -> None:
-        """Close the connection. A second call does nothing. Called automatically when the program
-        ends."""
+        """Close the connection. A second call does nothing. This is called automatically when the
+        program exits."""
         self._closed = True
         thread = self._threads.get(os.getpid())
         if thread is not None:

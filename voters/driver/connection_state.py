@@ -30,15 +30,14 @@ class ConnectionState(StrEnum):
     """The state of a client's connection to the cluster."""
 
     CONNECTED = "CONNECTED"
-    """The leader answers."""
+    """The leader is responding."""
     SUSPENDED = "SUSPENDED"
-    """No voter answers as the leader. Commands in flight may still be applied, and the client still
-    has its session and the renewed leases.
-    """
+    """No leader is responding. Commands in flight may still be applied, and the client still has
+    its session and the leases that it is renewing."""
     LOST = "LOST"
-    """A lease that the client renews is gone or may have expired, the session of a client that
-    renews no lease is gone, or the client is closed. After a loss, the state is CONNECTED as soon
-    as the leader answers again."""
+    """One of these has happened: a lease that the client was renewing is gone or may have expired,
+    the client has lost its session while renewing no lease, or the client was closed. Unless it was
+    closed, the client becomes ``CONNECTED`` again as soon as the leader responds."""
 
 
 class StateRecord:

@@ -88,33 +88,36 @@ def _cancel(task: asyncio.Task[None]) -> None:
 
 
 class PrefixWatch:
-    """An async iterator of the changes of a prefix. Created by :meth:`Client.watch`.
+    """An async iterator over the changes under a prefix. Get one from :meth:`Client.watch`.
 
-    ``async with`` waits until the watch follows the prefix, and closes the watch afterwards. A
-    watch is also closed with the client, and when garbage-collected. ``slot`` advances with each
-    read, and is the position to resume from.
+    ``async with`` waits until the watch has started, and closes it afterwards. A watch is also
+    closed when its client is closed, and when it is garbage-collected. ``slot`` advances as you
+    read. Pass it as ``since`` to resume in a new watch.
 
-    An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``. ``HOST:PORT``
-    alone means TLS, except on loopback. A port that is silent for 35 s (etcd: 20 s) is abandoned. A
-    watch sends no bearer token, and so cannot use a port with ``--http-token``.
+    **Addresses.** An address is ``https://HOST:PORT``, ``http://127.0.0.1:PORT`` or ``unix:PATH``.
+    A bare ``HOST:PORT`` means TLS, except on loopback. The watch abandons a port that has sent
+    nothing for 35 seconds, or 20 seconds for an etcd port. It sends no bearer token, so it cannot
+    use a port that was started with ``--http-token``.
 
-    With ``since`` None or 0, the watch keeps a copy of the rows, and a gap becomes one exact
-    :class:`Reset`. From another slot the watch has no copy at first, and yields :class:`Lagged`:
-    read the prefix again. For a slot beyond the port's newest, the watch logs
-    ``client.watch.ahead`` and waits.
+    **Missed changes.** If ``since`` is None or 0, the watch keeps a copy of the rows, and reports a
+    gap as one :class:`Reset` with the exact difference. If it starts from another slot, it has no
+    copy at first, and reports a gap as :class:`Lagged`. Read the prefix again in that case. If
+    ``since`` is beyond the port's newest slot, the watch logs ``client.watch.ahead`` and waits.
 
-    An etcd port shows only keys, without the cluster's own (``ring/``, ``trex/``), and with
-    etcd's ids of leases. A watch that began at an HTTP port goes on at an etcd port only with
-    ``kind="config"`` and a prefix that covers none of the cluster's keys.
+    **etcd ports.** An etcd port shows only keys, omits the cluster's own keys (``ring/`` and
+    ``trex/``), and identifies leases by their etcd ids. A watch that started at an HTTP port fails
+    over to an etcd port only if it has ``kind="config"`` and its prefix covers none of the
+    cluster's own keys.
 
-    The watch asks no voter, and so does not know whether the server's certificate was revoked. The
-    watch accepts:
+    **Server certificates.** The watch does not contact the voters, so it cannot know whether the
+    server's certificate has been revoked. It never accepts a reader's certificate. It does accept:
 
-    - at any address, a certificate of this cluster with the stream: that of a listener, voter,
-      admin, or writer with ``--follow``;
-    - for the hosts that the certificate names, another writer's certificate, or your own if this
-      machine trusts the authority (``SSL_CERT_FILE`` names an authority);
-    - never a reader's certificate."""
+    - At any address: a certificate of this cluster that may receive the stream of changes. That is
+      a listener's, a voter's, an admin's, or that of a writer with ``--follow``.
+    - Only for the hosts that the certificate lists: any other writer's certificate, or a
+      certificate from your own CA if this machine trusts that CA (which you can set with
+      ``SSL_CERT_FILE``).
+    """
 
     def __init__(
         self, follower: PortFollower, closed: Callable[[], Awaitable[None]] = anyio.sleep_forever
@@ -129,7 +132,7 @@ class PrefixWatch:
 
     @property
     def via(self) -> str:
-        """The address that the watch follows, or has followed last; "" before the first port."""
+        """The address that the watch is using or used last, or "" if no port has served it yet."""
         return self._follower.via
 
     @property
@@ -200,8 +203,11 @@ def watch_of(
 
 
 class BlockingWatch(Closable):
-    """A :class:`PrefixWatch` for threads, which follows already. Created by
-    :meth:`BlockingClient.watch`. The iteration also ends when the main thread has ended."""
+    """An iterator over the changes under a prefix. Get one from :meth:`BlockingClient.watch`.
+
+    It works like a :class:`PrefixWatch`, but has already started when you get it. The iteration
+    also stops when the main thread has finished.
+    """
 
     def __init__(self, owner: object, thread: LoopThread[Any], watch: PrefixWatch) -> None:
         self._owner = owner  # else the client might be closed by garbage collection
