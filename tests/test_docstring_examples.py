@@ -12,6 +12,7 @@ names, a few modules such as ``uuid``, and these objects:
 
 The objects are async if the example awaits something, and blocking otherwise. If the example names
 ``cluster.toml``, that file describes a new cluster of one voter, which is not formatted yet.
+If it calls ``watch``, TREX_VIA names a listener's HTTP port.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ import threading
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import anyio
@@ -34,12 +35,15 @@ import pytest
 
 import trex_paxos
 from tests import reference
+from tests.voters.client.watch.ports import Ports
 from trex_paxos import engine, listeners, testing, voters
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
 from trex_paxos.dashboard.admin.ports import PortBlock
+from trex_paxos.runtime.aio.loop_thread import LoopThread
 from trex_paxos.testing.certificates import make_timeless_authority
 from trex_paxos.testing.cluster import JOURNAL, TIMING
 from trex_paxos.voters import do, when
+from trex_paxos.voters.client.rings import BlockingRings
 
 PACKAGE = Path(trex_paxos.__file__).parent
 EXAMPLE = re.compile(r"For\s+example:\n\n((?: {4}.*\n?|\n)+)")
@@ -160,19 +164,26 @@ def write_new_cluster(path: Path, ports: PortBlock) -> None:
     make_timeless_authority(base, config)
 
 
+@asynccontextmanager
+async def http_port(cluster):
+    async with AsyncExitStack() as stack:
+        ports = Ports(cluster, None, stack)
+        yield await ports.serve("http", None)
+
+
 @pytest.fixture(scope="module")
 def shared():
-    """The cluster file of the cluster that all examples share, and a client of it."""
+    """The cluster that all examples share, and a client of it."""
     with testing.open_cluster_blocking(3) as cluster:
-        yield cluster.config_path, cluster.client()
+        yield cluster, cluster.client()
 
 
 @pytest.fixture
 def run(shared, tmp_path, monkeypatch):
     """A function that runs an example. Afterwards, the example's data is removed."""
-    config_path, admin = shared
+    cluster, admin = shared
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("TREX_CONFIG", str(config_path))
+    monkeypatch.setenv("TREX_CONFIG", str(cluster.config_path))
     monkeypatch.delenv("TREX_CREDENTIALS", raising=False)
     own_keys = {entry.key for entry in admin.list("")}
 
@@ -185,6 +196,9 @@ def run(shared, tmp_path, monkeypatch):
             if '"cluster.toml"' in source:
                 ports = stack.enter_context(closing(PortBlock()))
                 write_new_cluster(tmp_path / "cluster.toml", ports)
+            if ".watch(" in source:
+                port = stack.enter_context(closing(LoopThread("port", lambda: http_port(cluster))))
+                monkeypatch.setenv("TREX_VIA", port.value)
             example.run(stack)
         assert not example.unchecked, "an assertion never ran"
 
@@ -204,6 +218,21 @@ def run(shared, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("source", [pytest.param(code, id=name) for name, code in EXAMPLES])
 def test_the_example_runs(source, run):
+    run(source)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        pytest.param(textwrap.dedent(code), id=f"{owner.__name__}.{name}")
+        for owner in (voters.BlockingClient, BlockingRings)
+        for name, method in vars(owner).items()
+        if hasattr(method, "__wrapped__")
+        for code in EXAMPLE.findall(inspect.getdoc(method))
+    ],
+)
+def test_a_blocking_method_inherits_an_example_that_suits_it(source, run):
+    assert not Example(source).code.co_flags & inspect.CO_COROUTINE
     run(source)
 
 

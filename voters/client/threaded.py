@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
@@ -37,6 +38,8 @@ T = TypeVar("T")
 A_co = TypeVar("A_co", covariant=True)
 C_co = TypeVar("C_co", covariant=True)
 
+_ASYNC_KEYWORD = re.compile(r"(?<=[ (])(?:await (?=client\.)|async (?=with client\.))")
+
 
 class ClientClosedError(Unavailable, LoopEndedError):
     """The client was closed before this call, or belongs to another process."""
@@ -62,13 +65,16 @@ class Facade(Protocol[A_co]):
 def blocking(
     method: Callable[Concatenate[A_co, P], Awaitable[T]],
 ) -> Callable[Concatenate[Facade[A_co], P], T]:
-    """The blocking version of an asynchronous method."""
+    """The blocking version of an asynchronous method. It has the same docstring, except that the
+    examples use neither ``await`` nor ``async``."""
 
     @functools.wraps(method)
     def call(self: Facade[A_co], /, *args: P.args, **kwargs: P.kwargs) -> T:
         client, target = self._target()
         return client.run(functools.partial(method, target, *args, **kwargs))
 
+    if call.__doc__:
+        call.__doc__ = _ASYNC_KEYWORD.sub("", call.__doc__)
     return call
 
 
