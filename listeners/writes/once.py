@@ -2,7 +2,8 @@
 
 The command runs in a separate task, so it continues if the request's connection closes. If the
 outcome is unknown, the driver keeps trying with the same session and sequence number, and a
-repeated request waits for the result. A request is forgotten only if it definitely was not applied.
+repeated request waits for the result. A request that definitely was not applied is forgotten
+immediately. Any other request is remembered for a limited time (see ``receipts``).
 """
 
 from __future__ import annotations

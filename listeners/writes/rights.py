@@ -1,8 +1,8 @@
 """Checks a caller's permissions before a listener's child process makes a request on its behalf.
 
 The voters see only the child's certificate. So the child itself checks the caller's permissions,
-called its *grant*, and a request must be allowed for both of them. A caller without a certificate
-has the grant None, and gets the child's permissions.
+called its *grant*, and a request must be allowed for both of them. A caller that is identified by
+neither a certificate nor a user's login has the grant None, and gets the child's permissions.
 """
 
 from __future__ import annotations

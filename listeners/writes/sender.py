@@ -1,6 +1,6 @@
 """Sends the writes of HTTP clients to the voters.
 
-A write must be allowed both by the caller's certificate and by the listener's write credentials.
+A write must be allowed both for the caller and for the listener's write credentials (``rights``).
 """
 
 from __future__ import annotations

@@ -3,10 +3,10 @@
 After connecting, the driver asks the voter for its status. A voter that is not the leader says
 which voter is, and the driver connects there. When a connection is refused or lost, the driver
 tries the next voter. For ``silence_s``, it ignores hints that point to a voter that it has just
-lost. Connections to other voters stay open until the search ends, so a search of any length costs
-each voter one handshake. If the driver loses the leader but a follower still hears from it, the
-driver also tries to reach the leader through that follower (``relayed``). ``fleet`` has the rules
-that let thousands of clients search without new handshakes.
+lost. Connections to voters that are not the leader stay open until the search ends, so a search of
+any length costs each voter one handshake. If the driver loses the leader but a follower still hears
+from it, the driver also tries to reach the leader through that follower (``relayed``). ``fleet``
+has the rules that let thousands of clients search without new handshakes.
 
 Once the program has read the state of the connection, the driver stays with the leader even while
 there is nothing to send, and checks every ``look_s`` that this voter still leads. Otherwise an idle

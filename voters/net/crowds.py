@@ -2,8 +2,9 @@
 
 When many clients reconnect together, they queue for TLS handshakes, and a client in that queue
 cannot renew its lease. The code calls a small surge a *crowd* (CROWD connections). A *fleet* is
-FLEET clients or more. A *late holder* is a client that comes back late to renew its lease, and a
-*turn* is one iteration of the voter's loop. This module does no I/O: callers pass in the time.
+FLEET clients or more. A *late holder* is a client of a fleet that comes back late to renew its
+lease, and a *turn* is one iteration of the voter's loop. This module does no I/O: callers pass in
+the time.
 
 Rules (docs/internals/protocol.md, "Fleets"; the client's are in ``voters.driver.fleet``):
 

@@ -3,7 +3,7 @@
 The client sends its request to the follower's client port. The follower opens a connection to the
 leader's peer port, and copies bytes between the two. The client and the leader then perform their
 own TLS handshake through this tunnel. So the follower cannot read the traffic, and the leader
-checks the client exactly as it would on its client port.
+checks the client as it would on its client port.
 
 A relay opens in this order, so that frames and the bytes of the inner session never mix:
 

@@ -1,4 +1,4 @@
-"""Answers queries for the owner of a key, while the ring is being updated in short time slices.
+"""Holds queries for the owner of a key until the ring has been updated, in short time slices.
 
 Building a ring with a million tokens takes seconds, so such queries have to wait. Each is answered
 from the first ring that is at least as new as the state at the moment when the query became ready.
