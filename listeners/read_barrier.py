@@ -223,7 +223,7 @@ class ReadBarrier:
             if voter not in slots
         ]
         needed = Majority(voters).promise_weight
-        summary = f"{len(slots)} of {len(voters)} voters answered, but the read needs {needed}"
+        summary = f"{len(slots)} of {len(voters)} voters answered, but {needed} must answer"
         return ". ".join([summary, *silent])
 
     def _ask_soon(self) -> None:

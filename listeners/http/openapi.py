@@ -57,7 +57,8 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
     schemas, components = msgspec.json.schema_components(types, ref_template=_REFERENCE)
     by_type = dict(zip(map(id, types), schemas, strict=True))
     failure = {
-        "description": "The request failed. `error` is a machine-readable reason.",
+        "description": "An error. `error` is a machine-readable reason. If it is "
+        "`outcome_unknown`, the write may have been applied.",
         "headers": _AGE,
         "content": {JSON: {"schema": by_type[id(Failure)]}},
     }

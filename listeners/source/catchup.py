@@ -452,7 +452,7 @@ class CatchupClient(CatchupConnection):
                 voter = voters[turn % len(voters)]
                 raise CatchupError(
                     voter,
-                    f"snapshot {offer.slot} is corrupt: the download does not match its digest",
+                    f"the download of snapshot {offer.slot} does not match the offered digest",
                 )
             return await self._thread.run(held.read)
         finally:

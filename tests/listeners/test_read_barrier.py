@@ -389,7 +389,7 @@ async def test_what_is_missing_is_told(world: World, monkeypatch):
     world[3].says("hangs up")
     await settle()
     assert world.barrier.missing() == (
-        "1 of 3 voters answered, but the read needs 2. Voter 2: no answer yet. Voter 3: hangs up"
+        "1 of 3 voters answered, but 2 must answer. Voter 2: no answer yet. Voter 3: hangs up"
     )
     nobody = ReadBarrier(partial(Talk, world), world.reached, world.counters)
     assert "lists the voters" in nobody.missing()

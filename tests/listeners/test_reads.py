@@ -84,10 +84,10 @@ async def test_a_majority_of_the_voters_is_enough_and_needed(tmp_path: Path):
             await listener.barrier(DEADLINE_S)
             others = [voter for voter in config.voter_ids if voter != leader]
             cluster.voter(others[0]).kill()
-            told = await refused(listener, "1 of 3 voters answered, but the read needs 2. ")
+            told = await refused(listener, "1 of 3 voters answered, but 2 must answer. ")
             assert f"Voter {leader}: " in told and f"Voter {others[0]}: " in told
             assert f"Voter {others[1]}: " not in told
-            with pytest.raises(SqlDeadlineError, match="the read needs 2"):
+            with pytest.raises(SqlDeadlineError, match="2 must answer"):
                 await listener.sql(VALUE, deadline_s=0.1, read="linearizable")
             assert (await listener.sql(VALUE)).rows == ((str(number + 2),),), "a local read"
             cluster.start_voter(leader)

@@ -22,7 +22,7 @@ async def test_without_a_leader_it_needs_a_majority():
         voters.down = {1, 2}
         async with following(voters) as listener:
             await listener.wait_applied(old, DEADLINE_S)
-            with pytest.raises(DeadlineError, match=r"No leader was heard.* the read needs 2"):
+            with pytest.raises(DeadlineError, match=r"No leader was heard.* but 2 must answer"):
                 await listener.wait_ready(0)
             voters.append(put("a", "new"))
             voters.down = {1}

@@ -105,7 +105,9 @@ def _address(text: str) -> PortAddress:
         raise wrong
     is_here = host == "localhost" or is_loopback(host)
     if url.scheme == "http" and not is_here:
-        raise ConfigError(f"{text}: a listener on another machine requires TLS. Use https://")
+        raise ConfigError(
+            f"{text}: a watch on another machine's listener requires TLS. Use https://"
+        )
     return PortAddress(text, url.path.rstrip("/"), host, port, url.scheme == "https" or not is_here)
 
 

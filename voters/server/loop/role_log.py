@@ -68,7 +68,7 @@ class RoleLog:
         ):
             self._logged_other_data = True
             why = (
-                f"Voter {event.sender} was formatted with different data from voter {self._me}, "
+                f"Voter {event.sender} and voter {self._me} were formatted with different data, "
                 "so they cannot form a cluster. Stop both, delete their directories, and format "
                 "them with the same seed"
             )
