@@ -223,8 +223,11 @@ def asked(request: Request, question: type[_Q]) -> _Q:
             errors="strict",
             max_num_fields=PARAMETERS_MAX,
         )
-    except ValueError as error:
+    except UnicodeError as error:
         raise RefusedError(400, "invalid", "the URL is not valid UTF-8") from error
+    except ValueError as error:
+        why = f"the URL has more than {PARAMETERS_MAX} parameters"
+        raise RefusedError(400, "invalid", why) from error
     given = dict(request.path_params)
     for name, value in query:
         if name in given:

@@ -165,6 +165,13 @@ async def test_what_is_no_question_gets_a_reason(here):
         assert ("retry-after" in answer.headers) == (reason[0] == 503)
 
 
+async def test_too_many_parameters_are_not_reported_as_bad_utf_8(here):
+    many = await here.web.ask("/v1/ring?" + "&".join(f"{number}=" for number in range(17)))
+    assert many.json["message"] == "the URL has more than 16 parameters"
+    garbled = await here.web.ask("/v1/config?prefix=%FF")
+    assert garbled.json["message"] == "the URL is not valid UTF-8"
+
+
 async def test_head_has_the_headers_alone(here):
     await here.add(put("a", "1"))
     for path in ("/v1/config/a", "/v1/ring", "/v1/changes?since=0"):
