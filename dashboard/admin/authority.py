@@ -301,7 +301,9 @@ class Authority:
         if grant.role == "voter":
             voter = voter_of(grant)
             if not 0 < voter <= VOTER_ID_MAX or grant.name != voter_name(voter):
-                raise ConfigError(f"a voter is called voter-N, N being its id, not {grant.name!r}")
+                raise ConfigError(
+                    f"a voter's name must be voter-N, where N is its id, not {grant.name!r}"
+                )
             self._ensure_signing_key(voter, folder, new_key=new_key)
         elif new_key:
             raise ConfigError(

@@ -97,7 +97,7 @@ class Usage:
             if each.port_certificate_until_s:
                 return f"no voter sees who calls the port of the listener {each.name!r}"
             if follows and each.is_certificate_outside and each.uptime_s > remembered_s:
-                return f"no voter may have seen the certificate of the listener {each.name!r}"
+                return f"the voters may not have seen the certificate of the listener {each.name!r}"
         return ""
 
 

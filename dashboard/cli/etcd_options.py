@@ -28,8 +28,9 @@ Overwrite = Annotated[
     typer.Option(
         "--overwrite",
         envvar="TREX_CONFIG_IMPORT_OVERWRITE",
-        help="Replace keys that others have written or deleted with those of etcd. End leases "
-        "that have ended in etcd, even if somebody may renew them in TRex.",
+        help="If other clients have written or deleted keys in TRex, replace those keys with "
+        "etcd's. Also revoke leases that have ended in etcd, even if a client may be renewing "
+        "them in TRex.",
     ),
 ]
 Prune = Annotated[
@@ -37,7 +38,7 @@ Prune = Annotated[
     typer.Option(
         "--prune",
         envvar="TREX_CONFIG_IMPORT_PRUNE",
-        help="Delete all keys that etcd lacks, whoever has written them.",
+        help="Delete all keys that are not in etcd, no matter who wrote them.",
     ),
 ]
 KeepOthers = Annotated[
@@ -45,7 +46,8 @@ KeepOthers = Annotated[
     typer.Option(
         "--keep-others",
         envvar="TREX_CONFIG_IMPORT_KEEP_OTHERS",
-        help="Leave keys that etcd lacks and the import has not written, and do not compare them.",
+        help="Keep the keys that are not in etcd and were not written by the import, and do not "
+        "compare them.",
     ),
 ]
 Cacert = Annotated[

@@ -280,15 +280,16 @@ async def _harm_to_groups(client: Client, planned: Sequence[Edit]) -> str:
     put = (edit.key for edit in planned if edit.value is not None)
     if live := [key for key in put if group_keys.is_live(key, groups)]:
         return (
-            "only the workers of a group of partitions may write these keys, and a copy can block "
-            f"a partition for ever: {listed(live)}. Take them out of the file"
+            "only the workers of a group of partitions may write these keys, and writing a copy "
+            f"of them can block a partition indefinitely: {listed(live)}. Remove them from the "
+            "file"
         )
     planners = (each.planner for each in named if each.name in groups)
     running = {group_of(each.key) for each in await group_keys.readable(client, planners)}
     if in_use := [key for key in keys if group_keys.is_of_group(key, running)]:
         return (
-            f"these keys belong to a group of partitions whose workers run: {listed(in_use)}. Stop "
-            "the workers first, or change the group with `trex partitions`"
+            "these keys belong to a group of partitions whose workers are running: "
+            f"{listed(in_use)}. Stop the workers first, or change the group with `trex partitions`"
         )
     return ""
 

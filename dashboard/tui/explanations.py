@@ -57,7 +57,7 @@ _ROLES: Final = {
     "committed is lost.",
     "polling": "This voter **asks** whether the others still hear a leader. It stands for election "
     "only if a majority does not, so a voter that is merely cut off disturbs nobody.",
-    LEARNER: "This voter **copies the log**: its disk has no vote.",
+    LEARNER: "This voter **copies the log**: it does not vote.",
     "follower": "This voter **follows**: it writes what the leader proposes to its disk and "
     "confirms the proposal. Its answer counts towards the majority.",
 }

@@ -392,7 +392,7 @@ def _end(code: int, text: str) -> NoReturn:
 def main() -> None:
     """Entry point of the console script."""
     if sys.flags.optimize:
-        sys.exit("trex-dash: refuses to run under python -O: its assertions are part of it")
+        sys.exit("trex-dash: refuses to run under python -O: it relies on assertions")
     try:
         app(prog_name="trex-dash")
     except OSError as error:  # such as a full disk under the output

@@ -391,7 +391,7 @@ class History:
 
     def _note_failure(self, error: OSError) -> None:
         why = error.strerror or type(error).__name__
-        self.trouble = f"history is kept until you leave only: {self._path}: {why}"
+        self.trouble = f"history is kept only until you quit: {self._path}: {why}"
 
     def older(self, draft: str) -> str | None:
         """The query before the one shown; None at the oldest. ``draft`` is what is typed now."""

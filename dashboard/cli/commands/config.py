@@ -357,8 +357,8 @@ def config_apply(
             )
         if prune and not wanted:
             raise formats.FileFaultError(
-                f"{name} names no key, so --prune would remove all. If you mean that, use `trex "
-                "config delete --prefix PREFIX`"
+                f"{name} contains no keys, so --prune would remove all the keys that it covers. "
+                "If you mean to do that, use `trex config delete --prefix PREFIX`"
             )
 
         goes = (prefix or "") if prune else None

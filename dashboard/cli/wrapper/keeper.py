@@ -132,7 +132,10 @@ class JobKeeper:
         except Fenced:
             if self._command is None:
                 name = self._job.name
-                end(NO_QUORUM, f"{name!r} was lost at once. The command was not started")
+                end(
+                    NO_QUORUM,
+                    f"{name!r} was lost right after it was acquired. The command was not started",
+                )
             self._code = LOST
         except ValueError as error:  # --ttl is below the minimum that the cluster file sets
             end(USAGE, f"{error}. The command was not started")

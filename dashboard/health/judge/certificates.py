@@ -62,8 +62,8 @@ _ADVICE: Final = {
 _OUTSIDE_ADVICE: Final = (
     "Another authority issues it. Check the program that renews it on that machine. The event "
     "`{kind}.certificate.ends` in the log there names the files, and says if the cause is an "
-    "intermediate, or a renewed certificate that is refused. If that one has a new authority, add "
-    "it to the rule: `trex cert trust RULE --ca FILE`."
+    "intermediate, or a renewed certificate that is refused. If the renewed certificate comes "
+    "from a new authority, add it to the rule: `trex cert trust RULE --ca FILE`."
 )
 _WHERE: Final = {"port": ", at its HTTP or etcd port", "caller": ", at a listener's port"}
 
@@ -132,10 +132,12 @@ def _other_certificates(evidence: Evidence) -> str:
     statuses = evidence.statuses.values()
     if not statuses or any(each.ending_certificates is None for each in statuses):
         return (
-            "Those of clients are not checked: that needs voters of this version, and a "
+            "Clients' certificates are not checked: that needs voters of this version, and a "
             "certificate that may read everything"
         )
-    words = "No client or listener that the voters have seen has one that is due for renewal"
+    words = (
+        "No client or listener that the voters have seen has a certificate that is due for renewal"
+    )
     listeners = evidence.view.listeners.values()
     if older := sum(not each.report.certificate_until_s for each in listeners):
         words += f". Not checked: {plural(older, 'listener')} of an older version"
@@ -201,13 +203,13 @@ def hiding_in_words(hiding: Hiding) -> tuple[str, str]:
     """The danger of ``hiding``, and the cure."""
     hidden, by, subject = hiding
     danger = (
-        f"the authority {subject!r} of the rule {by!r} may lock out holders of the rule "
+        f"the authority {subject!r} of the rule {by!r} may lock out machines that use the rule "
         f"{hidden!r}: TLS stops at that authority, and the bundles do not link it to {hidden!r}"
     )
     cure = (
-        f"If holders of {hidden!r} have {subject!r} in their chain, add it to that rule's "
-        f"authorities: `trex cert trust {hidden} --ca FILE`. If not, add its issuers up to the "
-        f"root to {by!r}, which then trusts those too."
+        f"If machines that use {hidden!r} have {subject!r} in their certificate chain, add it to "
+        f"that rule's authorities: `trex cert trust {hidden} --ca FILE`. If not, add its issuers "
+        f"up to the root to {by!r}, which then trusts those too."
     )
     return danger, cure
 
@@ -267,7 +269,7 @@ def authorities(evidence: Evidence) -> Iterator[Finding]:
         )  # fmt: skip
     for name, rule in rules.rules.items():
         if not rules.is_on(rule):
-            words = "it is off since a restore, so its holders are refused"
+            words = "it is off since a restore, so machines that use it are rejected"
             yield Finding(
                 CHECK, "warn", f"rule {name}", words, how_to_confirm(name), "rule_off", "off"
             )

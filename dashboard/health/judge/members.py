@@ -129,8 +129,8 @@ _EMPTIED: Final = Text(
 )
 _RESTORED: Final = TEXTS[Trouble.NONE_SERVES]._replace(
     words="has {members}{names}, but none serves since the cluster was restored from a backup",
-    advice="Start their agents or holders with the new cluster file and credentials. If they will "
-    "not return, remove them: `trex members leave MEMBER...`.",
+    advice="Start their agents, or the other processes that register them, with the new cluster "
+    "file and credentials. If they will not return, remove them: `trex members leave MEMBER...`.",
 )
 MANY_DOWN: Final = "members_many_down"
 SOME_DOWN: Final = "members_down"

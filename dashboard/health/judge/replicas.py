@@ -190,7 +190,9 @@ def _without_hash(
     voters: dict[str, list[int]] = {}
     for voter, each in compared.items():
         if statuses[voter].snapshot_error:
-            why = "That needs a snapshot, and none can be written. Repair that first."
+            why = (
+                "Comparing the state needs a snapshot, and none can be written. Repair that first."
+            )
             voters.setdefault(why, []).append(voter)
         elif each.why_not:
             voters.setdefault(alarms.one_line(each.why_not, TEXT_BYTES_MAX), []).append(voter)

@@ -233,8 +233,9 @@ def _on_doubt(view: Heard, late: Sequence[int]) -> Finding:
         return Finding(
             "multicast stream", "warn", "here",
             f"this machine's stream lacks {listed(missed)}, which a majority still hears",
-            "The voter that feeds it may be cut off from the others. If this lasts, check that "
-            "the voters reach each other's archive_port. `trex status` asks them directly.",
+            "The voter that feeds this stream may be cut off from the others. If this lasts, "
+            "check that the voters reach each other's archive_port. `trex status` asks them "
+            "directly.",
             "in_doubt",
         )  # fmt: skip
     advice = (

@@ -233,8 +233,8 @@ adds up to the replication factor. For nodes it is called **stores**.
         Binding("n", "ring", "Ring", tooltip="Show the next ring"),
         Binding("f", "find", "Find ring", show=False, tooltip="Filter the rings by name"),
         Binding("o", "sort", "Order", show=False, tooltip="By state, id or share"),
-        Binding("r", "reverse", "Reverse", show=False, tooltip="Turn the order round"),
-        Binding("slash", "filter", "Filter", key_display="/", tooltip="Only ids that begin so"),
+        Binding("r", "reverse", "Reverse", show=False, tooltip="Reverse the order"),
+        Binding("slash", "filter", "Filter", key_display="/", tooltip="Filter by id prefix"),
         Binding("k", "key", "Key", tooltip="Who owns a key"),
         Binding("p", "picture", "Picture", tooltip="With or without the picture of the ring"),
         Binding("z", "zones", "Zones", tooltip="Show the zones in the picture"),
@@ -616,7 +616,7 @@ adds up to the replication factor. For nodes it is called **stores**.
 
     def _why_none(self) -> str:
         if self._filter.value:
-            return "No id begins so: escape shows all again."
+            return "No id has this prefix: escape shows all again."
         members = self._placement.members if self._state.rings else self._state.members
         return "" if members or self._gone.display else "No member has joined yet."
 

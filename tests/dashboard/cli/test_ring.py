@@ -31,7 +31,7 @@ def test_a_plan_is_taken_step_by_step(client):  # noqa: F811 - the fixture
     run = ("ring", "run", "n4", "--where", "role=store")
     waiting = patient(*run, until=lambda ran: ran.err.startswith("Waiting"))
     assert waiting.code == 4 and waiting.err.startswith("Waiting for n4 to fetch ranges\n")
-    assert "`trex ring run n4` goes on with the plan" in waiting.err
+    assert "`trex ring run n4` continues the plan" in waiting.err
     assert step("fetched", "n4") == step("plans") == ("join", "started", [])
     assert Ran("ring", "--json").rows == before
     assert step("finish", "n4") == ("join", "finished", [])

@@ -277,7 +277,7 @@ def test_a_voter_is_called_by_its_id(tmp_path, monkeypatch, name):
     path, _ = init_cluster(tmp_path / "new", 1, [], None, "new")
     monkeypatch.setenv("TREX_CONFIG", str(path))
     ran = Ran("cert", "issue", "--role", "voter", name)
-    assert ran.code == 1 and "a voter is called voter-N" in ran.err
+    assert ran.code == 1 and "a voter's name must be voter-N" in ran.err
     assert not (path.parent / "credentials" / name).exists()
 
 

@@ -39,7 +39,7 @@ def test_the_doctor_names_each_certificate_once_and_the_first_first():
     [
         ((), LATE_S, "No client or listener that the voters have seen"),
         ((), 0, "Not checked: 1 listener of an older version"),
-        (None, LATE_S, "Those of clients are not checked"),
+        (None, LATE_S, "Clients' certificates are not checked"),
     ],
 )
 def test_the_doctor_says_which_certificates_it_does_not_know(ending, listener_until_s, words):

@@ -755,7 +755,7 @@ async def test_history_that_cannot_be_read_is_ignored_with_a_note(tmp_path):
     path = tmp_path / "sql_history"
     path.mkdir()
     async with running(tmp_path / "one", put("a", "b"), past=History(path), size=(160, 50)) as at:
-        assert "history is kept until you leave only" in at.status
+        assert "history is kept only until you quit" in at.status
         await at.ask("SELECT 1")
         assert at.values() == [1]
 

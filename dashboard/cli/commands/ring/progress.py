@@ -22,7 +22,8 @@ AcceptLoss = Annotated[
     bool,
     typer.Option(
         "--accept-loss",
-        help="Go on although ranges have no source. What only the missing members had is lost.",
+        help="Continue even if some ranges have no source to copy from. Any data that only the "
+        "missing members had is lost.",
     ),
 ]
 

@@ -62,11 +62,11 @@ def ring_run(
     members of the ring that wait for a source.
     """
     if member is None and not accept_loss:
-        end(USAGE, "Name the MEMBER whose plan is to be run. `trex ring plans` lists the plans")
+        end(USAGE, "Pass the MEMBER whose plan you want to run. `trex ring plans` lists the plans")
     given = attributes(where, "--where")
     again = "`trex ring` shows what still waits"
     if member is not None:
-        again = f"`trex ring run {shlex.quote(member)}` goes on with the plan"
+        again = f"`trex ring run {shlex.quote(member)}` continues the plan"
 
     async def work(client: Client) -> Rows:
         if member is not None:
@@ -124,7 +124,7 @@ def ring_replace(
 
     To give OLD a new name, stop OLD, and start NEW on its disk. Then no data moves.
     """
-    again = f"The plan goes on. `trex ring run {shlex.quote(old)}` waits for its end"
+    again = f"The plan continues. `trex ring run {shlex.quote(old)}` waits for it to finish"
     plan: Plan | None = None
 
     async def work(client: Client) -> Rows:
