@@ -11,7 +11,8 @@ names, a few modules such as ``uuid``, and these objects:
 - ``voter``: a running engine that replicates a ``Counter``.
 
 The objects are async if the example awaits something, and blocking otherwise. If the example names
-``cluster.toml``, that file describes a new cluster of one voter, which is not formatted yet.
+``cluster.toml``, that file describes a stopped cluster of one voter. That voter is formatted,
+unless the example calls ``format_voter`` itself.
 If it calls ``watch``, TREX_VIA names a listener's HTTP port.
 """
 
@@ -196,6 +197,8 @@ def run(shared, tmp_path, monkeypatch):
             if '"cluster.toml"' in source:
                 ports = stack.enter_context(closing(PortBlock()))
                 write_new_cluster(tmp_path / "cluster.toml", ports)
+                if "format_voter" not in example.needs:
+                    voters.format_voter("cluster.toml", 1)
             if ".watch(" in source:
                 port = stack.enter_context(closing(LoopThread("port", lambda: http_port(cluster))))
                 monkeypatch.setenv("TREX_VIA", port.value)
