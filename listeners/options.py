@@ -59,21 +59,29 @@ class Observer(Protocol):
 
 
 class ListenerOptions(msgspec.Struct, frozen=True):
-    """Settings of a listener in a program.
+    """Settings for a listener. Pass them to :func:`open_listener` as ``options``.
 
-    - ``changes_kept_max`` and ``changes_bytes_max`` limit the changes that are kept for subscribers
-      that are behind.
-    - ``learner`` replaces the learner's configuration. The listener fills in name and voters.
-    - With ``helps``, the listener serves repairs and catch-up to other listeners from its memory,
-      on its own TCP port on the stream's interface.
-    - Without ``reports``, the listener sends no reports, so voters and other listeners do not know
-      it. This is for a process that runs beside a listener that does report.
-    - ``history`` is how much ``commits`` and ``history`` keep: "all", "none", an approximate
-      number of the newest slots, or a size on the disk such as "2GiB". "auto" means 2 GiB.
-      But a store that may have been meant to keep more, as one of 0.4.0, keeps all and warns.
-    - ``memory`` limits DuckDB's memory for the store and its queries: a size such as "1GiB", or a
-      number of bytes. "auto" means 256 MiB, and more while the state or a transaction is large.
-    - Without ``stores``, the listener keeps no store, and leaves an existing store untouched.
+    For example:
+
+        options = ListenerOptions(history="100MiB", memory="1GiB")
+        with open_listener_blocking(name="reports", directory="data", options=options) as listener:
+            listener.wait_ready(deadline_s=10)
+
+    - ``changes_kept_max``, ``changes_bytes_max``: limit the changes that are kept for subscribers
+      that have fallen behind.
+    - ``learner``: replaces the configuration of the learner, which receives the log. The listener
+      fills in its name and the voters.
+    - ``helps``: whether to serve repairs and catch-up to other listeners. The listener does so from
+      memory, on its own TCP port on the stream's interface.
+    - ``reports``: whether to send reports. Without them, voters and other listeners do not know of
+      this listener. Turn this off for a process that runs beside a listener that does report.
+    - ``history``: how much the SQL tables ``commits`` and ``history`` keep. Pass "all", "none", an
+      approximate number of the newest slots, or a size on disk such as "2GiB". "auto" means 2 GiB.
+      However, if an existing store may have been meant to keep more, such as one from version
+      0.4.0, "auto" keeps everything and logs a warning.
+    - ``memory``: DuckDB's memory limit for the store and its queries, as a size such as "1GiB" or a
+      number of bytes. "auto" means 256 MiB, or more while the state or a transaction is large.
+    - ``stores``: if false, the listener keeps no store, and leaves an existing store untouched.
     """
 
     changes_kept_max: int = CHANGES_KEPT_MAX

@@ -32,18 +32,19 @@ from trex_paxos.listeners.view import ListenerView, known_ring, version_of
 
 
 class RingChange(msgspec.Struct, frozen=True):
-    """One change of a ring. ``member`` is the member's id; "" if the change is of the whole ring.
+    """One change of a ring, as yielded by :meth:`Listener.ring_changes`.
 
-    ``kind`` is "joined", "left", "down" (no longer up, also by a drain), "up", "changed" (such as
-    an address, a weight or a setting), or "missed". After "missed", anything may have happened
-    between ``before`` and ``after``, also a leave and a return.
-
-    ``before`` and ``after`` are the routing around the write that made the change. The changes of
-    one write share them.
-
-    ``old`` and ``new`` are the :class:`Member` before and after the change, however far the
-    listener has gone on since. ``old`` is None for "joined", ``new`` for "left", and both if the
-    change is of the whole ring."""
+    - ``kind``: "joined", "left", "up", "down" (no longer up, which includes being drained),
+      "changed" (for example an address, a weight or a setting), or "missed". After "missed",
+      anything may have happened between ``before`` and ``after``, even a member leaving and
+      returning.
+    - ``member``: the member's id, or "" if the change concerns the whole ring.
+    - ``before``, ``after``: the ring's :class:`Routing` before and after the write that made the
+      change. All changes from one write share them.
+    - ``old``, ``new``: the :class:`Member` before and after this change, even if the listener has
+      applied later changes since. ``old`` is None for "joined", and ``new`` is None for "left".
+      Both are None if the change concerns the whole ring.
+    """
 
     kind: ChangeKind
     member: str

@@ -9,10 +9,12 @@ from trex_paxos.core.metadata.nodes.status import NodeStatus, status_of
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """A member that holds a key. Send requests only to one that ``is_current``.
+    """A member that holds a copy of a key. Send requests to it only if ``is_current`` is true.
 
-    ``status`` is "current", "down" or "returning". A returning node runs, but still copies the
-    writes that it has missed. A member that is no node is current while its state is "up"."""
+    ``status`` is "current", "down" or "returning". A returning node of a data store is running, but
+    is still copying the writes that it missed. A member that is not such a node is current while
+    its state is "up".
+    """
 
     id: str
     address: str | None

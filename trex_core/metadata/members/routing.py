@@ -26,10 +26,13 @@ from trex_paxos.core.metadata.rings.ring import Ring, key_token
 
 
 class Pick(msgspec.Struct, frozen=True, gc=False):
-    """A member to send a request to.
+    """A member to send a request to, as chosen by ``pick``.
 
-    ``surely_serves`` is false for a silent or failing member, which gets requests only while two
-    thirds of its ring are so. ``stands_in`` is true if another member is the key's first owner."""
+    - ``surely_serves``: false if the member is silent or failing. Such a member is picked only
+      while at least two thirds of its ring are silent or failing. Members that are stopped, drained
+      or set down by hand do not count towards that share.
+    - ``stands_in``: true if this member is a fallback, and another member is the key's first owner.
+    """
 
     id: str
     address: str | None
@@ -39,8 +42,10 @@ class Pick(msgspec.Struct, frozen=True, gc=False):
 
 
 class Routing:
-    """Where the requests of one ring go at one slot. The answers never change, and any thread may
-    ask."""
+    """The routing of one ring at one slot: which member gets the requests for each key.
+
+    Its answers never change, and any thread may use it.
+    """
 
     # A change must not cost a pass over all members or tokens, and a pick must not walk past all
     # stopped members. So answers are computed at their first use, and kept: for one owner, or else
@@ -89,8 +94,11 @@ class Routing:
         return self._as_owner.get(name) or self._owner(name) or self._answer_bucket(at)[place]
 
     def picks(self, key: str | bytes, count: int = 2) -> tuple[Pick, ...]:
-        """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,
-        members that surely serve come first. Raises ``ValueError`` if ``count`` is below 1."""
+        """Choose up to ``count`` members to try for ``key``, in order.
+
+        The first is the result of :meth:`pick`. The rest are for retries, and among them, members
+        that are up come first. Raises ``ValueError`` if ``count`` is below 1.
+        """
         if count < 1:
             raise ValueError(f"count must be 1 or more, not {count}")
         first = self.pick(key)
