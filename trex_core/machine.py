@@ -90,11 +90,31 @@ class LocalChunk(bytes):
 
 
 class Machine(Protocol):
-    """A deterministic state machine. The same commands in the same slots must give the same results
-    and the same snapshot bytes, regardless of host, time and hash seed.
+    """The interface of a state machine that TRex replicates. Implement it in your own class.
 
-    An exception in ``apply`` is undone, at the cost of restoring the whole state. A machine with
-    the attribute ``undo = False`` keeps what ``apply`` changed before the exception.
+    The machine must be deterministic. The same commands in the same slots must give the same
+    results and the same snapshot bytes, regardless of the host, the time and the hash seed.
+    ``trex_paxos.testing.check_machine`` helps you to test that. For example:
+
+        class Counter:
+            total = 0
+
+            def apply(self, slot, command):
+                self.total += int(command)
+                return b"%d" % self.total
+
+            def query(self, query):
+                return b"%d" % self.total
+
+            def snapshot(self):
+                return [b"%d" % self.total]
+
+            def restore(self, data):
+                self.total = int(data)
+
+    If ``apply`` raises an exception, its changes are undone by restoring the whole state. That is
+    slow for a large state, so return expected failures as results. If the machine has the attribute
+    ``undo = False``, it keeps whatever ``apply`` changed before the exception.
 
     With ``open_voter``, a machine can give its set of commands a version number, called its level.
     The attribute ``level_known`` is the highest level that the code supports, starting at 1.
@@ -109,9 +129,14 @@ class Machine(Protocol):
     """
 
     def apply(self, slot: int, command: bytes) -> bytes:
-        """Apply one command of at most COMMAND_BYTES_MAX bytes; return at most RESULT_BYTES_MAX
-        bytes. Slots ascend, with holes. An exception becomes the command's result, but
-        :class:`TooOld` and ``MemoryError`` stop the replica."""
+        """Apply one command to the state, and return its result.
+
+        A command and a result may each have up to 1 MiB. ``slot`` is the command's position in the
+        log. It increases from one command to the next, but may skip numbers.
+
+        If this raises an exception, the command fails and the replica continues. However,
+        :class:`TooOld` and ``MemoryError`` stop the replica.
+        """
         ...
 
     def query(self, query: bytes) -> bytes:
@@ -119,11 +144,11 @@ class Machine(Protocol):
         ...
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as chunks of bytes.
+        """Return the whole state as chunks of bytes, such as ``[data]``.
 
-        A generator or other iterator is run at once. Any other iterable must have captured the
-        state: the iterable is read later, in another thread while ``apply`` continues, so each
-        chunk should be quick to produce.
+        A generator or other iterator is consumed immediately. Any other iterable is read later, in
+        another thread, while ``apply`` keeps running. It must therefore have captured the state
+        already, and each chunk should be quick to produce.
         """
         ...
 

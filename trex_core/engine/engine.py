@@ -28,18 +28,22 @@ _Args = TypeVarTuple("_Args")
 
 
 class Engine:
-    """One voter that replicates ``machine``, without I/O, threads or a clock.
+    """One voter that replicates ``machine``, with no I/O, threads or clock of its own.
 
-    At each start, pass a new machine and all stored ``records``. Raises
-    :class:`EngineStorageError` if there are none, if they are damaged, or if they are not those of
-    ``voter``. Call :meth:`take_work` after one or many other calls, and use the engine and its
-    machine from one thread.
+    Most programs use :func:`open_engine` instead. With this class, your code drives the voter: you
+    call :meth:`tick`, :meth:`receive` and methods such as :meth:`submit`. After one or more of
+    those calls, :meth:`take_work` returns the messages to send, the records to store and the
+    answers to your requests. Use the engine and its machine from only one thread.
 
-    Unless the last engine was closed, the start replays commands. If one gives another result than
-    before, ``status().warnings`` says so. With ``strict_replay``, the start raises
-    :class:`EngineStorageError` instead.
+    - ``machine``: a new instance of your :class:`Machine`, at every startup.
+    - ``records``: all the records in this voter's storage.
+    - ``voter``: if set, the id of the voter that the records must belong to.
+    - ``strict_replay``: unless the previous engine was closed, commands are replayed at startup. If
+      a command gives a different result than before, ``status().warnings`` reports that. With this
+      option, the constructor raises :class:`EngineStorageError` instead.
 
-    After a fatal error, every call raises :class:`EngineFailedError`.
+    Raises :class:`EngineStorageError` if there are no records, or if they are corrupt or belong to
+    another voter. After a fatal error, every call raises :class:`EngineFailedError`.
     """
 
     def __init__(
@@ -68,21 +72,25 @@ class Engine:
         self._is_in_call = False
 
     def tick(self) -> None:
-        """Let time pass. Call this every 20 ms, and skip the ticks that you have missed."""
+        """Advance the engine's timers. Call this every 20 ms, and do not make up missed ticks."""
         self._call(self._advance, self._node.tick)
 
     def receive(self, data: bytes) -> None:
-        """Take one message from another voter. Damaged or foreign bytes are dropped and counted."""
+        """Handle one message from another voter. A message that is corrupt or not meant for this
+        engine is dropped, and counted in ``status().dropped``."""
         self._call(self._advance, self._node.receive, _as_bytes("A message", data))
 
     def submit(self, command: bytes, deadline_ticks: float | None = None) -> int:
-        """Have every machine apply ``command``, at most once. Returns the number of the request.
+        """Start replicating ``command``, and return a request number that identifies its answer.
 
-        The engine forwards and repeats the command until it answers, or until :meth:`give_up`.
-        When the result comes, the local machine has applied the command.
+        Every voter's machine applies the command, at most once. The engine forwards and resends it
+        until the request is answered, or until you call :meth:`give_up`. By the time the result
+        arrives from :meth:`take_work`, the local machine has applied the command.
 
-        ``deadline_ticks`` says after how many ticks you will give up. In an overload, a command
-        that cannot be answered by then is never sent, and only :meth:`give_up` ends it."""
+        ``deadline_ticks`` tells the engine after how many ticks you will give up. During an
+        overload, a command that cannot be answered by then is never sent, and its request stays
+        open until you call :meth:`give_up`.
+        """
         ticks = inf if deadline_ticks is None else float(deadline_ticks)
         return self._request(self._node.submit, _as_bytes("A command", command), ticks)
 
@@ -93,15 +101,17 @@ class Engine:
         read: Literal["local", "linearizable"] = "linearizable",
         at_least: int = 0,
     ) -> int:
-        """Run ``query`` on the local machine, once that has all commands that were answered at any
-        voter before this call. Returns the number of the request.
+        """Start a read of the local machine, and return a request number for its answer.
 
-        With ``read="local"``, no other voter is asked. The result may then be old, but has only
-        committed commands. The error is :class:`Unavailable` until this voter has applied the
-        cluster's first slot, and while it has no vote.
+        By default, ``query`` runs once the machine has every command that was acknowledged, by any
+        voter, before this call.
 
-        The query also waits until the slot ``at_least`` is applied. If you give up during that
-        wait, the error is :class:`Unavailable` too."""
+        - ``read``: with "local", no other voter is contacted. The result may then be stale, but
+          reflects only committed commands. The answer's error is :class:`Unavailable` until this
+          voter has applied the cluster's first slot, and while it has no vote.
+        - ``at_least``: also wait until this slot has been applied. If you give up during that wait,
+          the answer's error is :class:`Unavailable`.
+        """
         if read not in ("local", "linearizable"):
             raise ValueError(f'read must be "local" or "linearizable", not {read!r}')
         check_slot("at_least", at_least)
@@ -109,17 +119,21 @@ class Engine:
         return self._request(self._node.query, asked)
 
     def save_state(self) -> int:
-        """Ask for a backup with all commands that were answered at any voter before this call.
-        Returns the number of the request. Its result is a saved state, for ``state=`` of
-        :func:`first_records`."""
+        """Start a backup, and return a request number that identifies its answer.
+
+        The answer's result is a saved state, which you can pass to :func:`first_records` as
+        ``state``. It has every command that was acknowledged, by any voter, before this call.
+        """
         return self._request(self._node.query, Query(Ask.SAVED_STATE))
 
     def change_voters(self, *, add: Iterable[int] = (), remove: Iterable[int] = ()) -> int:
-        """Add and remove voters, by id. Returns the number of the request.
+        """Start adding and removing voters, by id, and return a request number.
 
-        To replace a lost disk, start a storage that was made with ``joining=True`` under the same
-        id, and add that id. The change waits until each added voter, and a majority of the new
-        voters, runs and has the log. Keep removed voters running until the answer."""
+        To replace a lost disk, start a voter under the same id on a storage that was formatted with
+        ``joining=True``, and add that id. The change waits until every added voter, and a majority
+        of the new voters, is running and has the log. Keep removed voters running until the request
+        is answered.
+        """
         added, removed = voter_ids(add), voter_ids(remove)
         if not (added or removed):
             raise ValueError("Name at least one voter to add or to remove")
@@ -132,17 +146,23 @@ class Engine:
         return self._request(self._node.hand_over, successor)
 
     def give_up(self, request: int) -> None:
-        """End ``request``, unless it has its answer. The answer's error is :class:`NoQuorum` if
-        the request did not run and never will, and else :class:`OutcomeUnknown`."""
+        """Stop waiting for ``request``. This does nothing if it has already been answered.
+
+        The request is then answered with an error: :class:`NoQuorum` if it did not run and never
+        will, and otherwise :class:`OutcomeUnknown`.
+        """
         self._call(self._node.give_up, request)
 
     def close(self) -> None:
-        """Stop, and take a last snapshot, so that the next start replays no command.
+        """Stop the engine and take a final snapshot, so that the next startup replays no commands.
 
-        Go on with :meth:`take_work` and :meth:`stored` until no write is left. Waiting requests end
-        as by :meth:`give_up`, new ones raise :class:`Unavailable`, and ticks and messages are
-        ignored. There is no snapshot if no command has run since the last, or if the machine
-        raises: see ``status().snapshot_error``. A close that is cut short loses nothing."""
+        Keep calling :meth:`take_work` and :meth:`stored` until there are no more writes. Nothing is
+        lost if you stop before that. Pending requests are answered as if by :meth:`give_up`, new
+        requests raise :class:`Unavailable`, and ticks and messages are ignored.
+
+        No snapshot is taken if no command has run since the previous snapshot, or if the machine
+        raises an exception, which ``status().snapshot_error`` then reports.
+        """
         self._call(self._advance, self._node.close)
         self._is_closed = not self._halted  # a halt has its own last write
 

@@ -9,18 +9,21 @@ from trex_paxos.core.request_errors import TrexError
 
 
 class EngineStorageError(BaseTrexError):
-    """An engine's storage cannot be used: it is empty, damaged or in use, or it was to be formatted
-    and is not empty. Nothing was changed."""
+    """An engine's storage cannot be used, because it is empty, corrupt or in use, or because you
+    tried to format it and it is not empty. Nothing was changed."""
 
 
 class EngineFailedError(BaseTrexError):
-    """An engine has stopped after a fatal error. Commands without an answer may be applied or not.
-    Discard the engine, and start a new one from the storage."""
+    """An engine has stopped after a fatal error. Commands that were not answered may or may not be
+    applied. Discard the engine, and start a new one from its storage."""
 
 
 class EngineAnswer(msgspec.Struct, frozen=True):
-    """The one answer to ``request``. If ``error`` is None, ``result`` is what the machine has
-    returned. Otherwise ``error.ran`` says whether the command ran (None: it may have)."""
+    """The answer to the request with the number ``request``. Each request is answered once.
+
+    If ``error`` is None, ``result`` is what the machine returned. Otherwise, ``error.ran`` says
+    whether the command ran, and is None if that is unknown.
+    """
 
     request: int
     result: bytes = b""
@@ -28,8 +31,11 @@ class EngineAnswer(msgspec.Struct, frozen=True):
 
 
 class EngineWrite(msgspec.Struct, frozen=True):
-    """``records`` to append to the storage. With ``replaces``, they replace all stored records in
-    one atomic step. Once they are durable, call ``stored(number)``."""
+    """A write that you must make to the engine's storage.
+
+    Append ``records``, or, if ``replaces`` is true, atomically replace all stored records with
+    them. Once the write is durable, call ``engine.stored(number)``.
+    """
 
     number: int
     records: list[bytes]
@@ -37,8 +43,12 @@ class EngineWrite(msgspec.Struct, frozen=True):
 
 
 class EngineWork(msgspec.Struct, frozen=True):
-    """What an engine's caller must do. The three lists may be done at once, in any order.
-    ``messages`` are pairs of a voter's id and the bytes to send to that voter."""
+    """The work that :meth:`Engine.take_work` hands to you. Do it in any order, or concurrently.
+
+    - ``messages``: pairs of a voter's id and the bytes to send to that voter.
+    - ``answers``: the answers to your requests.
+    - ``writes``: the writes to make to the storage.
+    """
 
     messages: list[tuple[int, bytes]]
     answers: list[EngineAnswer]
@@ -53,13 +63,13 @@ class EngineStatus(msgspec.Struct, frozen=True, kw_only=True):
     voters: tuple[int, ...]
     """The ids of the cluster's voters, as far as this engine knows."""
     is_voting: bool
-    """False if this engine's storage was not added yet, or was removed or replaced."""
+    """False if this engine has not been added as a voter yet, or has been removed or replaced."""
     leader: int | None
     """The voter that probably leads."""
     why_no_leader: str
     """Why this engine knows no leader, and what to do; "" if it knows one."""
     elections: int
-    """How many won elections this engine has seen since its start."""
+    """How many successful elections this engine has seen since it started."""
     silent: tuple[int, ...]
     """The voters from which no message has come for 150 ticks."""
     applied: int
@@ -67,12 +77,12 @@ class EngineStatus(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int
     """The number of requests without an answer."""
     differs_from: tuple[int, ...]
-    """The voters whose machines gave other results: ``apply`` is not deterministic, or a snapshot
-    loses a part of the state. A voter stays here until its state is found equal, also through
-    restarts. A copy of its state differs too."""
+    """The voters whose machines gave different results from this one. Either ``apply`` is not
+    deterministic, or a snapshot loses part of the state. A voter stays listed, even across
+    restarts, until its state is found to be equal. Any copy of that voter's state differs too."""
     snapshot_error: str
     """What the machine's last ``snapshot`` raised, or "". The storage grows until one succeeds."""
     dropped: dict[str, int]
     """The number of damaged or foreign messages, by reason."""
     warnings: tuple[str, ...] = ()
-    """Mistakes that stop no voter but need a person, each with what to do."""
+    """Problems that do not stop a voter, but need an operator's attention. Each says what to do."""

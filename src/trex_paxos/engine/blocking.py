@@ -23,18 +23,27 @@ _T = TypeVar("_T")
 
 
 class BlockingEngineVoter(Closable):
-    """A running engine, from :func:`open_engine_blocking`. Any thread may call the methods, which
-    are those of :class:`EngineVoter`. After a fatal error they raise :class:`EngineFailedError`.
+    """A running engine for threaded programs. Get one from :func:`open_engine_blocking`.
 
-    After a close they raise :class:`Unavailable`. A request that the close cuts short raises
-    :class:`OutcomeUnknown`."""
+    It has the methods of :class:`EngineVoter`, as blocking calls, and any thread may use it. After
+    a fatal error, the methods raise :class:`EngineFailedError`. After :meth:`close`, they raise
+    :class:`Unavailable`, and a request that was still in progress raises :class:`OutcomeUnknown`.
+    """
 
     def __init__(self, thread: LoopThread[EngineVoter]) -> None:
         self._thread = thread
         self._voter = thread.value
 
     def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
-        """Have every machine apply ``command``, at most once, and return the result."""
+        """Replicate ``command``, and return what your machine's ``apply`` returned for it.
+
+        Every voter's machine applies the command, at most once. For example:
+
+            assert voter.submit(b"40") == b"40"
+            assert voter.submit(b"2") == b"42"  # the Counter adds up its commands
+
+        Raises the same errors as :meth:`EngineVoter.submit`.
+        """
         return self._call(partial(self._voter.submit, command, deadline_s), deadline_s)
 
     def query(
@@ -45,32 +54,41 @@ class BlockingEngineVoter(Closable):
         read: Literal["local", "linearizable"] = "linearizable",
         at_least: int = 0,
     ) -> bytes:
-        """Return the result of a query, which runs in the engine's thread."""
+        """Read the state: pass ``query`` to the local machine's ``query``, and return the result.
+
+        The machine's method runs in the engine's thread. The arguments and errors are those of
+        :meth:`EngineVoter.query`.
+        """
         ask = partial(self._voter.query, query, deadline_s, read=read, at_least=at_least)
         return self._call(ask, deadline_s)
 
     def wait_changed(self, slot: int, deadline_s: float = 5.0) -> int:
-        """Return the applied slot once that is above ``slot``, or ``slot`` at the deadline."""
+        """Wait until this voter has applied a slot after ``slot``, and return its newest slot.
+
+        After ``deadline_s`` seconds, returns ``slot`` unchanged. See
+        :meth:`EngineVoter.wait_changed`.
+        """
         return self._call(partial(self._voter.wait_changed, slot, deadline_s), deadline_s)
 
     def save_state(self, deadline_s: float = 60.0) -> bytes:
-        """Return a backup."""
+        """Return a backup of the state. See :meth:`EngineVoter.save_state`."""
         return self._call(partial(self._voter.save_state, deadline_s), deadline_s)
 
     def change_voters(
         self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
     ) -> None:
-        """Add, replace or remove voters."""
+        """Add, replace or remove voters, by id. See :meth:`EngineVoter.change_voters`."""
         change = partial(self._voter.change_voters, add=add, remove=remove, deadline_s=deadline_s)
         self._call(change, deadline_s)
 
     def hand_over(self, to: int | None = None, deadline_s: float = 5.0) -> None:
-        """Make the voter ``to`` the leader, or by default any voter but this one."""
+        """Transfer leadership to the voter ``to``, or by default to any voter but this one."""
         self._call(partial(self._voter.hand_over, to, deadline_s), deadline_s)
 
     @property
     def leader(self) -> int | None:
-        """The voter that probably leads: a hint, never a lock."""
+        """The id of the voter that is probably the leader, or None. Never use this as a lock,
+        because another voter may already have taken over."""
         return self.status().leader
 
     def status(self) -> EngineStatus:
@@ -82,11 +100,11 @@ class BlockingEngineVoter(Closable):
         return self._call(ask, 5.0)
 
     def wait(self, deadline_s: float | None = None) -> bool:
-        """Wait until the voter is closed, and return True; False after ``deadline_s`` seconds."""
+        """Block until the voter is closed. Returns True, or False after ``deadline_s`` seconds."""
         return self._thread.wait(deadline_s)
 
     def close(self) -> None:
-        """Stop the voter, and store a last snapshot. The caller closes the storage."""
+        """Stop the voter, and store a final snapshot. You must still close the storage yourself."""
         self._thread.close()
         if self._thread.running:
             raise EngineFailedError(f"{_HANGS}. Exit this process before the storage is used again")
@@ -111,10 +129,22 @@ def open_engine_blocking(
     append_in_loop: bool = False,
     strict_replay: bool = False,
 ) -> BlockingEngineVoter:
-    """As :func:`open_engine`, for a ``with`` block in a program with threads.
+    """Run one voter in a background thread, to replicate your own state machine.
 
-    The machine lives in the engine's thread. So read it by ``query``, and call no method of the
-    voter from it.
+    Use it in a ``with`` statement. The arguments, and the errors on opening, are those of
+    :func:`open_engine`. For example:
+
+        with FileStorage("voter-1") as storage:
+            format_storage(storage, uuid.uuid4(), voter=1, voters=[1])  # only at installation
+            network = MemoryNetwork().endpoint(1)
+            with open_engine_blocking(Counter(), storage, network) as voter:
+                assert voter.submit(b"42", deadline_s=10) == b"42"
+
+    The engine calls ``machine`` in its own thread. So read the state only through ``voter.query``,
+    and never call the voter's methods from inside the machine.
+
+    If the engine fails, your code is not interrupted. Instead, later calls to the voter raise
+    :class:`EngineFailedError`.
     """
     check_threads()
     options = partial(

@@ -30,11 +30,17 @@ _NO_ZERO_BYTE: Final = 0x0101_0101_0101_0101
 
 
 class FileStorage:
-    """An :class:`EngineStorage` in the file ``path``, with one sync for each append.
+    """An :class:`EngineStorage` that keeps a voter's records in a file, and syncs each append.
 
-    The storage is locked until :meth:`close`, or the end of a ``with`` block, by the file
-    ``PATH-lock``. Every method raises :class:`EngineStorageError` if the file is in use, damaged or
-    not writable. Open the storage in the process that uses it: it refuses to work after a fork.
+    ``path`` is a file, not a directory. The storage is locked, by means of the file ``PATH-lock``,
+    until you call :meth:`close` or leave the ``with`` block. Open it in the process that uses it,
+    because it refuses to work after a fork. For example:
+
+        with FileStorage("voter-1") as storage:
+            format_storage(storage, uuid.uuid4(), voter=1, voters=[1, 2, 3])
+
+    Raises :class:`EngineStorageError`, on opening or from a later call, if the file is in use,
+    corrupt or not writable.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -56,7 +62,7 @@ class FileStorage:
         self._close.atexit = False  # an engine in another thread may still write
 
     def load(self) -> list[bytes]:
-        """Return all records, in order. The rest of a write that a crash has torn is left out."""
+        """Return all records, in order. A write that a crash left incomplete is omitted."""
         self._check_open()
         try:
             data = self._path.read_bytes() if self._path.exists() else b""

@@ -29,13 +29,20 @@ CAUSES_MAX: Final = 4
 
 
 class EngineNetwork(Protocol):
-    """One voter's link to the others. It must authenticate and encrypt, since the engine does
-    neither. It may lose, repeat, delay and reorder messages. Its exceptions are logged.
+    """The interface through which one voter exchanges messages with the other voters.
 
-    Two optional methods save a task and a queue for each message. ``send_now(voter, data)`` sends
-    without waiting, or returns False to leave the message to ``send``. ``deliver_to(deliver)`` is
-    called at the start, and the network may then call ``deliver(data)`` in the event loop.
-    A coroutine function of either name, or one with other parameters, is logged and ignored.
+    Use :class:`TcpNetwork`, or write your own class. It must authenticate and encrypt messages,
+    because the engine does neither. It may lose, duplicate, delay and reorder them. Exceptions from
+    ``send`` and ``receive`` are logged, and do not stop the voter.
+
+    Two optional methods make it faster, by sparing each message a task switch and a queue:
+
+    - ``send_now(voter, data)`` sends a message without waiting, and returns True. If it returns
+      False, the engine passes the message to ``send``.
+    - ``deliver_to(deliver)`` is called at startup. From then on, the network may call
+      ``deliver(data)`` in the event loop for each message that arrives.
+
+    If either method is async, or has other parameters, the engine logs that and ignores it.
     """
 
     async def send(self, voter: int, data: bytes) -> None:
@@ -94,7 +101,13 @@ class Mailbox:
 
 
 class MemoryNetwork:
-    """A network between the engines of one process, for a first try and for tests."""
+    """A network that connects engines within one process, for experiments and tests.
+
+    Create one for the whole cluster, and give each voter its own :meth:`endpoint`. For example:
+
+        network = MemoryNetwork()
+        endpoints = {voter: network.endpoint(voter) for voter in (1, 2, 3)}
+    """
 
     def __init__(self) -> None:
         self._mailboxes: dict[int, tuple[asyncio.AbstractEventLoop, Mailbox]] = {}

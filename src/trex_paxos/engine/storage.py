@@ -25,25 +25,34 @@ _T = TypeVar("_T")
 
 
 class EngineStorage(Protocol):
-    """A durable list of byte strings, which serves one engine at a time.
+    """The interface of a voter's storage: a durable list of byte strings, called records.
 
-    The methods may block: :func:`open_engine` calls them in a thread of its own, one at a time. A
-    method that raises ends the voter. ``trex_paxos.testing.check_storage`` tests a storage.
+    Use :class:`FileStorage` or :class:`SqliteStorage`, or write your own class and test it with
+    ``trex_paxos.testing.check_storage``. A storage must serve only one engine at a time.
 
-    A storage whose lock can end by itself also has ``check_lock()``, which raises once it has.
-    :func:`open_engine` calls that every second, since an idle voter writes nothing.
+    The methods may block, because :func:`open_engine` calls them in a separate thread, one at a
+    time. If a method raises an exception, the voter stops.
+
+    If your storage holds a lock that it can lose, also give it a method ``check_lock()`` that
+    raises once the lock is lost. :func:`open_engine` calls it about every second, because an idle
+    voter writes nothing, and so would not notice.
     """
 
     def load(self) -> Iterable[bytes]:
         """Return all records, unchanged and in order."""
 
     def append(self, records: Sequence[bytes]) -> None:
-        """Add ``records`` at the end, and return when they are durable. A crash before that may
-        lose the last of them, or all, but never a part of a record."""
+        """Add ``records`` at the end, and return only once they are durable.
+
+        A crash before then may lose all of them, or some from the end, but must never leave part of
+        a record.
+        """
 
     def replace(self, records: Sequence[bytes]) -> None:
-        """Replace all records, and return when that is durable. A crash before that leaves either
-        all the old records or all the new ones."""
+        """Replace all stored records with ``records``, and return only once that is durable.
+
+        A crash before then must leave either all the old records or all the new ones.
+        """
 
 
 class ShortenedError(EngineStorageError):
@@ -61,16 +70,11 @@ def first_records(
     joining: bool = False,
     state: bytes | None = None,
 ) -> list[bytes]:
-    """The records of the new voter ``voter``. Store them once, at the installation.
+    """Return the records that a new voter's storage starts with.
 
-    ``cluster_id`` is made once for each cluster, by ``uuid.uuid4()``. All founders name the same
-    ``voters``. A later voter, or the replacement of a lost disk, needs ``joining=True``. It copies
-    the log from ``voters``, and votes only once ``change_voters`` has added it.
-
-    To found a cluster with data, give all founders the same ``state``, and a new ``cluster_id``.
-    That is a saved state, from ``save_state`` or :func:`salvage`, or else the bytes that the
-    machine's ``restore`` takes. The slots of the new cluster start far above the saved ones, so
-    fencing tokens keep increasing.
+    Store them only once, when you install the voter. :func:`format_storage` does that for an
+    :class:`EngineStorage`, and describes the arguments. Use this function if you drive an
+    :class:`Engine` yourself.
     """
     given: object = cluster_id
     if not isinstance(given, UUID):
@@ -119,8 +123,26 @@ def format_storage(
     joining: bool = False,
     state: bytes | None = None,
 ) -> None:
-    """Store the :func:`first_records` of a new voter. Raises :class:`EngineStorageError` if
-    ``storage`` is not empty."""
+    """Prepare empty storage for a new voter. Call this once, when you install the voter.
+
+    Never format automatically at startup: an empty disk may mean that a voter has lost its record
+    of how it voted. For example:
+
+        cluster_id = uuid.uuid4()  # create it once, and use it for every voter
+        with FileStorage("voter-1") as storage:
+            format_storage(storage, cluster_id, voter=1, voters=[1, 2, 3])
+
+    - ``voter``: this voter's id.
+    - ``voters``: the ids of the cluster's voters. All initial voters must pass the same ids.
+    - ``joining``: set this for a voter that you add later, or that replaces a lost disk. It copies
+      the log from ``voters``, and votes only after ``change_voters`` has added it.
+    - ``state``: the data that a new cluster starts with. This is a backup from ``save_state`` or
+      :func:`salvage`, or else bytes that your machine's ``restore`` accepts. Pass the same bytes to
+      all initial voters, with a new ``cluster_id``. The new cluster's slots start far above those
+      of the backup, so fencing tokens keep increasing.
+
+    Raises :class:`EngineStorageError` if the storage is not empty.
+    """
     records = first_records(cluster_id, voter=voter, voters=voters, joining=joining, state=state)
     if list(require_blocking(storage.load())):
         raise EngineStorageError(

@@ -59,12 +59,23 @@ class _Acceptor(Acceptor):
 
 
 class TcpNetwork(ManagedNetwork):
-    """The :class:`EngineNetwork` of ``voter``. ``addresses`` has each voter's ``"HOST:PORT"``, and
-    the voter listens at its own, or at ``listen``. :func:`open_engine` opens and closes the port,
-    and raises ``OSError`` if it is taken. Without that, use the network in an ``async with`` block.
+    """An :class:`EngineNetwork` that connects the voters over TCP, with TLS 1.3 for all traffic.
 
-    All traffic is TLS 1.3. ``key`` is a secret of at least 32 random characters, with which anyone
-    can act as any voter. Of a list of keys, the first is used and all are accepted.
+    Create one for each voter, and pass it to :func:`open_engine`. That opens and closes the port,
+    and raises ``OSError`` if the port is taken. To use the network without ``open_engine``, enter
+    it with ``async with``. For example:
+
+        import secrets
+
+        key = secrets.token_hex()  # create it once, and use it for every voter
+        addresses = {1: "10.0.0.1:7000", 2: "10.0.0.2:7000", 3: "10.0.0.3:7000"}
+        network = TcpNetwork(1, addresses, key)
+
+    - ``voter``: this voter's id.
+    - ``addresses``: each voter's ``"HOST:PORT"``, by id.
+    - ``key``: a shared secret of at least 32 random characters. Anyone who has it can act as any
+      voter. If you pass a list of keys, the first is used and all are accepted.
+    - ``listen``: the ``"HOST:PORT"`` to listen on. Defaults to this voter's own address.
 
     To change the key without downtime, do three rolling restarts. Pass ``[old, new]`` in the first
     round, ``[new, old]`` in the second, and only ``new`` in the third.
@@ -155,7 +166,7 @@ class TcpNetwork(ManagedNetwork):
         return await self._mailbox.get()
 
     def send_now(self, voter: int, data: bytes) -> bool:
-        """Send a message if that needs no wait, and else return False."""
+        """Send a message if that is possible without waiting. Returns whether it was sent."""
         if len(data) > MESSAGE_BYTES_MAX:
             raise ValueError(f"A message may have at most {MESSAGE_BYTES_MAX:,} bytes")
         is_sent = False

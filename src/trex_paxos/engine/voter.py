@@ -391,18 +391,30 @@ class _Runner:
 
 
 class EngineVoter:
-    """A running engine, from :func:`open_engine`. Use it in the event loop that has opened it.
+    """A running engine. Get one from :func:`open_engine`, and use it only in that event loop.
 
-    At its deadline, a request raises :class:`NoQuorum` if it did not run and never will, and else
-    :class:`OutcomeUnknown`. A cancelled request may still run.
+    A request that times out raises :class:`NoQuorum` if it did not run and never will. Otherwise it
+    raises :class:`OutcomeUnknown`, which means that it may have run, or may run later. A request
+    that you cancel may also still run.
     """
 
     def __init__(self, runner: _Runner) -> None:
         self._runner = runner
 
     async def submit(self, command: bytes, deadline_s: float = 5.0) -> bytes:
-        """Have every machine apply ``command``, at most once, and return the result. Raises
-        :class:`Failed` if ``apply`` has raised."""
+        """Replicate ``command``, and return what your machine's ``apply`` returned for it.
+
+        Every voter's machine applies the command, at most once. You can call this on any voter,
+        because the engine forwards the command to the leader. For example:
+
+            assert await voter.submit(b"40") == b"40"
+            assert await voter.submit(b"2") == b"42"  # the Counter adds up its commands
+
+        Raises :class:`Failed` if ``apply`` raised an exception, and :class:`TooLarge` if the
+        command is over 1 MiB. After ``deadline_s`` seconds, raises :class:`NoQuorum` if the command
+        did not run and never will, and otherwise :class:`OutcomeUnknown`. In that case, submitting
+        the command again may apply it twice.
+        """
         check_deadline(deadline_s)
         request = self._runner.engine.submit(command, deadline_s * self._runner.ticks_per_s)
         return await self._runner.answer_to(request, deadline_s)
@@ -415,51 +427,100 @@ class EngineVoter:
         read: Literal["local", "linearizable"] = "linearizable",
         at_least: int = 0,
     ) -> bytes:
-        """Return the result of a query. See :meth:`Engine.query`."""
+        """Read the state: pass ``query`` to the local machine's ``query``, and return the result.
+
+        By default, the read is linearizable: it sees every command that was acknowledged, by any
+        voter, before this call. For example:
+
+            await voter.submit(b"42")
+            assert await voter.query(b"") == b"42"
+
+        - ``read``: with "local", no other voter is contacted. The result may then be stale, but
+          reflects only committed commands.
+        - ``at_least``: also wait until this slot has been applied.
+
+        Raises :class:`Failed` if the machine's ``query`` raised an exception. Raises
+        :class:`Unavailable` if the call times out while waiting for ``at_least``. A local read also
+        raises it until this voter has applied the cluster's first slot, and while it has no vote.
+        """
         check_deadline(deadline_s)
         request = self._runner.engine.query(query, read=read, at_least=at_least)
         return await self._runner.answer_to(request, deadline_s)
 
     async def wait_changed(self, slot: int, deadline_s: float = 5.0) -> int:
-        """Return the applied slot once that is above ``slot``, or ``slot`` at the deadline. Take
-        ``slot`` from ``status().applied`` before your query, so that you miss no change.
+        """Wait until this voter has applied a slot after ``slot``, and return its newest slot.
 
-        Raises :class:`Unavailable` if the voter is closed meanwhile, and
-        :class:`EngineFailedError` if it fails."""
+        If that does not happen within ``deadline_s`` seconds, the call returns ``slot`` unchanged.
+        Read ``slot`` from ``status().applied`` before your query, so that you miss no change.
+        For example:
+
+            slot = voter.status().applied
+            print("the total is", await voter.query(b""))
+            await voter.submit(b"1")  # usually in another task or process
+            assert await voter.wait_changed(slot) > slot
+
+        Raises :class:`Unavailable` if the voter is closed during the wait, and
+        :class:`EngineFailedError` if it fails.
+        """
         check_deadline(deadline_s)
         check_slot("slot", slot)
         self._runner.check_usable()
         return await self._runner.changes.wait(slot, deadline_s)
 
     async def save_state(self, deadline_s: float = 60.0) -> bytes:
-        """Return a backup. See :meth:`Engine.save_state`."""
+        """Return a backup with every command that was acknowledged, by any voter, before this call.
+
+        To restore the backup, start a new cluster from it with :func:`format_storage`. For example:
+
+            backup = await voter.save_state()
+            with FileStorage("restored-1") as storage:
+                format_storage(storage, uuid.uuid4(), voter=1, voters=[1], state=backup)
+        """
         check_deadline(deadline_s)
         return await self._runner.answer_to(self._runner.engine.save_state(), deadline_s)
 
     async def change_voters(
         self, *, add: Iterable[int] = (), remove: Iterable[int] = (), deadline_s: float = 60.0
     ) -> None:
-        """Add, replace or remove voters. See :meth:`Engine.change_voters`.
+        """Add, replace or remove voters, by id.
+
+        Before you add a voter, format its storage with ``joining=True``, and start it. To replace a
+        lost disk, do the same under the old id, and add that id. The change waits until every added
+        voter, and a majority of the new voters, is running and has the log. Keep removed voters
+        running until the call returns.
 
         A change is safe to repeat, so removing an unknown id is not an error. If a replaced machine
-        boots again, it has no vote, and the others list it in ``status().warnings`` until it stops.
+        boots again, it has no vote, and the other voters list it in ``status().warnings`` until it
+        stops.
         """
         check_deadline(deadline_s)
         request = self._runner.engine.change_voters(add=add, remove=remove)
         await self._runner.answer_to(request, deadline_s)
 
     async def hand_over(self, to: int | None = None, deadline_s: float = 5.0) -> None:
-        """Make the voter ``to`` the leader, or by default any voter but this one."""
+        """Transfer leadership to the voter ``to``, or by default to any voter other than this one.
+
+        Call this before you stop the leader, so that writes do not pause for an election.
+        """
         check_deadline(deadline_s)
         await self._runner.answer_to(self._runner.engine.hand_over(to), deadline_s)
 
     @property
     def leader(self) -> int | None:
-        """As :attr:`Engine.leader`: a hint, never a lock."""
+        """The id of the voter that is probably the leader, or None. Never use this as a lock,
+        because another voter may already have taken over."""
         return self._runner.engine.leader
 
     def status(self) -> EngineStatus:
-        """As :meth:`Engine.status`. ``why_no_leader`` also has the network's errors."""
+        """Return this voter's view of itself and the cluster, without contacting other voters.
+
+        Monitor it, because some problems do not stop a voter. If there is no leader,
+        ``why_no_leader`` gives the reason, including the network's errors. For example:
+
+            status = voter.status()
+            assert status.voters == (1,)
+            assert not (status.warnings or status.differs_from)
+        """
         status = self._runner.with_warnings(self._runner.engine.status())
         if status.why_no_leader and (failures := self._runner.send_failures()):
             reason = f"{status.why_no_leader}. {failures}"
@@ -478,22 +539,36 @@ async def open_engine(
     append_in_loop: bool = False,
     strict_replay: bool = False,
 ) -> AsyncIterator[EngineVoter]:
-    """Run an engine for the new ``machine`` in this event loop, during an ``async with`` block.
+    """Run one voter in this event loop, to replicate your own state machine.
 
-    Raises :class:`EngineStorageError` if ``storage`` is not formatted, damaged, in use, or not that
-    of ``voter``. If the storage or the engine fails later, the block is cancelled and raises
-    :class:`EngineFailedError`, which is also logged. The caller closes the storage, and any network
-    but a :class:`TcpNetwork`.
+    Use it with ``async with``. Threaded programs use :func:`open_engine_blocking`. You must close
+    the storage yourself, and any network other than a :class:`TcpNetwork`. For example:
 
-    The end of the block stores a last snapshot, also after an exception or a cancellation. It waits
-    up to 30 s for the storage. ``strict_replay`` is as for :class:`Engine`. It compares checksums
-    of the results, so it cannot check commands that version 0.9.0 or older has stored.
+        with FileStorage("voter-1") as storage:
+            format_storage(storage, uuid.uuid4(), voter=1, voters=[1])  # only at installation
+            network = MemoryNetwork().endpoint(1)
+            async with open_engine(Counter(), storage, network) as voter:
+                assert await voter.submit(b"42", deadline_s=10) == b"42"
 
-    A silent leader is replaced after 50 to 75 ticks. Raise ``tick_s`` at all voters if a round
-    trip, a sync or a call of the machine can take 20 ticks.
+    - ``machine``: a new instance of your :class:`Machine`, such as the ``Counter`` shown there.
+    - ``storage``: this voter's storage, which :func:`format_storage` has prepared.
+    - ``voter``: if set, the id of the voter that the storage must belong to.
+    - ``tick_s``: the length of a tick, in seconds. An unresponsive leader is replaced after 50 to
+      75 ticks. Increase it on all voters if a round trip, a disk sync or a call to the machine can
+      take 20 ticks.
+    - ``append_in_loop``: append to the storage from the event loop itself, for as long as appends
+      take under 5 ms. This saves a thread switch, but a hung disk then freezes the loop. Replacing
+      the storage's records always uses a thread.
+    - ``strict_replay``: raise :class:`EngineStorageError` at startup, instead of only warning, if a
+      replayed command gives a different result than before. The check compares checksums of the
+      results, so it cannot cover commands that were stored by version 0.9.0 or older.
 
-    With ``append_in_loop``, the event loop itself waits for each append, as long as those take
-    under 5 ms. That saves a switch of threads, but a disk that hangs then stops the loop.
+    Leaving the block stores a final snapshot, even after an exception or a cancellation, and waits
+    up to 30 s for the storage.
+
+    Raises :class:`EngineStorageError` if the storage is unformatted, corrupt, in use, or belongs to
+    another voter. If the storage or the engine fails later, the error is logged, and the block is
+    cancelled and raises :class:`EngineFailedError`.
     """
     if not tick_s > 0:
         raise ValueError(f"tick_s must be above 0, not {tick_s!r}")
