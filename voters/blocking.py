@@ -77,9 +77,11 @@ class BlockingVoter(Closable):
         )
 
     def close(self) -> None:
-        """Close the clients that this voter gave out, hand leadership over, and stop. Raises
-        ``VoterFailedError``, once, if the voter has stopped itself. In a forked child this closes
-        only that child's connections.
+        """Close the clients that were opened through this voter, hand over leadership, and stop.
+
+        In a forked child, this closes only that child's connections.
+
+        If the voter has stopped itself, the first call raises :class:`VoterFailedError`.
         """
         with ExitStack() as stack:
             stack.callback(self._thread.close)
@@ -97,8 +99,9 @@ class BlockingVoter(Closable):
         return self._voter.failure or reported
 
     def wait(self, deadline_s: float | None = None) -> bool:
-        """Wait until the voter is closed, and return True; False after ``deadline_s`` seconds.
-        Raises ``VoterFailedError`` if the voter has stopped itself.
+        """Block until the voter is closed. Returns True, or False after ``deadline_s`` seconds.
+
+        Raises :class:`VoterFailedError` if the voter has stopped itself.
         """
         if not self._thread.inherited:
             return self._thread.wait(deadline_s)
@@ -108,9 +111,11 @@ class BlockingVoter(Closable):
         return has_ended
 
     def status(self) -> Status:
-        """This voter's status. Raises ``VoterFailedError`` if the voter has stopped itself, and
-        ``Unavailable`` if the voter is closed. A forked child asks as a client, and gets a
-        client's errors.
+        """Return this voter's view of itself and the cluster.
+
+        Raises :class:`VoterFailedError` if the voter has stopped itself, and :class:`Unavailable`
+        if it is closed. A forked child requests the status over a client connection, so it can also
+        get a client's errors.
         """
 
         async def ask() -> Status:
@@ -168,15 +173,25 @@ def open_voter_blocking(
     service: type | None = None,
     accept_new_results: bool = False,
 ) -> BlockingVoter:
-    """As :func:`open_voter`, for programs with threads. Returns once the voter takes part in the
-    cluster, without waiting for a leader. The voter's thread calls ``machine``, and makes and calls
-    the instance of ``service``.
+    """Run one of a cluster's voters inside your program, in a background thread.
 
-    Use the voter in a ``with`` statement, call ``close()``, or let it run until the program exits.
+    The call returns once the voter takes part in the cluster, without waiting for a leader. Use the
+    voter in a ``with`` statement, call ``close()``, or let it run until the program exits. The
+    arguments, and the errors on opening, are those of :func:`open_voter`. For example:
 
-    The voter does not keep the program alive. A SIGTERM that the program does not handle is a
-    crash: the other voters elect a leader. A ``machine`` must open SQLite with
-    ``check_same_thread=False``.
+        with open_voter_blocking("cluster.toml", voter_id=1) as voter:
+            client = voter.connect(deadline_s=10)
+            client.put("flags/dark-mode", "on")
+            assert voter.failure is None
+
+    If the voter stops itself, for example after a disk error, your code is not interrupted. So
+    check ``voter.failure`` in your health check.
+
+    The voter does not keep the program alive. A SIGTERM that the program does not handle has the
+    effect of a crash: leadership is not handed over, and the other voters must elect a leader.
+
+    The voter's thread calls ``machine``, and creates and calls the instance of ``service``. A
+    ``machine`` that uses SQLite must therefore open it with ``check_same_thread=False``.
     """
     return BlockingVoter(
         partial(

@@ -208,10 +208,17 @@ def format_voter(
     *,
     journal_directory: Path | str | None = None,
 ) -> int:
-    """Create the journal of a new voter and return the journal's incarnation, a random id. The
-    arguments are those of :func:`open_voter`. Call this once for each voter, and never at every
-    start: a voter that has lost a disk is not new. Raises ``JournalError`` if a journal exists, and
-    ``ConfigError`` if there is no such voter or the cluster must start from a backup.
+    """Create the journal of a new voter. Call this once, when you install the voter.
+
+    Never format automatically at startup: a voter that has lost its disk has forgotten how it
+    voted, and must be replaced instead. The arguments are those of :func:`open_voter`. For example:
+
+        format_voter("cluster.toml", voter_id=1)
+
+    Returns the journal's incarnation, which is a random id.
+
+    Raises :class:`JournalError` if a journal already exists, and :class:`ConfigError` if the
+    cluster has no such voter or must start from a backup.
     """
     base = Path()
     if not isinstance(cluster, ClusterConfig):
@@ -298,47 +305,56 @@ async def open_voter(
     accept_new_results: bool = False,
     _archive: Callable[[ArchiveSetup], ArchiveChild] = ArchiveChild,  # for trex_paxos.testing
 ) -> AsyncIterator[Voter]:
-    """Run voter ``voter_id`` of ``cluster`` in ``directory`` while the context is open.
+    """Run one of a cluster's voters inside your program, in the current asyncio event loop.
 
-    ``cluster`` is the result of ``read_cluster``, a configuration, the path of a cluster file, or
-    None for the file named by TREX_CONFIG. ``directory`` and ``journal_directory`` default to the
-    directories in the cluster file. If only ``directory`` is given, the journal is in
-    ``directory/journal``. The journal must have been created by :func:`format_voter`.
+    Use it with ``async with``. Threaded programs use :func:`open_voter_blocking`. The voter's
+    journal must already have been created by :func:`format_voter`. For example:
 
-    The voter replicates the metadata, and also the class ``service`` if given (see
-    ``trex_paxos.service``). Or the voter replicates only ``machine``, a deterministic state machine
-    on bytes (see :class:`Machine`). The state machine must be the same as the cluster's, or
-    ``StartError`` says which machine is needed: on entry, or, for a new disk, as soon as the other
-    voters have named theirs.
+        async with open_voter("cluster.toml", voter_id=1) as voter:
+            async with voter.connect(deadline_s=10) as client:
+                await client.put("flags/dark-mode", "on")
 
-    ``credentials`` is the folder with this voter's certificate and keys; the default is the folder
-    named by TREX_CREDENTIALS, or else ``credentials/voter-N`` beside the cluster file. ``web``
-    overrides where the cluster file serves metrics and health.
+    - ``cluster``: the path of a cluster file, a configuration, or the result of ``read_cluster``.
+      Defaults to the file in TREX_CONFIG, or else to ``cluster.toml``.
+    - ``directory``, ``journal_directory``: where the voter keeps its data and its journal. They
+      default to the directories in the cluster file. If you pass only ``directory``, the journal is
+      in ``directory/journal``.
+    - ``service``: a class to replicate in addition to the metadata (see ``trex_paxos.service``).
+    - ``machine``: your own deterministic :class:`Machine`, to replicate instead of the metadata. To
+      start a new cluster with initial data, pass every voter a machine that already holds identical
+      data. Do so at every startup until the voters have logged ``voter.snapshot.written``.
+    - ``credentials``: the directory that holds this voter's certificate and keys. Defaults to
+      TREX_CREDENTIALS, or else to ``credentials/voter-N`` next to the cluster file.
+    - ``web``: where to serve metrics and health checks, overriding the cluster file.
+    - ``accept_new_results``: normally, the voter refuses to start if a service or ``machine``
+      replays commands with different results than the first time. With this option, it starts, and
+      the new results count from now on.
 
-    If a service or ``machine`` replays commands with other results than the first time, the start
-    is refused. With ``accept_new_results`` those results count from now on.
+    When the block starts, the voter has recovered its data, is listening, and takes part in the
+    cluster. Its archive, a helper process, is still starting.
 
-    On entry the voter has recovered, is listening and takes part in the cluster, and the archive
-    process is starting. On exit a leader first hands over leadership, for up to HAND_OVER_S
-    seconds. A service or ``machine`` then gets up to STOP_SNAPSHOT_S seconds for a snapshot, so
-    that nothing is left to replay. A cancelled block does neither. Then the journal is closed
-    cleanly. If that snapshot has failed, the exit raises ``VoterFailedError``, but no data is lost.
-    Needs an asyncio event loop.
-
-    Raises ``ConfigError`` (no such voter, or unusable credentials), ``ServiceError`` (the class
-    cannot work), ``StartError`` (a port is in use, or results differ) or ``JournalError`` (the
-    journal is missing, foreign, in use or damaged). If the voter has to stop itself, the body of
-    the context is cancelled and ``VoterFailedError`` is raised.
-
-    The voter and the archive process log to ``trex.voter``. Each record has ``trex_event`` and
-    ``trex_fields``. Set the level before you open the voter: the archive takes over the level when
-    starting.
-
-    To start a new cluster with initial data, pass every voter a ``machine`` that already holds
-    identical data. Do so on every start until the voters have logged ``voter.snapshot.written``.
+    When the block exits, a leader first spends up to 2 seconds handing over leadership. A service
+    or ``machine`` then gets up to 20 seconds to take a snapshot, so that nothing is left to replay.
+    A cancelled block skips both steps. Finally, the journal is closed cleanly.
 
     Only one process can open a given voter, so turn off a development server's auto-reloading
     (``manage.py runserver --noreload`` or ``flask run --no-reload``).
+
+    The voter and its archive log to ``trex.voter``, and each record has the attributes
+    ``trex_event`` and ``trex_fields``. Set the log level before you open the voter, because the
+    archive copies the level when it starts.
+
+    Raises these errors:
+
+    - :class:`ConfigError` if the cluster has no such voter, or the credentials are unusable.
+    - :class:`ServiceError` if the class ``service`` cannot work as a service.
+    - :class:`JournalError` if the journal is missing, in use or corrupt, or belongs to another
+      voter or cluster.
+    - :class:`StartError` if a port is in use, if replayed results differ, or if the cluster runs a
+      different state machine. In the last case, the message says which machine is needed. With a
+      new disk, that error comes only once the other voters have said which machine they run.
+    - :class:`VoterFailedError` if the voter has to stop itself, which cancels the block. It is also
+      raised on exit if the final snapshot has failed, although no data is lost then.
     """
     if sys.flags.optimize:
         raise StartError(

@@ -150,8 +150,17 @@ def open_cluster_blocking(
     buckets: bool = True,
     check_state: bool = True,
 ) -> BlockingCluster:
-    """As :func:`open_cluster`, with the voters in a thread of their own. Use it in a ``with``
-    statement, or call ``close()``."""
+    """Run a new, empty cluster in a background thread, for a synchronous test.
+
+    Use it in a ``with`` statement, or call ``close()``. The arguments are those of
+    :func:`open_cluster`. With pytest, the fixture ``trex_cluster`` does this for you. For example:
+
+        with open_cluster_blocking(voters=3) as cluster:
+            client = cluster.client()
+            client.put("colour", "blue")
+            cluster.stop_leader()
+            assert client.get("colour").value == "blue"
+    """
     check_threads()
     opener = functools.partial(
         open_cluster,

@@ -75,13 +75,16 @@ Options: TypeAlias = dict[str, Any]
 
 
 class NotRestorable(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of the program
-    """A command has left a state that a snapshot cannot bring back. The message names the method
-    and the value.
+    """A command has left a service in a state that a snapshot cannot restore.
 
-    The check runs after each command until the state, or a bucket, has about 16 kB (256 kB with
-    SQLite), or for 50 to 100 commands: the smaller the state, the more commands. A test cluster
-    then checks once more when it closes, but cannot name the method. The check calls your own
-    ``snapshot``, and ``restore`` in another process."""
+    The message names the method and the value.
+
+    A test cluster checks the state after each command at first. It stops once the state, or a
+    bucket, reaches about 16 kB (256 kB with SQLite), or after 50 to 100 commands: the smaller the
+    state, the more commands are checked. It then checks once more when it closes, but that check
+    cannot name the method. The check calls your own ``snapshot``, and calls ``restore`` in another
+    process.
+    """
 
 
 class _StateCheck(Protocol):
@@ -110,12 +113,17 @@ def _services() -> _Services:
 
 
 class InProcessCluster:
-    """A running cluster, created by :func:`open_cluster`.
+    """A running test cluster, which opens clients and simulates faults. See :func:`open_cluster`.
 
-    The methods that stop, start, cut off or heal voters return when the cluster has settled: the
-    connected voters follow one leader and have caught up with that leader, or no voter leads if the
-    connected voters are not a majority. These methods raise ``TimeoutError`` after ``deadline_s``
-    seconds, ``VoterFailedError`` if a voter has stopped itself, and :class:`NotRestorable`.
+    The clients and listeners that it opens stay open until the cluster closes.
+
+    The methods that stop, start, cut off or heal voters return only once the cluster has settled,
+    so your test needs no sleeps. If the connected voters are a majority, they then follow one
+    leader and have caught up with it. Otherwise, there is no leader.
+
+    Those methods raise ``TimeoutError`` after ``deadline_s`` seconds, :class:`VoterFailedError` if
+    a voter has stopped itself, and :class:`NotRestorable` if a snapshot cannot restore the
+    service's state.
     """
 
     def __init__(
@@ -169,7 +177,7 @@ class InProcessCluster:
     # --- what uses the cluster --------------------------------------------------------------
 
     async def client(self, **options: Any) -> Client:  # noqa: ANN401
-        """A new client. ``options`` are those of ``connect``."""
+        """Open a new client of this cluster. ``options`` are passed to :func:`connect`."""
         self._clients.append(await self._keep(connect, ADMIN, options))
         return self._clients[-1]
 
@@ -183,8 +191,16 @@ class InProcessCluster:
         return await self._keep(open_driver, ADMIN, options)
 
     async def listener(self, **options: Any) -> Listener:  # noqa: ANN401
-        """A new listener that has applied all earlier writes. ``options`` are those of
-        ``open_listener``; SQL needs a ``directory``."""
+        """Open a new listener, and wait until it has applied all earlier writes.
+
+        ``options`` are passed to :func:`open_listener`. To use SQL, pass a ``directory``.
+        For example:
+
+            client = await cluster.client()
+            await client.put("colour", "blue")
+            listener = await cluster.listener()
+            assert listener.state.config["colour"].value == "blue"
+        """
         options.setdefault("name", f"listener-{next(self._numbers)}")
         listener = await self._keep(trex_paxos.open_listener, "listener", options)
         await listener.barrier(self.deadline_s)
@@ -239,17 +255,27 @@ class InProcessCluster:
     # --- faults -----------------------------------------------------------------------------
 
     async def leader(self) -> int:
-        """The id of the leader. Raises NoQuorum at once if too few voters are connected."""
+        """Return the leader's id. Raises :class:`NoQuorum`, without waiting, if too few voters are
+        running and connected."""
         return (await self._leader()).config.voter
 
     async def stop_leader(self) -> int:
-        """Stop the leader as :meth:`stop` does, and return the leader's id."""
+        """Simulate a crash of the leader, as :meth:`stop` does, and return that voter's id.
+
+        For example:
+
+            crashed = await cluster.stop_leader()
+            assert await cluster.leader() != crashed
+            await cluster.start(crashed)
+        """
         await self.stop(leader := await self.leader())
         return leader
 
     async def stop(self, voter: int) -> None:
-        """Stop a voter as a crash does: the voter hands nothing over, and its connections break.
-        The voter's files stay."""
+        """Simulate a crash of a voter: its connections break, and it does not hand over leadership.
+
+        Its files are kept, so that :meth:`start` can restart it.
+        """
         async with self._change([voter]):
             if voter in self._group.running:
                 self._group.cut_off(voter)
@@ -257,16 +283,24 @@ class InProcessCluster:
                     raise failure
 
     async def start(self, *voters: int) -> None:
-        """Start these stopped voters again, or all stopped voters. Each voter gets a new machine,
-        and recovers from its files."""
+        """Restart the given stopped voters, or by default all stopped voters. Each gets a new state
+        machine, and recovers from its files."""
         async with self._change(voters):
             for voter in voters or self.voter_ids:
                 if voter not in self._group.running:
                     await self._group.start(voter)
 
     async def cut_off(self, voter: int) -> None:
-        """Cut a voter off from the other voters, until :meth:`heal` or :meth:`stop`. The voter
-        keeps running, and clients still reach it."""
+        """Simulate a network partition between one voter and the other voters.
+
+        The voter keeps running, and clients can still reach it. The partition lasts until you call
+        :meth:`heal` or :meth:`stop`. For example:
+
+            isolated = await cluster.leader()
+            await cluster.cut_off(isolated)
+            assert await cluster.leader() != isolated
+            await cluster.heal()
+        """
         async with self._change([voter]):
             if len(self.voter_ids) == 1:
                 raise ValueError(
@@ -278,16 +312,30 @@ class InProcessCluster:
             self._group.cut_off(voter)
 
     async def heal(self, *voters: int) -> None:
-        """Connect these voters again, or all that are cut off."""
+        """Undo :meth:`cut_off` for the given voters, or by default for all voters."""
         async with self._change(voters):
             for voter in voters or self.voter_ids:
                 self._group.heal(voter)
 
     async def end_lease(self, lease: int | HeldLease | HeldClaim) -> None:
-        """End a lease now. ``lease`` is an id, or the object that ``lease()``, ``lock()`` or
-        ``election()`` yields. The keys, members and locks on the lease are removed too. A holder
-        that uses a client from :meth:`client` knows at once, and any other holder by its next
-        renewal. Raises Rejected with the reason lease_not_found if there is no such lease."""
+        """End a lease now, to test how your code handles losing a lease, a lock or an election.
+
+        The keys, members and locks that are attached to the lease are removed too. A holder that
+        uses a client from :meth:`client` finds out immediately, and any other holder by its next
+        renewal. For example:
+
+            client = await cluster.client()
+            async with client.lease(ttl_ms=10_000) as lease:
+                await client.put("workers/7", "alive", lease=lease.id)
+                await cluster.end_lease(lease)
+                assert not lease.held
+                assert await client.get("workers/7") is None
+
+        - ``lease``: a lease's id, or the object that ``lease()``, ``lock()`` or ``election()``
+          yields.
+
+        Raises :class:`Rejected` with the reason ``lease_not_found`` if there is no such lease.
+        """
         number = lease_id(lease)
         await self._leader()
         async with connect(self._config, self.credentials(), deadline_s=self.deadline_s) as admin:
@@ -451,19 +499,29 @@ async def open_cluster(
     buckets: bool = True,
     check_state: bool = True,
 ) -> AsyncIterator[InProcessCluster]:
-    """Run a new, empty cluster of ``voters`` voters in this event loop while the block lasts.
+    """Run a new, empty cluster in this event loop, for a test.
 
-    The cluster runs the metadata service; or the class ``service`` beside the metadata service, at
-    ``level`` (default: the highest of the class); or a machine of your own that ``machine()`` makes
-    for each start of a voter. On entry the cluster has a leader. ``deadline_s`` limits each wait of
-    the cluster's methods. If a voter has stopped itself, the end of the block raises
-    ``VoterFailedError``.
+    Use it with ``async with``. The cluster has a leader when the block starts, and its files are
+    deleted when the block exits. Synchronous tests use :func:`open_cluster_blocking`. For example:
 
-    With a sharded class, the cluster serves all buckets. With ``buckets=False``, the cluster is a
-    new, empty group.
+        async with open_cluster(voters=3) as cluster:
+            client = await cluster.client()
+            await client.put("colour", "blue")
+            await cluster.stop_leader()
+            assert (await client.get("colour")).value == "blue"
 
-    If a command leaves a state that a snapshot cannot bring back, the end of the block raises
-    :class:`NotRestorable`. ``check_state=False`` turns that check off.
+    - ``voters``: how many voters to run: 1, 3, 5 or 7.
+    - ``service``: a class to replicate in addition to the metadata.
+    - ``level``: the level at which ``service`` runs. Defaults to the highest level of the class.
+    - ``machine``: a class or function that creates your own :class:`Machine`, to replicate instead
+      of the metadata. It is called each time that a voter starts.
+    - ``deadline_s``: the timeout of each wait in the cluster's methods.
+    - ``buckets``: if ``service`` is sharded, the cluster serves all buckets by default. Pass False
+      to get a new, empty group.
+    - ``check_state``: whether to check that a snapshot can restore the state of ``service``.
+
+    Leaving the block raises :class:`VoterFailedError` if a voter has stopped itself, and
+    :class:`NotRestorable` if the check found a state that a snapshot cannot restore.
     """
     if type(voters) is not int or voters not in VOTER_COUNTS:
         raise ValueError(f"voters must be 1, 3, 5 or 7, not {voters!r}")

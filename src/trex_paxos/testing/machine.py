@@ -37,21 +37,30 @@ _QUERY_WRITES: Final = (
 
 
 class WrongMachine(AssertionError, BaseTrexError):  # noqa: N818 - a finding, not an error of TRex
-    """Copies of a :class:`Machine` would differ. The message names the first command that shows
-    it, and the usual causes."""
+    """:func:`check_machine` has found that replicas of a :class:`Machine` would diverge. The
+    message names the first command that shows the difference, and the usual causes."""
 
 
 def check_machine(
     factory: Callable[[], Machine], commands: Iterable[bytes], queries: Iterable[bytes] = ()
 ) -> str:
-    """Run ``commands`` on a new machine from ``factory``, and again on copies that are restored
-    from snapshots in between. Raises :class:`WrongMachine` for the first result that differs.
-    Returns a text that says what the check cannot show.
+    """Test that a :class:`Machine` is deterministic, and that its snapshots are complete.
 
-    The commands get the slots 1, 2, 3 and so on. All ``queries`` are compared after each command.
-    They must not change later results, or leave a lasting change in the snapshot. Otherwise,
-    snapshots may have unequal bytes. An exception counts as a result, by its class. The check takes
-    at least one second.
+    The check runs ``commands`` on a new machine, and again on copies that are restored from
+    snapshots taken along the way. It then compares the results. An exception counts as a result,
+    and is compared by its class. The check takes at least one second. For example:
+
+        check_machine(Counter, [b"40", b"2", b"not a number", b"-7"], queries=[b""])
+
+    - ``factory``: a class or function that creates a new machine.
+    - ``commands``: the commands to apply. They get the slots 1, 2, 3 and so on.
+    - ``queries``: queries whose results are compared after each command. A query must not change
+      later results, or leave a lasting change in the snapshot. Apart from that, the check does not
+      require snapshots to have equal bytes.
+
+    Returns a note on what the check cannot detect.
+
+    Raises :class:`WrongMachine` for the first result that differs.
     """
     commands, queries = _listed("commands", commands), _listed("queries", queries)
     trial = _Trial(factory, commands, queries)

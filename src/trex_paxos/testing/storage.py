@@ -27,15 +27,22 @@ class WrongStorage(AssertionError, BaseTrexError):  # noqa: N818 - a finding, no
 
 
 def check_storage(open_storage: Callable[[], EngineStorage], *, exclusive: bool = True) -> str:
-    """Try a storage, and raise :class:`WrongStorage` for the first rule that it breaks. Returns a
-    text that says what no test can show.
+    """Test that your own storage class follows the rules of :class:`EngineStorage`.
 
-    Each call of ``open_storage`` must open the same storage. If the storage has a method ``close``,
-    the check calls it. The storage must be empty, and is empty again after it has passed. One that
-    has records is not changed, and gives an :class:`EngineStorageError`.
+    The storage must be empty, and is empty again after it has passed. If it has a ``close`` method,
+    the check calls it. For example:
 
-    While the storage is in use, a second opening or its ``load`` must raise, and not wait. Give
-    ``exclusive=False`` if something else ensures that only one engine runs.
+        check_storage(lambda: SqliteStorage("scratch.db"))
+
+    - ``open_storage``: a function that opens the storage. Every call must open the same storage.
+    - ``exclusive``: whether to test the storage's lock. While the storage is in use, opening it a
+      second time, or that second object's ``load``, must raise instead of waiting. Pass False if
+      something else ensures that only one engine runs.
+
+    Returns a note on what no test can detect.
+
+    Raises :class:`WrongStorage` for the first rule that the storage breaks. If the storage already
+    has records, raises :class:`EngineStorageError` and changes nothing.
     """
     with ThreadPoolExecutor(1, "trex-check-storage") as thread:
         trial = _Trial(open_storage, thread)
