@@ -276,7 +276,7 @@ class MemoryReads(ABC):
         return (
             f"listener {self._own_name()}: "
             f"the members of the ring {name or 'default'!r} are nodes of a "
-            "store. A program that is no node must not write to them by itself, because it can "
+            "store. A program that is not a node must not write to them directly, because it can "
             "miss a node that joins or returns. Use open_gateway instead of writers(): see "
             "docs/add-ons/store.md#gateways"
         )

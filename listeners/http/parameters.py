@@ -44,8 +44,8 @@ class Level(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         Literal["local", "linearizable", "stale"],
         Meta(
             description="`linearizable`: the answer has everything that was acknowledged before "
-            "the request. `stale`: answer also if the listener has not caught up since its start, "
-            "or from the old rows of a store that has stopped."
+            "the request. `stale`: answer even if the listener has not caught up since it started, "
+            "or if its store has stopped and has only old rows."
         ),
     ] = "local"
     at_least: Annotated[
@@ -144,7 +144,8 @@ class OfKeyNodes(Level, frozen=True, kw_only=True):
     key: Annotated[str, Meta(description="The key, percent-encoded: `a/b` is `a%2Fb`.")]
     ring: RingName = DEFAULT_RING
     read: Annotated[
-        Literal["linearizable"], Meta(description="An older answer could lose a write.")
+        Literal["linearizable"],
+        Meta(description="Always linearizable, because a stale answer could lose a write."),
     ] = "linearizable"
 
 

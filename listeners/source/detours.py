@@ -153,13 +153,15 @@ class Detours:
         errors = [error for _, error in sorted(self._errors().items())]
         for error in errors:
             if isinstance(error, KeysError):
-                return f"It can follow no voter. Voter {error.helper} answers, but {error.reason}"
+                return (
+                    f"It cannot follow any voter. Voter {error.helper} answers, but {error.reason}"
+                )
         if not errors:
             return ""
         reasons = "".join(f"Voter {error.helper}: {error.reason}. " for error in errors)
         return (
-            f"It can follow no voter. {reasons}If the voters were changed or moved, copy the new "
-            "cluster file and new credentials to this machine, and restart the listener"
+            f"It cannot follow any voter. {reasons}If the voters were changed or moved, copy the "
+            "new cluster file and new credentials to this machine, and restart the listener"
         )
 
 

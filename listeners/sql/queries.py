@@ -345,7 +345,10 @@ def _check_zones(
 def _limited_distance(name: str) -> str:
     """The SQL of a macro that replaces the text distance function ``name`` in one connection. The
     macro fails if the product of the lengths of the two texts is above DISTANCE_MAX."""
-    why = f"{name}: the product of the lengths of the texts is over {DISTANCE_MAX}. Use left()"
+    why = (
+        f"{name}: the two strings are too long: the product of the lengths in bytes is over "
+        f"{DISTANCE_MAX}. Shorten them with left()"
+    )
     first = f"CASE WHEN strlen(a) * strlen(b) > {DISTANCE_MAX} THEN error('{why}') ELSE a END"
     forms = (f"(a, b{more}) AS system.main.{name}({first}, b{more})" for more in ("", ", cutoff"))
     return f"CREATE OR REPLACE TEMP MACRO {name}{', '.join(forms)}"

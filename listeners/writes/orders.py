@@ -151,8 +151,8 @@ def put_member(
             raise RefusedError(
                 400,
                 "invalid",
-                f"The body is a copy from before {name!r} was set to {marks.set_state}, so it is "
-                "unclear whether that should end. Nothing was changed. Read the member again",
+                f"The body was copied before {name!r} was set to {marks.set_state}, so it is "
+                "unclear whether you want to undo that. Nothing was changed. Read the member again",
             )
         return _keep_marks(found, replace(update, state=state, lease=lease or None), headers)
     conditional = _if(headers, MemberRangeCompare, name, update if headers.match else join)

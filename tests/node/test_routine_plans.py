@@ -89,7 +89,7 @@ def test_the_settings_change_under_writes(store):
         (["--replicas=5"], "too few for 5 copies"),
         (["--tokens-per-weight=513"], "1 to 512"),
         (["--spread=wide"], "balanced"),
-        ([], "Say what"),
+        ([], "Specify a setting"),
     ):
         ran = trex(store, "ring", "set", ring, *flags)
         assert ran.code != 0 and why in " ".join(ran.err.split())

@@ -164,7 +164,7 @@ async def test_each_step_says_what_has_to_come_first(here):
                 await step
 
         await refused(plans.start("n0"), "There is no plan for n0")
-        await refused(plans.join("n0"), "n0 has ranges of the ring already")
+        await refused(plans.join("n0"), "n0 already has ranges of the ring")
         await refused(plans.leave("n9"), "There is no member n9")
         await refused(plans.move("n0", weight=200), "weight: must be 1 to 128")
         first = await plans.join("n4", tokens=(50,))
@@ -349,7 +349,7 @@ async def test_a_plan_is_finished_while_members_are_written_all_the_time(here, m
 
         monkeypatch.setattr(plans_module, "look", look)
         monkeypatch.setattr(client, "txn", too_late)
-        with pytest.raises(Rejected, match="Others changed members or plans again and again"):
+        with pytest.raises(Rejected, match="Members or plans kept changing"):
             await client.plans.move("m1", weight=2, deadline_s=3)
 
 

@@ -119,7 +119,7 @@ class Plans:
         asked = Plan("leave", "prepared", (), member=member, accepts_loss=accept_loss)
         if others and len(names := sorted({member, *others})) > 1:
             if len(names) > LEAVES_MAX:
-                raise Rejected("quota", f"At most {LEAVES_MAX} nodes can leave by one plan")
+                raise Rejected("quota", f"At most {LEAVES_MAX} nodes can leave in one plan")
             await self._need_level("A plan for several nodes", deadline_s)
             asked = msgspec.structs.replace(asked, member=names[0], others=tuple(names[1:]))
         return await self._prepare(asked, None, wait_s, deadline_s)
@@ -142,7 +142,7 @@ class Plans:
         given = {part: value for part, value in parts if value is not None}
         if not given:
             raise Rejected(
-                "invalid", "Say what is to change: replicas, spread or tokens per weight"
+                "invalid", "Specify a setting to change: replicas, spread or tokens per weight"
             )
         if any(type(each) not in (int, NoneType) for each in (replicas, tokens_per_weight)):
             raise TypeError("replicas and tokens_per_weight must be int")
@@ -166,7 +166,10 @@ class Plans:
             decided = node_plans.requested_settings(view.nodes, settings)
             own = settings.tokens_per_weight * sum(each.weight for each in view.nodes.nodes)
             if elsewhere and own + elsewhere > TOKENS_MAX:
-                raise Rejected("quota", f"All rings would have over {TOKENS_MAX} tokens. Use fewer")
+                raise Rejected(
+                    "quota",
+                    f"The rings would have more than {TOKENS_MAX} tokens in total. Use fewer",
+                )
             return _shown(view, asked, decided)
 
         plan = await self._step(member, decide, deadline_s)
@@ -190,7 +193,9 @@ class Plans:
                     f"Start {member} without its data instead: it copies its ranges again"
                 )
             if not by or ring_name_of(view.specs, by) != view.name:
-                raise Rejected("invalid", f"{by!r} is not an id of the ring of {member}")
+                raise Rejected(
+                    "invalid", f"{by!r} is not a valid member id in the same ring as {member}"
+                )
             if by in view.members and view.members[by].state == "down":
                 raise refused(f"{by} is down. Choose a new node, or use `trex ring leave {member}`")
             return _prepared(view, msgspec.structs.replace(asked, accepts_loss=accept_loss))
@@ -210,7 +215,7 @@ class Plans:
         """Prepare a plan that changes the weight, zone or tokens of ``member``. The values are
         given as for :meth:`Client.update`."""
         if weight is None and zone is None and tokens is None:
-            raise Rejected("invalid", f"Say what {member} is to get: weight, zone or tokens")
+            raise Rejected("invalid", f"Specify a new weight, zone or tokens for {member}")
         asked = Plan("move", "prepared", (), weight, zone, tokens, member=member)
         return await self._prepare(asked, None, wait_s, deadline_s)
 
@@ -237,9 +242,11 @@ class Plans:
         if plan.of_nodes:
             raise node_plans.by_themselves(plan.member)
         if plan.step != "started":
-            raise refused(f"The plan for {plan.member} is not started, so nobody fetches yet")
+            raise refused(
+                f"The plan for {plan.member} is not started, so no member is fetching ranges yet"
+            )
         if others := [each for each in members if each not in plan.gainers]:
-            raise refused(f"{others[0]} gains no ranges by the plan for {plan.member}")
+            raise refused(f"{others[0]} gains no ranges in the plan for {plan.member}")
         keys = [fetched_key(plan, each) for each in members or plan.gainers]
         result = await self._client.txn(
             compare=[when.config(plan.key, slot=plan.slot)],
@@ -376,8 +383,8 @@ class Plans:
                     raise
                 if plan.lease and await self._client.lease_info(plan.lease) is None:
                     raise refused(
-                        f"The lease of {member} has ended, and with it the plan: {member} has left "
-                        "at once. Check that its ranges have enough copies"
+                        f"The lease of {member} has ended, which also ended the plan: {member} has "
+                        "left immediately. Check that its ranges have enough copies"
                     ) from error
                 # Other clients finished the plan.
                 return await applied(msgspec.structs.replace(plan, slot=view.slot))
@@ -391,7 +398,8 @@ class Plans:
             report(f"Waiting for {named(missing)} to fetch ranges")
             if left_s <= 0:
                 raise Behind(
-                    f"By the plan for {member}, these still have to fetch ranges: {named(missing)}",
+                    f"In the plan for {member}, these members still have to fetch ranges: "
+                    f"{named(missing)}",
                     missing,
                 )
             key = fetched_key(plan, missing[0])
@@ -452,8 +460,8 @@ class Plans:
             left_s = ends - anyio.current_time()
             if view is not None and left_s <= 0:
                 raise last_error or refused(
-                    f"Others changed members or plans again and again for {given_s:g} s. Nothing "
-                    "was written. Give it more time"
+                    f"Members or plans kept changing for {given_s:g} s. Nothing was written. Try "
+                    "again with a longer deadline"
                 )
             if view is not None:  # a last read that is cut short would look like a lost quorum
                 left_s = max(left_s, WRITE_S_MIN)
@@ -491,7 +499,7 @@ def _prepared(view: RingView, asked: Plan, given: MemberUpdate | None = None) ->
     ``given`` has the fields of a joining member. Raises Rejected if the plan is not possible.
     """
     if asked.others and not view.has_nodes and asked.member in view.members:
-        raise refused("Only the nodes of a store can leave by one plan. Name one member at a time")
+        raise refused("Only the nodes of a store can leave together. Pass one member at a time")
     if not view.has_nodes or asked.change == "join":
         return prepared(_by_hand(view, asked.member), asked, given)
     return _shown(view, asked, node_plans.requested(view.nodes, asked))
@@ -512,7 +520,10 @@ def _shown(view: RingView, asked: Plan, decided: Plan | Txn) -> Plan | Edit:
 def _cancelled(view: RingView, member: str) -> Edit:
     row = view.members.get(member)
     if row is not None and row.node and row.state == "joining":
-        raise refused(f"{member} would ask for another plan at once. Stop its program instead")
+        raise refused(
+            f"If you cancelled this plan, {member} would immediately request another one. Stop "
+            "its program instead"
+        )
     plan = view.plan(member)
     if not plan.of_nodes:
         return cancelled(view, member)

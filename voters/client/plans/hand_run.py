@@ -162,8 +162,8 @@ def finished(view: RingView, member: str) -> Edit:
         raise NotYetError(no_source_text(member, down))
     if missing := view.waits_for(plan):
         raise NotYetError(
-            f"By the plan for {member}, these still have to fetch ranges: {named(missing)}. If "
-            f"they have, say so: `trex ring fetched {member}`"
+            f"In the plan for {member}, these members still have to fetch ranges: "
+            f"{named(missing)}. If they have already done so, run `trex ring fetched {member}`"
         )
     compare: list[Compare] = [
         when.config(plan.key, slot=plan.slot),
@@ -302,7 +302,7 @@ def _checked(
             )
         return row
     if owns and known is None:
-        raise Rejected("exists", f"{member} has ranges of the ring already", row.updated_slot)
+        raise Rejected("exists", f"{member} already has ranges of the ring", row.updated_slot)
     if asked.lease not in (0, row.lease) or without_slots(
         member_after(row, given)
     ) != without_slots(row):

@@ -61,8 +61,8 @@ def _why_silent(view: NodeRing, names: Sequence[str]) -> str:
     rows = (view.members[name] for name in names)
     if any(row.node is not None and not row.node.listens for row in rows):
         why += (
-            ". A node over HTTP gives it by its requests for work, if its listener is newer than "
-            "TRex 0.3.0"
+            ". A node that uses HTTP gives that sign by requesting work, if its listener is newer "
+            "than TRex 0.3.0"
         )
     return why
 
