@@ -1,9 +1,10 @@
 """Locks, read and write locks, semaphores and elections.
 
-A client requests a lock, or enters an election, by making a *claim* that is attached to its own
-lease. The voters grant the claims on a name in order of arrival, and the slot of the grant is the
-fencing token. A claim is removed with its lease, so nothing is left behind by a client that died,
-gave up, or never learned whether its claim arrived. A waiting client sends only lease renewals.
+A client requests a lock, or enters an election, by making a *claim*. Each claim is attached to a
+separate lease. The voters grant the claims on a name in order of arrival, and the slot of the grant
+is the fencing token. A claim is removed with its lease, so nothing is left behind by a client that
+died, gave up, or never learned whether its claim arrived. A waiting client sends only lease
+renewals.
 
 The block that holds the lock is cancelled as soon as the client can no longer be sure that it holds
 it. A paused process notices this late, so the protected resource should check the fencing token:
