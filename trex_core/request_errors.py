@@ -67,6 +67,11 @@ def had_no_effect(error: TrexError) -> bool:
     return error.retry_safe or (isinstance(error, Unavailable) and error.ran is False)
 
 
+def wrong_key(key: object) -> TypeError:
+    """The error for a ring lookup whose key has the wrong type. No logged command returns it."""
+    return TypeError(f"key must be str or bytes, not {key!r:.100}")
+
+
 def late_at_leader(message: str) -> NoQuorum:
     """The error for a request that was not done in time, although a voter leads."""
     error = NoQuorum(message)

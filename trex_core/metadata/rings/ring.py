@@ -46,6 +46,7 @@ from trex_paxos.core.metadata.commands import (
 )
 from trex_paxos.core.metadata.ordered import NOTHING, Ordered, finished, sorting
 from trex_paxos.core.metadata.rings.balanced import BalancedWalk, Entry
+from trex_paxos.core.request_errors import wrong_key
 
 TOKEN_MAX: Final = (1 << 64) - 1
 """The largest token."""
@@ -156,7 +157,7 @@ def key_token(key: str | bytes) -> int:
     try:
         digest.update(key.encode() if isinstance(key, str) else key)
     except TypeError:
-        raise TypeError(f"key must be str or bytes, not {key!r:.100}") from None
+        raise wrong_key(key) from None
     token: int = _WORD.unpack_from(digest.digest())[0]
     return token
 
