@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import textwrap
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
@@ -77,6 +78,8 @@ COMMON_PARAMETERS = (
 """Parameters that many signatures share. The page gives their types and defaults once."""
 WIDTH = 100
 CONSTANT = r"\b[A-Z]+(?:_[A-Z]+)+\b"
+EXAMPLE = re.compile(r"(?<=\bexample:\n\n)( {4}.*(?:\n+ {4}.*)*)")
+"""The code of an example, which is indented, and follows "For example:" and a blank line."""
 HOMES_OF_CONSTANTS = (
     "trex_paxos.core.metadata.commands",
     "trex_paxos.core.wire.messages",
@@ -286,6 +289,8 @@ def _section(entry: Entry) -> str:
             same.append(f"`{each.name}`")
         elif owner != title and each.doc:
             inherited.setdefault(owner, []).append(f"`{each.name}`")
+        elif _needs_heading(each):
+            methods.append(_method(title, each))
         elif _repeats_parameters(each, _async_member(entry, each.name)):
             items.append(_item(_signature(each, inside="..."), each))
         elif _is_method(each):
@@ -337,6 +342,11 @@ def _repeats_parameters(blocking: Entry, twin: Entry | None) -> bool:
     return bool(ours) and ours == _parameters(twin.module, twin.node.args)
 
 
+def _needs_heading(member: Entry) -> bool:
+    """Whether the docstring has an example or a list, which cannot be nested in a list's item."""
+    return bool(EXAMPLE.search(member.doc)) or "\n\n- " in member.doc
+
+
 def _item(name: str, member: Entry) -> str:
     text = _markdown(member).replace("\n", "\n  ").replace("\n  \n", "\n\n")
     return f"- `{name}`\\\n  {text}"
@@ -351,12 +361,13 @@ def _is_method(member: Entry) -> bool:
 
 
 def _method(title: str, method: Entry) -> str:
-    """A method under a heading of its own, whose anchor is like ``client-put``.
+    """A member under a heading of its own, whose anchor is like ``client-put``.
 
     With a dot, ``Listener.status`` would get the anchor of a class ``ListenerStatus``.
     """
     heading = f"#### {title}: {method.name}"
-    return f"{heading}\n\n{_code(_heading_code(method))}\n\n{_markdown(method)}"
+    code = _heading_code(method) if isinstance(method.node, Function) else _signature(method)
+    return f"{heading}\n\n{_code(code)}\n\n{_markdown(method)}"
 
 
 def _only_refers(member: Entry) -> bool:
@@ -476,8 +487,16 @@ def _link(title: str, text: str = "") -> str:
 
 
 def _markdown(entry: Entry) -> str:
-    """A docstring as Markdown, with links to the names that have a heading, and with the values of
-    constants in place of their names."""
+    """A docstring as Markdown. The code of its examples is fenced, and otherwise unchanged."""
+    parts = EXAMPLE.split(entry.doc)
+    parts[::2] = [_prose(entry.module, text) for text in parts[::2]]
+    parts[1::2] = [_code(textwrap.dedent(code)) for code in parts[1::2]]
+    return "".join(parts)
+
+
+def _prose(module: str, doc: str) -> str:
+    """Text from a docstring of ``module``, with links to the names that have a heading, and with
+    the values of constants in place of their names."""
 
     def role(found: re.Match[str]) -> str:
         text = re.sub(r"^(?:trex_paxos|trex_core|listeners)\.(?:[a-z_]+\.)*", "", found[2])
@@ -485,5 +504,5 @@ def _markdown(entry: Entry) -> str:
         is_member = found[1] in {"meth", "attr"} and "." not in text
         return _link(title, text) if title in titles().values() and not is_member else f"`{text}`"
 
-    text = re.sub(r":(\w+):`~?([\w.]+)`", role, entry.doc.replace("``", "`"))
-    return re.sub(CONSTANT, lambda found: _constant(entry.module, found[0]), text)
+    text = re.sub(r":(\w+):`~?([\w.]+)`", role, doc.replace("``", "`"))
+    return re.sub(CONSTANT, lambda found: _constant(module, found[0]), text)

@@ -36,6 +36,7 @@ import pytest
 
 import trex_paxos
 from tests import reference
+from tests.reference import EXAMPLE
 from tests.voters.client.watch.ports import Ports
 from trex_paxos import engine, listeners, testing, voters
 from trex_paxos.dashboard.admin.cluster_init import cluster_file
@@ -47,7 +48,7 @@ from trex_paxos.voters import do, when
 from trex_paxos.voters.client.rings import BlockingRings
 
 PACKAGE = Path(trex_paxos.__file__).parent
-EXAMPLE = re.compile(r"For\s+example:\n\n((?: {4}.*\n?|\n)+)")
+CODE = re.compile(r"\n\n {4}|>>>|```")
 RESULT_IN_COMMENT = re.compile(
     r"""  # (?:[-=]>|prints\b|["'\[{(]|(?:\d+|True|False|None)$)""", re.MULTILINE
 )
@@ -239,11 +240,23 @@ def test_a_blocking_method_inherits_an_example_that_suits_it(source, run):
     run(source)
 
 
-def test_the_examples_of_all_public_names_were_found():
+def test_all_code_in_a_public_docstring_is_an_example_that_is_run():
     found = {code for _, code in EXAMPLES}
-    for entry in reference.titles():
+    for entry, title in reference.titles().items():
         for each in (entry, *reference.members(entry)):
             assert set(map(textwrap.dedent, EXAMPLE.findall(each.doc))) <= found
+            assert not CODE.search(EXAMPLE.sub("", each.doc)), (
+                f'{title}, {each.name}: put "For example:" and a blank line before indented code'
+            )
+
+
+def test_the_reference_shows_each_example_unchanged_as_a_block_of_code():
+    page = reference.reference()
+    docs = [each.doc for entry in reference.titles() for each in (entry, *reference.members(entry))]
+    examples = [textwrap.dedent(code) for doc in docs for code in EXAMPLE.findall(doc)]
+    assert examples
+    for code in examples:
+        assert f"example:\n\n```py\n{code}\n```\n" in page
 
 
 @pytest.mark.parametrize(
