@@ -73,6 +73,7 @@ from trex_paxos.core.request_errors import (
     had_no_effect,
 )
 from trex_paxos.core.wire.messages import Outcome
+from trex_paxos.runtime.aio.wrong_with import async_only
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters import do, when
 from trex_paxos.voters.client.leases import LOG, HeldLease, LeaseKeeper
@@ -571,6 +572,7 @@ class BaseClient:
         """All leases, sorted by id."""
         return await self._ask_pages(LeaseList(), deadline_s)
 
+    @async_only
     @asynccontextmanager
     async def lease(
         self, ttl_ms: int, *, deadline_s: float | None = None
@@ -604,6 +606,7 @@ class BaseClient:
             except TrexError:
                 return
 
+    @async_only
     @asynccontextmanager
     async def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None

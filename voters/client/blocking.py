@@ -21,6 +21,7 @@ from trex_paxos.runtime.aio.loop_thread import (
     LoopThread,
     next_while_main_runs,
 )
+from trex_paxos.runtime.aio.wrong_with import BlockingOnly
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
@@ -34,7 +35,7 @@ from trex_paxos.voters.client.marked import (
 from trex_paxos.voters.client.registration import (
     BlockingCallback,
     BlockingRegistration,
-    for_threads,
+    RegisteredBlock,
     in_thread,
 )
 from trex_paxos.voters.client.threaded import Threaded, blocking
@@ -334,7 +335,7 @@ class BlockingClient(Threaded[Client]):
             wait=wait,
             deadline_s=deadline_s,
         )
-        return for_threads(self, thread.within(block, owner=self))
+        return RegisteredBlock(self, thread.within(block, owner=self))
 
     def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
@@ -347,7 +348,7 @@ class BlockingClient(Threaded[Client]):
         return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s), owner=self)
 
 
-class BlockingBarrier:
+class BlockingBarrier(BlockingOnly):
     """As :class:`Barrier`, for programs with threads. If the ``with`` block loses its hold on the
     barrier, the thread is not interrupted: see :meth:`BlockingClient.lock`."""
 
@@ -377,7 +378,7 @@ class BlockingBarrier:
         client.run(lambda: client.client.barrier(self._name).wait(deadline_s=deadline_s))
 
 
-class BlockingCounter:
+class BlockingCounter(BlockingOnly):
     """As :class:`Counter`, for programs with threads."""
 
     def __init__(self, client: BlockingClient, name: str) -> None:

@@ -11,13 +11,14 @@ import anyio
 
 from trex_paxos.core.access import may_read, why_unreadable
 from trex_paxos.core.request_errors import NotGranted, Rejected, Unauthorized
+from trex_paxos.runtime.aio.wrong_with import AsyncOnly
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.locks import HeldClaim
 from trex_paxos.voters.driver.arguments import as_sent
 from trex_paxos.voters.driver.driver import known_grant
 
 
-class Barrier:
+class Barrier(AsyncOnly):
     """A barrier that makes :meth:`wait` block while any client keeps it closed.
 
     Get one from :meth:`Client.barrier`. It is closed for the duration of an ``async with`` block.
@@ -27,6 +28,8 @@ class Barrier:
     Closing the barrier acquires the :meth:`Client.read_lock` of the same name. If that lock is
     lost, the block is cancelled and raises :class:`Fenced`.
     """
+
+    _opener = "barrier"
 
     def __init__(
         self,
@@ -76,11 +79,13 @@ class Barrier:
             await self._client.driver.changed("claim", str(holder.id), holder.token, left_s)
 
 
-class Counter:
+class Counter(AsyncOnly):
     """An integer that clients share. Get one from :meth:`Client.counter`.
 
     It is stored as text at the key of the same name, and is 0 while that key does not exist.
     """
+
+    _opener = "counter"
 
     def __init__(self, client: BaseClient, name: str) -> None:
         self._client = client

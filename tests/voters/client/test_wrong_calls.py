@@ -45,6 +45,12 @@ BLOCKS = {
     "barrier": lambda client, name: client.barrier(name, ttl_ms=LONG_MS),
     "lease": lambda client, _: client.lease(LONG_MS),
 }
+ALL_BLOCKS = {
+    **BLOCKS,
+    "keep_alive": lambda client, _: client.keep_alive(1, LONG_MS),
+    "registered": lambda client, name: client.registered(name),
+    "counter": lambda client, name: client.counter(name),
+}
 
 
 class Word(Enum):
@@ -345,10 +351,41 @@ async def test_a_plain_with_names_the_method_and_the_blocking_api(cluster):
     with pytest.raises(TypeError, match=r"async with connect\(.*connect_blocking"), opening:
         pass
     async with opening as client:
-        for kind, block in CLAIMS.items():
+        for kind, block in ALL_BLOCKS.items():
             advice = rf"async with {kind}\(.*connect_blocking"
             with pytest.raises(TypeError, match=advice), block(client, "x"):
                 pass
+
+
+async def test_a_plain_with_on_an_async_watch_names_the_blocking_api(cluster, tmp_path):
+    async with connect(cluster.config_path, cluster.credentials()) as client:
+        watch = client.watch(via=f"unix:{tmp_path}/port")
+        with pytest.raises(TypeError, match=r"async with watch\(.*connect_blocking"), watch:
+            pass
+
+
+@pytest.mark.parametrize("kind", ["client", *ALL_BLOCKS])
+async def test_an_async_with_on_a_blocking_object_says_what_to_use(client, kind, name):
+    with pytest.raises(TypeError, match=r"use `with` instead of `async with`.*connect\(\)"):
+        async with client if kind == "client" else ALL_BLOCKS[kind](client, name):
+            pass
+
+
+async def test_a_lease_and_a_blocking_registration_also_work_as_decorators(cluster, client, name):
+    @client.registered(name)
+    def member():
+        return client.member(name)
+
+    async with connect(cluster.config_path, cluster.credentials(), deadline_s=SOON_S) as other:
+
+        @other.lease(LONG_MS + 1)
+        async def ttls():
+            return [each.ttl_ms for each in await other.leases()]
+
+        for _ in range(2):
+            assert member().id == name
+            assert (await ttls()).count(LONG_MS + 1) == 1
+    assert client.member(name) is None
 
 
 async def test_a_machine_class_is_rejected_only_if_it_needs_an_instance(tmp_path):

@@ -22,6 +22,7 @@ from trex_paxos.runtime.aio.loop_thread import (
     LoopThread,
     next_while_main_runs,
 )
+from trex_paxos.runtime.aio.wrong_with import AsyncOnly
 from trex_paxos.runtime.deliveries import Delivery
 from trex_paxos.voters.client.watch.addresses import Via, addresses_of
 from trex_paxos.voters.client.watch.follower import OUTAGE_S, PortFollower, WatchQuestion
@@ -87,7 +88,7 @@ def _cancel(task: asyncio.Task[None]) -> None:
         task.get_loop().call_soon_threadsafe(task.cancel)
 
 
-class PrefixWatch:
+class PrefixWatch(AsyncOnly):
     """An async iterator over the changes under a prefix. Get one from :meth:`Client.watch`.
 
     ``async with`` waits until the watch has started, and closes it afterwards. A watch is also
@@ -118,6 +119,8 @@ class PrefixWatch:
       certificate from your own CA if this machine trusts that CA (which you can set with
       ``SSL_CERT_FILE``).
     """
+
+    _opener = "watch"
 
     def __init__(
         self, follower: PortFollower, closed: Callable[[], Awaitable[None]] = anyio.sleep_forever

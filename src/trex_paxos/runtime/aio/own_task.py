@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 import anyio
 
+from trex_paxos.runtime.aio.wrong_with import AsyncOnly
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -46,7 +48,7 @@ def named(name: str, block: AbstractAsyncContextManager[T]) -> AbstractAsyncCont
     """Make the errors of ``block``, from :func:`in_own_task`, refer to the public method ``name``
     instead of the internal function."""
     assert isinstance(block, _InOwnTask)
-    block._name = name  # noqa: SLF001 - same module
+    block._opener = name  # noqa: SLF001 - same module
     return block
 
 
@@ -72,7 +74,7 @@ def in_own_task(
     return open_
 
 
-class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
+class _InOwnTask(AsyncOnly, AbstractAsyncContextManager[T], Generic[T]):
     """One block at a time. The *owner* is the task that has entered the block.
 
     - Only ``_task`` enters and exits the wrapped manager.
@@ -84,13 +86,10 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
       its place. A cancellation from elsewhere that has ended the block is passed on.
     """
 
-    _name = ""
-    """``__getattr__`` reads this, and would recurse on an object that has no name yet."""
-
     def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
         self._make = make
         self._next: AbstractAsyncContextManager[T] | None = make()  # wrong arguments raise here
-        self._name = name
+        self._opener = name
         self._is_open = False
 
     if not TYPE_CHECKING:  # a type checker finds these mistakes by itself
@@ -103,28 +102,18 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         def __await__(self) -> NoReturn:
             raise TypeError(self._how())
 
-        def __enter__(self) -> NoReturn:
-            opener = self._name if self._name.startswith(("open_", "connect")) else "connect"
-            raise TypeError(f"{self._how()} Without asyncio, use {opener}_blocking().")
-
-        # Without this, `with` would raise Python's own error before it calls `__enter__`.
-        def __exit__(self, *_: object) -> None: ...
-
-    def _how(self) -> str:
-        return f"{self._name}() is not open yet. Use `async with {self._name}(...) as opened:`."
-
     async def __aenter__(self) -> T:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError as error:
             raise RuntimeError(
-                f"{self._name}() needs asyncio, but a different event loop is running. If you use "
-                'anyio.run, omit backend="trio".'
+                f"{self._opener}() needs asyncio, but a different event loop is running. If you "
+                'use anyio.run, omit backend="trio".'
             ) from error
         if self._is_open:
             raise RuntimeError(
-                f"this {self._name}() is already in use. Call {self._name}() again for each `async "
-                "with` block"
+                f"this {self._opener}() is already in use. Call {self._opener}() again for each "
+                "`async with` block"
             )
         self._is_open = True
         try:
@@ -145,7 +134,7 @@ class _InOwnTask(AbstractAsyncContextManager[T], Generic[T]):
         self._scope = anyio.CancelScope()
         # A generator runs only once, so each further block needs a new manager.
         manager, self._next = self._next or self._make(), None
-        self._task = asyncio.create_task(self._run(manager, opened), name=self._name)
+        self._task = asyncio.create_task(self._run(manager, opened), name=self._opener)
         _tasks[self._task] = None
         self._task.add_done_callback(_tasks.pop)
         try:
