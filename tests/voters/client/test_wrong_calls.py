@@ -132,6 +132,46 @@ async def test_closing_an_async_client_sets_lost(cluster, kind, name):
         await asyncio.wait_for(task, SOON_S)
 
 
+@pytest.mark.parametrize("is_reading", [False, True], ids=["idle", "reading"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"check": lambda: True, "linger_s": 0}, {"grace_s": 60, "linger_s": 0}],
+    ids=["plain", "check", "grace"],
+)
+async def test_closing_an_async_client_is_a_loss_for_its_registration(
+    cluster, options, is_reading, name
+):
+    entered, lost = asyncio.Queue(), asyncio.Queue()
+    read_began, is_closed, may_exit = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def job(client):
+        async with client.registered(name, on_lost=lost.put_nowait, **options) as registration:
+            entered.put_nowait(registration)
+            await may_exit.wait()
+
+    async def late_read(*args, **kwargs):
+        read_began.set()
+        await is_closed.wait()
+        return await read(*args, **kwargs)
+
+    async with asyncio.timeout(SOON_S):
+        async with connect(cluster.config_path, cluster.credentials(), deadline_s=SOON_S) as client:
+            task = asyncio.create_task(job(client))
+            registration = await entered.get()
+            if is_reading:
+                read, client.member = client.member, late_read
+                await client.update(name, weight=2)  # which makes the registration read the member
+                await read_began.wait()
+            assert registration.joined
+        is_closed.set()
+        assert not registration.joined
+        assert await lost.get() is registration
+        assert await registration.wait_lost() == 1
+        assert not task.done()  # the block is never cancelled
+        may_exit.set()
+        await task
+
+
 def test_the_exit_of_the_interpreter_does_not_set_lost(cluster, client, name):
     program = """
 import atexit, sys

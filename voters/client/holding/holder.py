@@ -235,6 +235,9 @@ class Holder:
 
     async def _step(self, held: HeldLease) -> None:
         """Read the member, and make one write, or wait for a reason to read again."""
+        # Otherwise a read that keeps failing, as on a closed client, would hide the loss.
+        if held.lost.is_set():
+            return
         self._wake = anyio.Event()
         found = await self._client.member(self._id, deadline_s=self._left_s())
         named = holder_of(found) if found else 0
