@@ -36,7 +36,8 @@ CHECK_S: Final = 0.5
 
 
 class NotReadyError(RuntimeError, BaseTrexError):
-    """The listener has not caught up since its start, so an answer could be wrong."""
+    """The listener has not caught up since it started, so its answer could be wrong. Call
+    ``wait_ready`` first, or use ``last_known()`` if stale data is acceptable."""
 
 
 class NoPartitionError(LookupError, BaseTrexError):
@@ -44,12 +45,16 @@ class NoPartitionError(LookupError, BaseTrexError):
 
 
 class ListenerStatus(msgspec.Struct, frozen=True):
-    """The position and condition of a listener.
+    """A listener's progress and health, as returned by ``listener.status``.
 
-    ``stored`` is None without a store. ``lag`` is the number of slots by which ``applied`` is
-    behind ``tip``. ``counters`` count since the start. ``listeners_known`` counts this listener and
-    those whose reports were received, including silent ones until they expire. ``store_error`` is
-    the reason why nothing is being stored, such as a full disk; None if storing works.
+    - ``applied``: the newest slot that is applied to the state in memory.
+    - ``stored``: the newest slot in the store, or None if there is no store.
+    - ``tip``: the newest slot that the listener knows to be committed.
+    - ``lag``: how many slots ``applied`` is behind ``tip``.
+    - ``counters``: counts of events since the listener started.
+    - ``listeners_known``: this listener, plus those whose reports it has received. A listener that
+      has stopped reporting is counted until its entry expires.
+    - ``store_error``: why nothing is being stored, such as a full disk. None if storing works.
     """
 
     name: str
@@ -158,18 +163,32 @@ class MemoryReads(ABC):
         return view
 
     def last_known(self) -> ListenerView:
-        """The newest state and rings that the listener has, also before the listener is ready.
-        After a start without voters, they come from the listener's ``directory`` or from other
-        listeners, and the view's ``confirmed`` is False.
+        """Return the newest state and rings that the listener has, even if it is not ready.
 
-        Without a ``directory``, the ring is empty unless another listener in the same multicast
-        group still has the whole log in memory.
+        Use this if stale routing is better than none, such as when your program starts while the
+        voters are down. The data then comes from the listener's ``directory`` or from other
+        listeners, and the view's ``confirmed`` is false. For example:
+
+            view = listener.last_known()
+            if member := view.pick("user:42"):
+                print("send the request to", member.address)
+
+        If the listener starts without voters and has no ``directory``, the ring is empty, unless
+        another listener in the same multicast group still has the whole log in memory.
         """
         return self._view()
 
     @property
     def state(self) -> MetadataState:
-        """The metadata after slot :attr:`applied`. The value is immutable, and safe to keep."""
+        """The cluster's keys, members and leases as of slot :attr:`applied`, read from memory.
+
+        The value is immutable and safe to keep. Read ``state`` again to see later writes. Until the
+        listener is :attr:`ready`, the state may be incomplete. For example:
+
+            state = listener.state
+            assert state.members["web-1"].address == "10.0.0.7:8000"
+            assert state.config.get("no-such-key") is None
+        """
         replica = self._readable_replica()
         if replica.failure is not None or monotonic() >= self._check_at_s:  # as in `_view`
             self._noting_read(replica).check()
@@ -177,8 +196,12 @@ class MemoryReads(ABC):
 
     @property
     def ring(self) -> Ring:
-        """The default ring after slot :attr:`applied`, equal at all listeners that are at the same
-        slot. The ring is computed at first use, and updated at the first use after a change."""
+        """The default hash ring as of slot :attr:`applied`.
+
+        All listeners that are at the same slot have the same ring. It is computed when you first
+        use it, and updated on the first use after a change. To route a request, use :meth:`pick`,
+        which also takes the members' health into account.
+        """
         return self._view().ring
 
     @property
@@ -191,7 +214,7 @@ class MemoryReads(ABC):
 
     @property
     def plans(self) -> tuple[Plan, ...]:
-        """The changes of the default ring that are under way after slot :attr:`applied`, by
+        """The plans that are changing the default ring as of slot :attr:`applied`, ordered by
         member."""
         return self.plans_of("")
 
@@ -205,24 +228,54 @@ class MemoryReads(ABC):
         return tuple(plan for plan in plans if ring_name_of(state.rings, plan.member) == name)
 
     def pick(self, key: str | bytes, ring: str = "") -> Pick | None:
-        """The member to send a request for ``key`` to: the first one clockwise that serves, in the
-        default or a named ``ring``. None if no member serves. Any thread may call this. Raises
-        :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`."""
+        """Choose the member that should handle a request for ``key``, or None if none is serving.
+
+        The result is the first serving member clockwise from the key on the hash ring. Normally,
+        that means a member that is up: :class:`Pick` describes the exception. The call makes no
+        network request, and any thread may make it. For example:
+
+            member = listener.pick("user:42")
+            if member is not None:
+                assert (member.id, member.address) == ("web-1", "10.0.0.7:8000")
+
+        Pass ``ring`` to use a named ring instead of the default ring. To choose members for retries
+        too, use :meth:`picks`.
+
+        Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
+        the ring does not exist.
+        """
         view = self._view()
         if not view.confirmed:  # checked here, because one more call slows each request
             view = self._confirmed_view("which members serve")
         return view.pick(key, ring)
 
     def picks(self, key: str | bytes, count: int = 2, ring: str = "") -> tuple[Pick, ...]:
-        """Up to ``count`` members: :meth:`pick`, and then the choices for a retry. Among those,
-        members that surely serve come first. Raises as :meth:`pick`."""
+        """Choose up to ``count`` members to try for ``key``, in order.
+
+        The first is the result of :meth:`pick`. The rest are for retries, and among them, members
+        that are up come before those that are silent or failing. The result is empty if no member
+        is serving. For example:
+
+            for member in listener.picks("user:42", count=3):
+                print("try", member.address)
+
+        Raises the same errors as :meth:`pick`, and ``ValueError`` if ``count`` is below 1.
+        """
         return self._confirmed_view("which members serve").picks(key, count, ring)
 
     def cache_stamp(self, key: str | bytes, member: str, ring: str = "") -> int | None:
-        """A number to keep with a value that ``member`` caches for ``key``; None if that member is
-        not the :meth:`pick`. Take the stamp before you load the value. The value is valid while
-        this call gives the same number: no other member has been the pick since then. Raises as
-        :meth:`pick`.
+        """Return a stamp that tells ``member`` if its cached value for ``key`` is still valid.
+
+        The stamp is a number. Take it before you load the value, and keep the two together. The
+        value is valid for as long as this call returns the same number, which means that no other
+        member has been the key's :meth:`pick` in the meantime. The result is None if ``member`` is
+        not the pick now, and None is never a valid stamp. For example:
+
+            stamp = listener.cache_stamp("user:42", "web-1")
+            value = "loaded from the database"
+            # Later, before you use the cached value:
+            is_valid = stamp is not None and stamp == listener.cache_stamp("user:42", "web-1")
+            assert is_valid
 
         Keys that stay with ``member`` keep their stamps when other members join or leave. However,
         a stamp also changes:
@@ -232,22 +285,42 @@ class MemoryReads(ABC):
         - when the member's address, zone or weight changes, or ``tokens_per_weight`` is set;
         - when the listener misses changes, and whenever 1,000 members or 200,000 tokens have left.
 
-        The first call may block while it indexes the members that have left recently."""
+        The first call may block while it indexes the members that have left recently.
+
+        Raises the same errors as :meth:`pick`.
+        """
         return self._confirmed_view("which members serve").cache_stamp(key, member, ring)
 
     def owners(self, key: str | bytes, *, ring: str = "") -> tuple[Owner, ...]:
-        """All owners of ``key`` in the default or a named ``ring``, in ring order, as of slot
-        :attr:`applied`. Owners that are not current are included, and marked. Raises
-        :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`."""
+        """Return all owners of ``key``, in ring order, as of slot :attr:`applied`.
+
+        The owners are the members that hold a copy of the key. The result includes those that are
+        down or still catching up. Send requests only to those whose ``is_current`` is true.
+        For example:
+
+            current = [owner.id for owner in listener.owners("user:42") if owner.is_current]
+            assert current == ["web-1"]
+
+        Pass ``ring`` to use a named ring instead of the default ring.
+
+        Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
+        the ring does not exist.
+        """
         return self._confirmed_view("which owners are current").owners(key, ring=ring)
 
     def writers(self, key: str | bytes, *, ring: str = "") -> tuple[str, ...]:
-        """The members of the default or a named ``ring`` that must get a write of ``key``: the
-        key's owners, beginning with the first, and the members to which the key is about to move.
-        Raises :class:`NotReadyError` before the listener is ready, and :class:`NoRingError`.
+        """Return the ids of the members that must receive a write of ``key``.
 
-        In a ring of nodes, write through ``open_gateway`` instead. There the first call gives a
-        ``UserWarning``, because such a write can miss a node that joins or returns."""
+        These are the key's owners, starting with the first owner, and the members to which the key
+        is about to move. Pass ``ring`` to use a named ring instead of the default ring.
+
+        If the ring's members are nodes of a data store, write through ``open_gateway`` instead,
+        because a direct write can miss a node that is joining or returning. The first call for such
+        a ring issues a ``UserWarning``.
+
+        Raises :class:`NotReadyError` until the listener has caught up, and :class:`NoRingError` if
+        the ring does not exist.
+        """
         view = self._confirmed_view("all the members that must receive this write")
         state, name = view.state, known_ring(view, ring)
         if warning := self._warning_due(state, name):
@@ -306,8 +379,9 @@ class MemoryReads(ABC):
 
     @property
     def stored(self) -> int | None:
-        """The newest slot in the store; None without a store. This slot follows :attr:`applied`
-        within a few seconds, and at once for a query or :meth:`wait_stored`."""
+        """The newest slot in the store, or None if there is no store. It catches up with
+        :attr:`applied` within a few seconds, or immediately if you run a query or call
+        :meth:`wait_stored`."""
         storage = self._noting_read(self._own_replica()).storage
         return storage.writer.stored if storage is not None else None
 

@@ -191,8 +191,13 @@ has stopped answers with what it holds, where "local" fails."""
 
 
 class QueryResult(msgspec.Struct, frozen=True):
-    """The ``rows`` of a SELECT as of the stored ``slot``, which is ``lag`` slots behind the newest
-    known committed slot. ``types`` are DuckDB's names for the column types."""
+    """The result of a SQL query.
+
+    - ``columns``, ``types``: the name of each column, and DuckDB's name for its type.
+    - ``rows``: one tuple of values for each row.
+    - ``slot``: the stored slot whose state the query saw.
+    - ``lag``: how far ``slot`` is behind the newest slot that is known to be committed.
+    """
 
     columns: tuple[str, ...]
     types: tuple[str, ...]

@@ -27,14 +27,21 @@ from trex_paxos.runtime.logs import log_event
 
 
 def salvage(machine: Machine, *storages: EngineStorage | Iterable[bytes]) -> bytes:
-    """Return a saved state, for ``state=`` of a new cluster, from the storages of stopped voters.
-    Each may also be a list of records. ``machine`` must be new. Nothing is written.
+    """Recover the state from the storages of stopped voters, after a majority has been lost.
 
-    The state has all that these voters had accepted, so it may have commands that were never
-    answered. From a minority of the voters, answered commands may be missing: the logger
-    ``trex.engine`` then warns. It also warns if a storage records that voters differed, and names
-    the voter whose state is used. **Stop all old voters permanently first.** Raises
-    :class:`EngineStorageError` if a storage is unreadable, or if they do not belong together.
+    **Stop all old voters permanently first.** The result is a saved state. To start a new cluster
+    from it, pass it to :func:`format_storage` as ``state``. This call writes nothing.
+
+    The state has every command that these voters had accepted, so it may include commands that were
+    never acknowledged. If the storages are from only a minority of the voters, acknowledged
+    commands may be missing, and the logger ``trex.engine`` warns of that. It also warns if a
+    storage records that the voters diverged, and names the voter whose state is used.
+
+    - ``machine``: a new instance of your :class:`Machine`.
+    - ``storages``: one open storage for each surviving voter, or a list of its records.
+
+    Raises :class:`EngineStorageError` if a storage is unreadable, or if the storages do not belong
+    together.
     """
     seeds: list[Seed] = []
     checksums: dict[int, int] = {}

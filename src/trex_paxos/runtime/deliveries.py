@@ -14,9 +14,12 @@ KINDS: Final[tuple[str, ...]] = get_args(get_type_hints(Change)["kind"])
 
 
 class SlotChanges(msgspec.Struct, frozen=True):
-    """``writer`` is the name in the certificate that wrote the changes, and ``caller`` is the name
-    on whose behalf a listener's port wrote them. Each is None if there is no such name, or the name
-    is not known."""
+    """The changes that one slot of the log has made, as yielded by a subscription or a watch.
+
+    ``writer`` is the name in the certificate that wrote the changes, and ``caller`` is the name on
+    whose behalf a listener's port wrote them. Each is None if there is no such name, or the name is
+    not known.
+    """
 
     slot: int
     changes: tuple[Change, ...]
