@@ -145,3 +145,13 @@ async def test_an_older_listener_answers_local_reads_and_no_others(tmp_path: Pat
 def test_an_older_client_gets_local_reads():
     old = msgspec.msgpack.encode(OldRequest("SELECT 1", 1000, 5))
     assert msgspec.msgpack.decode(old, type=Request) == Request("SELECT 1", 1000, 5, "local")
+
+
+@pytest.mark.parametrize("method", ["wait_applied", "wait_stored"])
+def test_a_wait_for_the_result_of_a_write_says_to_pass_its_slot(method, trex_cluster, tmp_path):
+    wait = getattr(trex_cluster.listener(directory=tmp_path), method)
+    done = trex_cluster.client().put("colour", "green")
+    with pytest.raises(TypeError, match=r"not Done\(.*pass its `slot`"):
+        wait(done, DEADLINE_S)
+    wait(done.slot, DEADLINE_S)
+    wait(float(done.slot), DEADLINE_S)  # any number worked in 0.12.0
