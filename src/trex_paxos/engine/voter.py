@@ -413,7 +413,8 @@ class EngineVoter:
         Raises :class:`Failed` if ``apply`` raised an exception, and :class:`TooLarge` if the
         command is over 1 MiB. After ``deadline_s`` seconds, raises :class:`NoQuorum` if the command
         did not run and never will, and otherwise :class:`OutcomeUnknown`. In that case, submitting
-        the command again may apply it twice.
+        the command again may apply it twice. :class:`Compacted` means that the command ran, but
+        that its result is not available, because this voter caught up from a snapshot.
         """
         check_deadline(deadline_s)
         request = self._runner.engine.submit(command, deadline_s * self._runner.ticks_per_s)
