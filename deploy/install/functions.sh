@@ -30,7 +30,9 @@ _run_installer() {
 # send HOST USER NAME: copy the cluster file and the credentials NAME, which only USER may read.
 # It adds a line to ~/trex/machines, so that a recovery knows where new credentials belong.
 send() {
-  _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@" && _repair record "$@"
+  _send_files "$1" root 644 ~/trex/cluster /etc/trex cluster.toml && send_credentials "$@" || return
+  _repair record -- "$1" "$2" "$3" ||
+    echo "Warning: the files were sent, but not recorded. Add the line '$1 $2 $3' to ~/trex/machines." >&2
 }
 
 # send_credentials HOST USER NAME: the same without the cluster file.
