@@ -189,12 +189,17 @@ def _new_key_steps(cluster: ClusterConfig, voter: int, folder: Path) -> str:
     from trex_paxos.dashboard.health.judge.known_causes import how_to_record_key
 
     places = {each.id: with_port(each.host, each.client_port) for each in cluster.voters}
-    steps = how_to_record_key(voter, places.get(voter, "HOST:PORT"))
+    is_alone = list(places) == [voter]
+    steps = how_to_record_key(voter, places.get(voter, "HOST:PORT"), is_alone=is_alone)
+    if not is_alone:  # only other voters can give a new disk its vote
+        steps += (
+            f" If it has a new disk, run `trex voters replace {voter}` instead of removing and "
+            "adding it."
+        )
     return (
         f"Warning: listeners trust the old signing key of voter {voter}, and reject the new one, "
         f"until the log has the new key. Copy {folder} to the voter's machine, and restart the "
-        f"voter. If it has kept its disk, {steps} If it has a new disk, run "
-        f"`trex voters replace {voter}` instead of removing and adding it."
+        f"voter. If it has kept its disk, {steps}"
     )
 
 

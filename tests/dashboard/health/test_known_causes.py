@@ -7,6 +7,7 @@ import ssl
 import pytest
 from msgspec.structs import replace
 
+from tests.command import Ran
 from tests.dashboard.health.evidence import (
     CLUSTER,
     LEADER,
@@ -21,6 +22,7 @@ from tests.dashboard.health.evidence import (
 )
 from trex_paxos.core.request_errors import Unavailable
 from trex_paxos.core.wire.messages import NO_BALLOT, Era, Eras, PeerView, Seat
+from trex_paxos.dashboard.admin.cluster_init import init_cluster
 from trex_paxos.dashboard.health.evidence.evidence import Reply
 from trex_paxos.dashboard.health.gather.replies import reply_of
 from trex_paxos.dashboard.health.show import doctor
@@ -78,6 +80,21 @@ def test_a_new_signing_key_is_named_only_on_a_disk_that_votes(key, disk, is_name
     found = {voter: status(voter, eras=ERAS) for voter in VOTERS}
     found[4] = status(4, eras=ERAS, incarnation=disk, seat=Seat(4, disk, key))
     assert ("`trex voters remove 4`" in by_status(found)) == is_named
+
+
+def test_the_only_voter_is_not_told_to_remove_itself_before_there_is_another():
+    eras = Eras(Era(0, 1, 0, (Seat(1, 1, b"old"),)))
+    alone = replace(CLUSTER, voters=CLUSTER.voters[:1])
+    text = by_status({1: status(1, eras=eras, seat=Seat(1, 1, b"new"))}, alone)
+    assert text.index("add a second voter") < text.index("`trex voters remove 1`")
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_the_steps_for_a_new_key_suit_the_number_of_voters(tmp_path, voters):
+    path, _ = init_cluster(tmp_path / "new", voters, [], None, "new")
+    ran = Ran("cert", "issue", "--role", "voter", "voter-1", "--new-key", "--config", str(path))
+    assert ("add a second voter" in ran.err) == (voters == 1)
+    assert ("trex voters replace" in ran.err) == (voters > 1)
 
 
 def test_heartbeats_that_are_rejected_for_their_signature_are_explained_by_the_key():
