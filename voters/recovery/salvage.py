@@ -176,6 +176,25 @@ def verify_all(cluster: ClusterConfig, voter: int, paths: VoterPaths) -> tuple[S
         )
 
 
+def explain_damage(error: JournalError, voter: int, paths: VoterPaths) -> str:
+    """The message for an ``error`` of :func:`verify_all`. The error's own advice is for a stopped
+    voter. A running voter still has its state in memory, so a new snapshot may save it."""
+    text = str(error)
+    if text.endswith(KEEP):
+        try:
+            with _stopped(paths.journal):
+                pass
+        except JournalError:
+            return (
+                f"{text.removesuffix(KEEP)}This voter is running, and may not start again if you "
+                f"stop it. Run `trex snapshot --voter {voter}`, and verify again. If this error "
+                "remains, replace the voter: see docs/changing-voters.md"
+            )
+        except OSError:
+            pass  # it is unknown whether the voter is running
+    return text
+
+
 def _machine_of_data(base: Snapshot, values: list[bytes]) -> str:
     """The machine of a voter that has not recorded a machine name. Where possible, the machine is
     inferred from the data in the same way as when the voter starts.
