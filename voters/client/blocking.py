@@ -21,7 +21,6 @@ from trex_paxos.runtime.aio.loop_thread import (
     LoopThread,
     next_while_main_runs,
 )
-from trex_paxos.runtime.aio.wrong_with import BlockingOnly
 from trex_paxos.runtime.cluster_file import ADMIN, ClusterSource, find_cluster
 from trex_paxos.voters.client.api import Client, connect
 from trex_paxos.voters.client.leases import HeldLease
@@ -35,7 +34,7 @@ from trex_paxos.voters.client.marked import (
 from trex_paxos.voters.client.registration import (
     BlockingCallback,
     BlockingRegistration,
-    RegisteredBlock,
+    for_threads,
     in_thread,
 )
 from trex_paxos.voters.client.threaded import Threaded, blocking
@@ -335,7 +334,7 @@ class BlockingClient(Threaded[Client]):
             wait=wait,
             deadline_s=deadline_s,
         )
-        return RegisteredBlock(self, thread.within(block, owner=self))
+        return for_threads(self, thread.within(block, owner=self))
 
     def keep_alive(
         self, lease: int, ttl_ms: int, sent_s: float | None = None
@@ -348,7 +347,7 @@ class BlockingClient(Threaded[Client]):
         return thread.within(thread.value.keep_alive(lease, ttl_ms, sent_s), owner=self)
 
 
-class BlockingBarrier(BlockingOnly):
+class BlockingBarrier:
     """As :class:`Barrier`, for programs with threads. If the ``with`` block loses its hold on the
     barrier, the thread is not interrupted: see :meth:`BlockingClient.lock`."""
 
@@ -378,7 +377,7 @@ class BlockingBarrier(BlockingOnly):
         client.run(lambda: client.client.barrier(self._name).wait(deadline_s=deadline_s))
 
 
-class BlockingCounter(BlockingOnly):
+class BlockingCounter:
     """As :class:`Counter`, for programs with threads."""
 
     def __init__(self, client: BlockingClient, name: str) -> None:

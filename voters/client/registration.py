@@ -9,15 +9,13 @@ import asyncio
 import inspect
 import logging
 import os
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, ContextDecorator
-from types import TracebackType
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Final, Literal, TypeAlias
 
 import anyio
 
 from trex_paxos.core.request_errors import Fenced, NotGranted, TrexError, Unauthorized
-from trex_paxos.runtime.aio.wrong_with import BlockingOnly
 from trex_paxos.runtime.logs import log_event
 from trex_paxos.voters.client.base import BaseClient
 from trex_paxos.voters.client.leases import LOG, HeldLease
@@ -242,22 +240,10 @@ def in_thread(client: Threaded[BaseClient], callback: BlockingCallback | None) -
     )
 
 
-class RegisteredBlock(BlockingOnly, ContextDecorator, AbstractContextManager[BlockingRegistration]):
-    """Wraps ``block`` to yield a :class:`BlockingRegistration` in place of the registration."""
-
-    def __init__(
-        self, client: Threaded[BaseClient], block: AbstractContextManager[Registration]
-    ) -> None:
-        self._client = client
-        self._block = block
-
-    def __enter__(self) -> BlockingRegistration:
-        return BlockingRegistration(self._client, self._block.__enter__())
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._block.__exit__(kind, error, traceback)
+@contextmanager
+def for_threads(
+    client: Threaded[BaseClient], block: AbstractContextManager[Registration]
+) -> Iterator[BlockingRegistration]:
+    """Wrap ``block`` to yield a :class:`BlockingRegistration` in place of the registration."""
+    with block as registration:
+        yield BlockingRegistration(client, registration)

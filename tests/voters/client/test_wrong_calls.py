@@ -405,10 +405,9 @@ async def test_a_plain_with_on_an_async_watch_names_the_blocking_api(cluster, tm
 
 
 @pytest.mark.parametrize("kind", ["client", *ALL_BLOCKS])
-async def test_an_async_with_on_a_blocking_object_says_what_to_use(client, kind, name):
-    with pytest.raises(TypeError, match=r"use `with` instead of `async with`.*connect\(\)"):
-        async with client if kind == "client" else ALL_BLOCKS[kind](client, name):
-            pass
+def test_a_framework_does_not_take_a_blocking_object_for_an_async_one(client, kind, name):
+    block = client if kind == "client" else ALL_BLOCKS[kind](client, name)
+    assert not hasattr(block, "__aenter__")
 
 
 async def test_a_lease_and_a_blocking_registration_also_work_as_decorators(cluster, client, name):

@@ -28,7 +28,6 @@ from trex_paxos.core.request_errors import NoQuorum, OutcomeUnknown, Unavailable
 from trex_paxos.runtime.aio.forks import why_not_here
 from trex_paxos.runtime.aio.lazy_timers import SLACK_S, LazyTimer
 from trex_paxos.runtime.aio.own_task import is_open_in_this_loop
-from trex_paxos.runtime.aio.wrong_with import BlockingOnly
 from trex_paxos.runtime.failures import raised_again
 
 CALLS_S: Final = 1.0
@@ -102,7 +101,7 @@ class LoopStuckError(BaseTrexError):
     """A call has not ended in the time that its caller allowed."""
 
 
-class Closable(BlockingOnly, ABC):
+class Closable(ABC):
     """A blocking object that is closed at the end of a ``with`` statement."""
 
     # With `Self`, editors that use Jedi would complete only the methods of this base class.
@@ -447,7 +446,7 @@ def new_loop() -> asyncio.AbstractEventLoop:
     return asyncio.new_event_loop()
 
 
-class _Within(BlockingOnly, AbstractContextManager[R], Generic[R]):
+class _Within(AbstractContextManager[R], Generic[R]):
     """A signal handler can raise just after the loop has entered the manager, or just before the
     loop begins to exit it. The manager is then exited anyway. Otherwise a lock, for example, would
     be renewed until its client is closed."""

@@ -1,7 +1,10 @@
-"""Explains the mistake of using ``with`` where ``async with`` is needed, or the other way round.
+"""Explains the mistake of using ``with`` where ``async with`` is needed.
 
 Python's own ``TypeError`` only says that a protocol is not supported. The methods that raise a
 better one are hidden from type checkers, which find the mistake by themselves.
+
+The blocking objects have no such ``__aenter__``. Frameworks that accept both kinds of context
+manager look for that method first, and would take those objects for async ones.
 """
 
 from __future__ import annotations
@@ -29,21 +32,6 @@ class AsyncOnly:
 
         # Without this, `with` would raise Python's own error before it calls `__enter__`.
         def __exit__(self, *_: object) -> None: ...
-
-
-class BlockingOnly:
-    """A base class for a context manager of the blocking API."""
-
-    if not TYPE_CHECKING:
-
-        def __aenter__(self) -> NoReturn:
-            raise TypeError(
-                "This object belongs to the blocking API, so use `with` instead of `async with`. "
-                "In asyncio code, use the async API, such as connect() instead of "
-                "connect_blocking()."
-            )
-
-        async def __aexit__(self, *_: object) -> None: ...
 
 
 def async_only(function: _Function) -> _Function:
