@@ -94,7 +94,8 @@ class Machine(Protocol):
 
     The machine must be deterministic. The same commands in the same slots must give the same
     results and the same snapshot bytes, regardless of the host, the time and the hash seed.
-    ``trex_paxos.testing.check_machine`` helps you to test that. For example:
+    ``trex_paxos.testing.check_machine`` tests part of this: it compares results, but only within
+    one process. For example:
 
         class Counter:
             total = 0

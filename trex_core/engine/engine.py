@@ -148,8 +148,9 @@ class Engine:
     def give_up(self, request: int) -> None:
         """Stop waiting for ``request``. This does nothing if it has already been answered.
 
-        The request is then answered with an error: :class:`NoQuorum` if it did not run and never
-        will, and otherwise :class:`OutcomeUnknown`.
+        An open request is answered with an error: :class:`NoQuorum` if it did not run and never
+        will, and otherwise :class:`OutcomeUnknown`. A query that is waiting for ``at_least`` gets
+        :class:`Unavailable` instead.
         """
         self._call(self._node.give_up, request)
 

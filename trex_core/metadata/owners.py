@@ -12,8 +12,8 @@ class Owner(msgspec.Struct, frozen=True):
     """A member that holds a copy of a key. Send requests to it only if ``is_current`` is true.
 
     ``status`` is "current", "down" or "returning". A returning node of a data store is running, but
-    is still copying the writes that it missed. A member that is not such a node is current while
-    its state is "up".
+    is still copying the writes that it missed. A member that is not a node of a data store is
+    current while its state is "up".
     """
 
     id: str

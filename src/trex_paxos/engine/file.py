@@ -37,7 +37,7 @@ class FileStorage:
     because it refuses to work after a fork. For example:
 
         with FileStorage("voter-1") as storage:
-            format_storage(storage, uuid.uuid4(), voter=1, voters=[1, 2, 3])
+            format_storage(storage, uuid.uuid4(), voter=1, voters=[1])  # only at installation
 
     Raises :class:`EngineStorageError`, on opening or from a later call, if the file is in use,
     corrupt or not writable.

@@ -34,8 +34,8 @@ class EngineStorage(Protocol):
     time. If a method raises an exception, the voter stops.
 
     If your storage holds a lock that it can lose, also give it a method ``check_lock()`` that
-    raises once the lock is lost. :func:`open_engine` calls it about every second, because an idle
-    voter writes nothing, and so would not notice.
+    raises once the lock is lost. :func:`open_engine` calls it every 50 ticks, which is about a
+    second by default, because an idle voter writes nothing, and so would not notice.
     """
 
     def load(self) -> Iterable[bytes]:

@@ -501,7 +501,8 @@ class EngineVoter:
     async def hand_over(self, to: int | None = None, deadline_s: float = 5.0) -> None:
         """Transfer leadership to the voter ``to``, or by default to any voter other than this one.
 
-        Call this before you stop the leader, so that writes do not pause for an election.
+        Call this on the leader before you stop it. Writes then pause only for the transfer, instead
+        of until the other voters notice that the leader is gone.
         """
         check_deadline(deadline_s)
         await self._runner.answer_to(self._runner.engine.hand_over(to), deadline_s)

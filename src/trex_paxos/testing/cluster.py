@@ -262,7 +262,7 @@ class InProcessCluster:
     async def stop_leader(self) -> int:
         """Simulate a crash of the leader, as :meth:`stop` does, and return that voter's id.
 
-        For example:
+        With a blocking cluster, leave out ``await``. For example:
 
             crashed = await cluster.stop_leader()
             assert await cluster.leader() != crashed
@@ -294,7 +294,7 @@ class InProcessCluster:
         """Simulate a network partition between one voter and the other voters.
 
         The voter keeps running, and clients can still reach it. The partition lasts until you call
-        :meth:`heal` or :meth:`stop`. For example:
+        :meth:`heal` or :meth:`stop`. With a blocking cluster, leave out ``await``. For example:
 
             isolated = await cluster.leader()
             await cluster.cut_off(isolated)
