@@ -87,9 +87,10 @@ def was_late_at_leader(error: TrexError) -> bool:
 class Rejected(TrexError):
     """The cluster definitely rejected the request.
 
-    - ``reason``: a fixed word that your code can test. The reasons are ``not_found``, ``exists``,
-      ``cas_failed``, ``lease_not_found``, ``invalid``, ``quota``, ``malformed``, and ``level``,
-      which means that the command needs a higher feature level.
+    - ``reason``: a fixed word that your code can test. The usual reasons are ``not_found``,
+      ``exists``, ``cas_failed``, ``lease_not_found``, ``invalid``, ``quota``, ``malformed``,
+      ``level`` (the command needs a higher feature level), and ``refused`` (the general reason, as
+      for a change of the voters that is not possible now).
     - ``detail``: an explanation for people.
     - ``slot``: the version that caused the rejection, such as the key's actual version after
       ``cas_failed``. It is 0 if that does not apply.
@@ -205,9 +206,12 @@ class Behind(TrexError, TimeoutError):
 class OutcomeUnknown(TrexError):
     """A command was sent, but its result is unknown. It may have been applied, or may be later.
 
-    Do not repeat the command, because it could then be applied twice. Instead, pass this error to
-    the ``resolve`` method of the client or driver that raised it, which waits for the result. A
-    pickled copy of the error has no ``token``, and cannot be resolved.
+    If you repeat the command, it could be applied twice. Instead, pass this error to the
+    ``resolve`` method of the client or driver that raised it, which waits for the result.
+
+    That does not work for a pickled copy of the error, which has no ``token``, or for an error from
+    an engine. Read the state to find out what happened. Nor does it work for an administrative
+    request, such as ``raise_level``: check the voters' status instead.
 
     ``summary`` is the message without its advice for programmers.
     """

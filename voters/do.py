@@ -85,7 +85,9 @@ def list(  # noqa: A001 - as the method of the client
     ``more`` is true if there are further entries.
 
     - ``start``, ``end``: read only the keys from ``start`` up to but excluding ``end``.
-    - ``limit``: the maximum number of entries. 0 means no limit.
+    - ``limit``: the maximum number of entries. 0 reads all of them.
+
+    If the transaction reads too many rows or bytes, it is rejected with the reason ``quota``.
     """
     return ConfigRange(*range_of(prefix, start, end), limit)
 

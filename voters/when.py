@@ -28,7 +28,7 @@ def config(
     slot: int | None = None,
     value: str | bytes | None = None,
 ) -> ConfigCompare:
-    """A condition on one key. It is true if all the arguments that you pass match.
+    """A condition on one key. Pass at least one of the following. All that you pass must match.
 
     - ``exists``: whether the key exists.
     - ``slot``: the key's version, which is the slot of its last write. 0 matches a key that does
@@ -49,8 +49,8 @@ def configs(
     exists: bool | None = None,
     slot_max: int | None = None,
 ) -> ConfigRangeCompare:
-    """A condition on all the keys that start with ``prefix``. It is true if all the arguments that
-    you pass match.
+    """A condition on all the keys that start with ``prefix``. Pass ``exists``, ``slot_max`` or
+    both. All that you pass must match.
 
     - ``start``, ``end``: consider only the keys from ``start`` up to but excluding ``end``.
     - ``exists``: whether there is any such key.
@@ -72,7 +72,7 @@ def member(
     tokens: tuple[int, ...] | None = None,
     lease: int | None = None,
 ) -> MemberCompare:
-    """A condition on one member. It is true if all the arguments that you pass match.
+    """A condition on one member. Pass at least one keyword argument. All that you pass must match.
 
     - ``exists``: whether the member exists.
     - ``slot``: the slot of the member's last write. 0 matches a member that does not exist.

@@ -157,8 +157,9 @@ class Client(BaseClient):
         For example:
 
             async with client.election("scheduler", "10.0.0.7:8000"):
-                leader, *waiting = await client.elections("scheduler")
-                assert leader.value == "10.0.0.7:8000"
+                claims = await client.elections("scheduler")  # this matches names by prefix
+                leaders = {claim.name: claim.value for claim in claims if claim.token}
+                assert leaders["scheduler"] == "10.0.0.7:8000"
 
         - ``value``: text that other clients can read with :meth:`elections`, such as your address.
         """
@@ -265,7 +266,7 @@ class Client(BaseClient):
         - The block starts without waiting for the check. With ``wait=False``, it does not wait for
           the join either.
         - On exit, the block calls :meth:`Registration.unlist`, which marks the member as down and
-          waits ``linger_s`` seconds for routers to notice.
+          waits ``linger_s`` seconds for routers to notice. A cancelled block skips that wait.
         - A loss means that other members may have served this member's keys, because its lease
           expired, its check failed, or it was drained. Unresponsive voters do not count as a loss.
         - The member stays down until ``on_lost`` has returned. If ``on_lost`` raises, it is called
@@ -368,7 +369,8 @@ class Client(BaseClient):
 
         - ``via``: the port's address, such as ``https://HOST:PORT``, or several addresses to fail
           over between. Defaults to the environment variable TREX_VIA.
-        - ``since``: deliver the changes after this slot. None starts from now.
+        - ``since``: deliver the changes after this slot. None starts from now. 0 always works: if
+          the first slots are no longer kept, one :class:`Reset` delivers the whole state.
         - ``kind``: deliver only changes of this kind: "config" (keys), "member", "lease" or
           "claim".
         - ``progress``: also yield :class:`Progress` whenever the watch has caught up.
@@ -378,9 +380,10 @@ class Client(BaseClient):
         The deliveries are those of :meth:`Listener.changes`. :class:`PrefixWatch` has the details.
 
         Entering or reading the watch raises :class:`Unavailable` after ``deadline_s``,
-        :class:`Unauthorized` if the certificate is rejected, :class:`CompactedError` if the changes
-        after ``since`` are no longer kept, and :class:`ConfigError` if none of the addresses is
-        usable.
+        :class:`Unauthorized` if the certificate is rejected, and :class:`ConfigError` if none of
+        the addresses is usable. It raises :class:`CompactedError` if ``since`` is above 0 and the
+        changes after it are already gone when the watch starts. A later gap is delivered as a
+        :class:`Reset` or a :class:`Lagged` instead.
         """
         from trex_paxos.voters.client.watch.watches import watch_of
 

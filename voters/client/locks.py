@@ -129,7 +129,8 @@ class TokenGuard:
     Keep the guard with the resource, and check each writer's fencing token. The guard remembers the
     highest token that it has seen, and rejects lower ones. For example:
 
-        guard = TokenGuard()
+        guard = TokenGuard()  # create one for the resource, and check all its writers with it
+
         async with client.lock("ledger") as lock:
             guard.check(lock.token)  # raises Fenced if a later holder has already written
             print("writing to the ledger")
