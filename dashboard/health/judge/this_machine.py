@@ -75,8 +75,8 @@ def process(evidence: Evidence) -> Iterator[Finding]:
         yield Finding(
             "this machine", "note", "here",
             f"a process here may open {count(here.files_max)} files",
-            "A voter needs an open file for each client and each journal segment. Raise the "
-            f"limit: `ulimit -n {FILES_MIN}`.",
+            "A voter needs an open file for each client connection. Raise the limit: "
+            f"`ulimit -n {FILES_MIN}`.",
             "few_files",
         )  # fmt: skip
     running = "; python -O: assertions are off, checks of data are not" if here.optimized else ""
