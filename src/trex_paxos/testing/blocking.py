@@ -97,6 +97,7 @@ class BlockingCluster(Closable):
         options.setdefault("name", f"listener-{next(self._numbers)}")
         listener = self._keep(BlockingListener, "listener", options)
         listener.barrier(self.deadline_s)
+        listener.wait_ready(self.deadline_s)  # a barrier may pass a moment earlier
         return listener
 
     def replica(self, **options: Any) -> BlockingReplica[Any]:  # noqa: ANN401
