@@ -51,11 +51,9 @@ Credentials = Annotated[
     typer.Option(
         "--credentials",
         envvar="TREX_CREDENTIALS",
-        help=(
-            "Folder of your certificate and keys (default: credentials/admin beside the cluster "
-            "file). If the default folder does not exist, read-only commands use this machine's "
-            "own credentials."
-        ),
+        help="Folder of your certificate and keys (default: credentials/admin beside the cluster "
+        "file). If the default folder does not exist, read-only commands use this machine's "
+        "own credentials.",
     ),
 ]
 GroupFiles = Annotated[
@@ -64,10 +62,8 @@ GroupFiles = Annotated[
         "--group",
         envvar="TREX_GROUP",
         metavar="FILE",
-        help=(
-            "The cluster file of a group of a sharded service. Pass it once for each group. In "
-            "the environment variable, separate the files with `:`."
-        ),
+        help="The cluster file of a group of a sharded service. Pass it once for each group. In "
+        "the environment variable, separate the files with `:`.",
     ),
 ]
 GroupFolders = Annotated[

@@ -55,7 +55,7 @@ Cacert = Annotated[
     typer.Option(
         "--cacert",
         envvar="ETCDCTL_CACERT",
-        help=("The CA certificate for verifying etcd's certificate."),
+        help="The CA certificate for verifying etcd's certificate.",
     ),
 ]
 Cert = Annotated[

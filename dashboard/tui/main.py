@@ -77,10 +77,8 @@ def dash(
         typer.Option(
             "--name",
             envvar="TREX_DASH_NAME",
-            help=(
-                "The dashboard's name as a listener (default: dash-HOST-PID; with --dir: "
-                "dash-HOST)."
-            ),
+            help="The dashboard's name as a listener (default: dash-HOST-PID; with --dir: "
+            "dash-HOST).",
         ),
     ] = None,
     directory: Annotated[
@@ -88,10 +86,8 @@ def dash(
         typer.Option(
             "--dir",
             envvar="TREX_DASH_DIR",
-            help=(
-                "Keep the dashboard's DuckDB store in this directory, and fetch all history that "
-                "the voters have (default: a temporary store with only the recent history)."
-            ),
+            help="Keep the dashboard's DuckDB store in this directory, and fetch all history that "
+            "the voters have (default: a temporary store with only the recent history).",
         ),
     ] = None,
     record: Annotated[
@@ -99,7 +95,7 @@ def dash(
         typer.Option(
             "--record",
             envvar="TREX_DASH_RECORD",
-            help=("Record everything that the dashboard receives to this new file."),
+            help="Record everything that the dashboard receives to this new file.",
         ),
     ] = None,
     replay: Annotated[
@@ -107,7 +103,7 @@ def dash(
         typer.Option(
             "--replay",
             envvar="TREX_DASH_REPLAY",
-            help=("Replay this recording instead of showing the live cluster."),
+            help="Replay this recording instead of showing the live cluster.",
         ),
     ] = None,
     speed: Annotated[

@@ -48,7 +48,7 @@ def cert_issue(
     name: Annotated[
         str,
         typer.Argument(
-            metavar="NAME", help=("The name to put in the certificate (voter-N for a voter).")
+            metavar="NAME", help="The name to put in the certificate (voter-N for a voter)."
         ),
     ],
     role: Annotated[
@@ -80,10 +80,8 @@ def cert_issue(
         typer.Option(
             "--follow",
             envvar="TREX_CERT_FOLLOW",
-            help=(
-                "A writer may also receive the stream, as a listener does. The stream holds all "
-                "data, so this cannot be combined with --read-prefix."
-            ),
+            help="A writer may also receive the stream, as a listener does. The stream holds all "
+            "data, so this cannot be combined with --read-prefix.",
         ),
     ] = False,
     days: Days = None,
@@ -118,10 +116,8 @@ def cert_issue(
         typer.Option(
             "--host",
             envvar="TREX_CERT_HOST",
-            help=(
-                "With --for-etcd: a name or address by which clients reach the endpoint that "
-                "presents this certificate. May be repeated."
-            ),
+            help="With --for-etcd: a name or address by which clients reach the endpoint that "
+            "presents this certificate. May be repeated.",
         ),
     ] = None,
 ) -> None:
@@ -209,7 +205,7 @@ def cert_renew(
     call: Call,
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[NAME]...", help=("Names of directories in `credentials`.")),
+        typer.Argument(metavar="[NAME]...", help="Names of directories in `credentials`."),
     ] = None,
     everybody: Annotated[
         bool, typer.Option("--all", help="All unrevoked certificates in `credentials`.")
@@ -270,7 +266,7 @@ def cert_show(
     call: Call,
     name: Annotated[
         str | None,
-        typer.Argument(metavar="[NAME]", help=("Show only the certificate with this name.")),
+        typer.Argument(metavar="[NAME]", help="Show only the certificate with this name."),
     ] = None,
 ) -> None:
     """List the certificates in the credentials folder: holder, role, and until when each is valid.
@@ -431,7 +427,7 @@ def keys_rotate(
     ring: Annotated[
         str,
         typer.Option(
-            "--ring", envvar="TREX_RING", help=("Which key to rotate: voter, stream or both.")
+            "--ring", envvar="TREX_RING", help="Which key to rotate: voter, stream or both."
         ),
     ] = "both",
 ) -> None:

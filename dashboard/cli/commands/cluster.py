@@ -90,10 +90,8 @@ def init(
         str,
         typer.Option(
             "--listen-host", envvar="TREX_INIT_LISTEN_HOST", show_default=False,
-            help=(
-                "The address on which each voter listens, such as 0.0.0.0 for all interfaces "
-                "(default: the address of its --host)."
-            ),
+            help="The address on which each voter listens, such as 0.0.0.0 for all interfaces "
+            "(default: the address of its --host).",
         ),
     ] = "",
     data_dir: Annotated[
@@ -134,60 +132,48 @@ def init(
         list[Path] | None,
         typer.Option(
             "--seed", envvar="TREX_INIT_SEED", dir_okay=False,
-            help=(
-                "Start with the data in this backup. To use files from `trex-voter salvage`, "
-                "repeat the option."
-            ),
+            help="Start with the data in this backup. To use files from `trex-voter salvage`, "
+            "repeat the option.",
         ),
     ] = None,
     like: Annotated[
         Path | None,
         typer.Option(
             "--like", envvar="TREX_INIT_LIKE", metavar="OLD",
-            help=(
-                "Copy the addresses and settings of the cluster in this directory, and reissue "
-                "its certificates, except revoked ones."
-            ),
+            help="Copy the addresses and settings of the cluster in this directory, and reissue "
+            "its certificates, except revoked ones.",
         ),
     ] = None,
     after_slot: Annotated[
         int,
         typer.Option(
             "--after-slot", envvar="TREX_INIT_AFTER_SLOT", min=0,
-            help=(
-                "With --seed: continue above this slot. If the data has been restored before, "
-                "pass the highest slot that you know of, so that no fencing token is issued twice."
-            ),
+            help="With --seed: continue above this slot. If the data has been restored before, "
+            "pass the highest slot that you know of, so that no fencing token is issued twice.",
         ),
     ] = 0,
     accept_loss: Annotated[
         bool,
         typer.Option(
             "--accept-loss", envvar="TREX_INIT_ACCEPT_LOSS",
-            help=(
-                "Do not ask for confirmation if the --seed files may be missing acknowledged "
-                "writes."
-            ),
+            help="Do not ask for confirmation if the --seed files may be missing acknowledged "
+            "writes.",
         ),
     ] = False,
     service: Annotated[
         str | None,
         typer.Option(
             "--service", envvar="TREX_INIT_SERVICE", metavar="MODULE:CLASS",
-            help=(
-                "When restoring a service from salvaged files: its class, which is needed to "
-                "apply the calls that are not in a snapshot yet. Not needed for a backup."
-            ),
+            help="When restoring a service from salvaged files: its class, which is needed to "
+            "apply the calls that are not in a snapshot yet. Not needed for a backup.",
         ),
     ] = None,
     machine: Annotated[
         str | None,
         typer.Option(
             "--machine", envvar="TREX_INIT_MACHINE", metavar="MODULE:CLASS",
-            help=(
-                "Like --service, but for a `Machine` of your own: a class or function that "
-                "creates the machine when called without arguments."
-            ),
+            help="Like --service, but for a `Machine` of your own: a class or function that "
+            "creates the machine when called without arguments.",
         ),
     ] = None,
     # For deploy/install/repair, which chooses the voters and takes the next steps itself.

@@ -296,10 +296,8 @@ def config_apply(
         typer.Option(
             "--prefix",
             envvar="TREX_CONFIG_APPLY_PREFIX",
-            help=(
-                "Change only keys that begin with PREFIX. FILE is rejected if it contains other "
-                "keys."
-            ),
+            help="Change only keys that begin with PREFIX. FILE is rejected if it contains other "
+            "keys.",
             metavar="PREFIX",
         ),
     ] = None,
@@ -309,10 +307,8 @@ def config_apply(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_APPLY_FORMAT",
-            help=(
-                "toml, json, yaml, env or properties (default: inferred from the file name, or "
-                "else JSON or TOML if the content is unambiguous)."
-            ),
+            help="toml, json, yaml, env or properties (default: inferred from the file name, or "
+            "else JSON or TOML if the content is unambiguous).",
         ),
     ] = None,
     document: Annotated[
@@ -377,10 +373,8 @@ def config_import(
         typer.Option(
             "--format",
             envvar="TREX_CONFIG_IMPORT_FORMAT",
-            help=(
-                "The format of FILE: consul (the output of `consul kv export`) or etcd (the "
-                "output of `etcdctl get --prefix PREFIX -w json`)."
-            ),
+            help="The format of FILE: consul (the output of `consul kv export`) or etcd (the "
+            "output of `etcdctl get --prefix PREFIX -w json`).",
         ),
     ] = None,
     skip_binary: Annotated[

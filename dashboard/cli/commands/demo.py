@@ -282,10 +282,8 @@ def dev(
         typer.Option(
             "--dir",
             envvar="TREX_DEV_DIR",
-            help=(
-                "Keep the data in this directory, and reuse it next time. A new cluster can be "
-                "used as soon as DIR/cluster.toml exists."
-            ),
+            help="Keep the data in this directory, and reuse it next time. A new cluster can be "
+            "used as soon as DIR/cluster.toml exists.",
         ),
     ] = None,
     voters: Annotated[
@@ -327,10 +325,8 @@ def dev(
         typer.Option(
             "--accept-new-results",
             envvar="TREX_ACCEPT_NEW_RESULTS",
-            help=(
-                "Start from --dir even if replaying the logged commands now produces different "
-                "results."
-            ),
+            help="Start from --dir even if replaying the logged commands now produces different "
+            "results.",
         ),
     ] = False,
 ) -> None:

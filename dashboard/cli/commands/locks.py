@@ -51,10 +51,8 @@ KillAfter = Annotated[
         "--kill-after",
         envvar="TREX_LOCK_KILL_AFTER",
         min=0,
-        help=(
-            "Seconds from SIGTERM to SIGKILL when COMMAND must be stopped, for example because "
-            "the lock was lost (inf: never)."
-        ),
+        help="Seconds from SIGTERM to SIGKILL when COMMAND must be stopped, for example because "
+        "the lock was lost (inf: never).",
     ),
 ]
 LeaveBackground = Annotated[

@@ -404,10 +404,8 @@ def members_drain(
         str | None,
         typer.Option(
             "--linger",
-            help=(
-                "If a MEMBER was serving, wait this long after the drain, so that proxies and "
-                "routers notice the change (default: 3s). Stop the server after that."
-            ),
+            help="If a MEMBER was serving, wait this long after the drain, so that proxies and "
+            "routers notice the change (default: 3s). Stop the server after that.",
         ),
     ] = None,
     fail_on_warning: Annotated[

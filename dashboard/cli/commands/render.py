@@ -57,20 +57,16 @@ def render(
         str | None,
         typer.Option(
             "--then", envvar="TREX_RENDER_THEN", metavar="COMMAND",
-            help=(
-                "A shell command to run after each change of FILE. It is retried until it "
-                "succeeds, even after a restart."
-            ),
+            help="A shell command to run after each change of FILE. It is retried until it "
+            "succeeds, even after a restart.",
         ),
     ] = None,
     pause: Annotated[
         str,
         typer.Option(
             "--pause", envvar="TREX_RENDER_PAUSE", metavar="TIME",
-            help=(
-                "After a change of FILE and its --then, wait this long before the next change, "
-                "for example 5s. Add the same time to each member's --linger."
-            ),
+            help="After a change of FILE and its --then, wait this long before the next change, "
+            "for example 5s. Add the same time to each member's --linger.",
         ),
     ] = "0s",
     var: Annotated[

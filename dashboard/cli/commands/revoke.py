@@ -38,7 +38,7 @@ def cert_revoke(
     who: Annotated[
         str,
         typer.Argument(
-            metavar="NAME|SERIAL", help=("The name in the certificate, or one serial number.")
+            metavar="NAME|SERIAL", help="The name in the certificate, or one serial number."
         ),
     ],
 ) -> None:

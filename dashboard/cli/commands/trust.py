@@ -62,11 +62,9 @@ def cert_trust(
         list[str] | None,
         typer.Option(
             "--prefix",
-            help=(
-                "A writer may only change keys and member ids that begin with this (default: "
-                "all). {name}/ stands for the part of the name that matches the *. May be "
-                "repeated."
-            ),
+            help="A writer may only change keys and member ids that begin with this (default: "
+            "all). {name}/ stands for the part of the name that matches the *. May be "
+            "repeated.",
         ),
     ] = None,
     read_prefix: Annotated[
@@ -96,17 +94,15 @@ def cert_trust(
         bool,
         typer.Option(
             "--force",
-            help=("Continue even if one rule's CA may lock out the certificates of another rule."),
+            help="Continue even if one rule's CA may lock out the certificates of another rule.",
         ),
     ] = False,
     fail_on_warning: Annotated[
         bool,
         typer.Option(
             "--fail-on-warning",
-            help=(
-                "Change nothing, and exit with 1, if working machines may lose their access or a "
-                "permission. Any other warning also causes exit code 1."
-            ),
+            help="Change nothing, and exit with 1, if working machines may lose their access or a "
+            "permission. Any other warning also causes exit code 1.",
         ),
     ] = False,
 ) -> None:
@@ -535,10 +531,8 @@ async def cert_shut_out(
         bool,
         typer.Option(
             "--force",
-            help=(
-                "Accept a name that matches no rule, such as one that a listener admits through "
-                "--client-ca."
-            ),
+            help="Accept a name that matches no rule, such as one that a listener admits through "
+            "--client-ca.",
         ),
     ] = False,
 ) -> Rows:

@@ -137,10 +137,8 @@ def raise_(
         typer.Argument(
             metavar="[LEVEL]",
             min=1,
-            help=(
-                "Raise the feature level to LEVEL, and leave a service's level unchanged. "
-                "Default: the highest that a voter supports."
-            ),
+            help="Raise the feature level to LEVEL, and leave a service's level unchanged. "
+            "Default: the highest that a voter supports.",
         ),
     ] = None,
 ) -> None:

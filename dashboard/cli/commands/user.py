@@ -37,7 +37,7 @@ File = Annotated[
         "--users",
         envvar="TREX_USERS",
         metavar="FILE",
-        help=("The file that the listener reads with --users."),
+        help="The file that the listener reads with --users.",
     ),
 ]
 

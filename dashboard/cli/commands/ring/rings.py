@@ -160,7 +160,7 @@ async def ring_may_stop(
             "--wait",
             envvar="TREX_RING_MAY_STOP_WAIT",
             min=0,
-            help=("Seconds to wait until the members may be stopped."),
+            help="Seconds to wait until the members may be stopped.",
         ),
     ] = 0.0,
     name: RingName = None,
@@ -224,7 +224,7 @@ async def ring_create(
         typer.Option(
             "--prefix",
             envvar="TREX_RING_PREFIX",
-            help=("The prefix that the ids of the ring's members start with."),
+            help="The prefix that the ids of the ring's members start with.",
         ),
     ],
     replicas: Annotated[
@@ -240,10 +240,8 @@ async def ring_create(
         typer.Option(
             "--spread",
             envvar="TREX_RING_SPREAD",
-            help=(
-                "How the copies of a key are spread over zones: zone (default), none, or "
-                "balanced, where no zone holds more copies than necessary."
-            ),
+            help="How the copies of a key are spread over zones: zone (default), none, or "
+            "balanced, where no zone holds more copies than necessary.",
         ),
     ] = None,
     tokens_per_weight: Annotated[
