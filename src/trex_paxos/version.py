@@ -1,3 +1,3 @@
 """The version of TRex, used by the distribution and reported by every process."""
 
-VERSION = "0.12.0"
+VERSION = "0.13.0"
